@@ -6,7 +6,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::Path;
 
-fn refused(path: &Path, what: &str) -> AccessError {
+fn invalid(path: &Path, what: &str) -> AccessError {
     AccessError::Content {
         path: path.to_owned(),
         what: what.to_owned(),
@@ -19,40 +19,40 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(refused(
+        Ok(_) => Err(invalid(
             path,
             "no certificate found; expected PEM that begins with -----BEGIN CERTIFICATE-----",
         )),
-        Err(_) => Err(refused(path, "the file contains a malformed certificate")),
+        Err(_) => Err(invalid(path, "the file contains a malformed certificate")),
     }
 }
 
 pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, AccessError> {
     let pem = text::read(path)?;
     if pem.contains("ENCRYPTED") {
-        return Err(refused(
+        return Err(invalid(
             path,
             "the key is encrypted; remove its passphrase, for example with `openssl pkey -in \
              FILE`",
         ));
     }
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
-        refused(
+        invalid(
             path,
             "no private key found; expected PEM such as -----BEGIN PRIVATE KEY-----",
         )
     })
 }
 
-/// Builds a root store from `known`, plus the operating system's trusted certificates if `machine`
-/// is set.
-pub(crate) fn roots(known: &[CertificateDer<'static>], machine: bool) -> RootCertStore {
+/// Builds a root store from `known`, plus the operating system's trusted certificates if
+/// `use_system_roots` is set.
+pub(crate) fn roots(known: &[CertificateDer<'static>], use_system_roots: bool) -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    let machine = match machine {
+    let system_roots = match use_system_roots {
         true => rustls_native_certs::load_native_certs().certs,
         false => Vec::new(),
     };
     // Skip old root certificates that can't be parsed, as browsers do.
-    roots.add_parsable_certificates(known.iter().cloned().chain(machine));
+    roots.add_parsable_certificates(known.iter().cloned().chain(system_roots));
     roots
 }

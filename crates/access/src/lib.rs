@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+mod deprecated;
 mod error;
 mod secret;
 mod text;
@@ -27,8 +28,10 @@ mod trust;
 mod users;
 mod watched;
 
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;
-pub use users::{Admitted, Credentials, Permission, Users, hashed};
+pub use users::{AuthCache, Credentials, Permission, Users, hash_password};

@@ -12,7 +12,7 @@
 //! Invariant: the key derivation never changes. Otherwise nodes of different releases could not
 //! authenticate each other.
 
-use crate::tls::Shown;
+use crate::tls::LoadedIdentity;
 use crate::{AccessError, text};
 use argon2::Argon2;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
@@ -28,27 +28,27 @@ const SECRETS_MAX: usize = 2;
 const SALT: &[u8] = b"sqlrep node secret 1";
 
 /// The prefix that precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410).
-const PKCS8_HEAD: [u8; 16] = [
+const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
 ];
 
 /// Derives a certificate and a private key from the secrets in a file.
-pub(crate) fn shown(path: &Path) -> Result<Shown, AccessError> {
+pub(crate) fn load_identity(path: &Path) -> Result<LoadedIdentity, AccessError> {
     let text = text::read(path)?;
     let secrets: Vec<&str> = lines(&text).map_err(|what| AccessError::Content {
         path: path.to_owned(),
         what,
     })?;
-    let made = secrets.into_iter().map(Holder::new);
-    let mut holders = made.collect::<Result<Vec<_>, _>>()?;
-    let own = holders.iter().map(|holder| holder.signs(holder));
+    let derived = secrets.into_iter().map(DerivedKey::new);
+    let mut keys = derived.collect::<Result<Vec<_>, _>>()?;
+    let own = keys.iter().map(|key| key.issue_for(key));
     let secrets = own.collect::<Result<Vec<_>, _>>()?;
-    let signer = holders.pop().expect("the file has at least one secret");
-    let (certificate, key) = match holders.pop() {
+    let signer = keys.pop().expect("the file has at least one secret");
+    let (certificate, key) = match keys.pop() {
         None => (secrets[0].clone(), signer.der),
-        Some(first) => (signer.signs(&first)?, first.der),
+        Some(first) => (signer.issue_for(&first)?, first.der),
     };
-    Ok(Shown {
+    Ok(LoadedIdentity {
         chain: vec![certificate],
         key: key.into(),
         secrets,
@@ -77,44 +77,44 @@ fn lines(text: &str) -> Result<Vec<&str>, String> {
 }
 
 /// The key pair derived from one secret.
-struct Holder {
+struct DerivedKey {
     pair: KeyPair,
     der: PrivatePkcs8KeyDer<'static>,
     params: CertificateParams,
 }
 
-fn unfit(error: impl std::fmt::Display) -> AccessError {
+fn tls_error(error: impl std::fmt::Display) -> AccessError {
     AccessError::Tls(format!(
         "failed to derive a certificate from the secret: {error}"
     ))
 }
 
-impl Holder {
+impl DerivedKey {
     fn new(secret: &str) -> Result<Self, AccessError> {
-        let der = PrivatePkcs8KeyDer::from(key(secret).map_err(unfit)?);
+        let der = PrivatePkcs8KeyDer::from(key(secret).map_err(tls_error)?);
         let mut params = CertificateParams::default();
         params
             .distinguished_name
             .push(DnType::CommonName, "sqlrep node");
         Ok(Self {
-            pair: KeyPair::try_from(&der).map_err(unfit)?,
+            pair: KeyPair::try_from(&der).map_err(tls_error)?,
             der,
             params,
         })
     }
 
     /// Issues a certificate for the key of `other`, which may be this key itself.
-    fn signs(&self, other: &Self) -> Result<CertificateDer<'static>, AccessError> {
+    fn issue_for(&self, other: &Self) -> Result<CertificateDer<'static>, AccessError> {
         let issuer = Issuer::from_params(&self.params, &self.pair);
         let signed = other.params.signed_by(&other.pair, &issuer);
-        signed.map(Into::into).map_err(unfit)
+        signed.map(Into::into).map_err(tls_error)
     }
 }
 
 fn key(secret: &str) -> Result<Vec<u8>, argon2::Error> {
-    let mut key = PKCS8_HEAD.to_vec();
-    key.resize(PKCS8_HEAD.len() + 32, 0);
-    let (_, seed) = key.split_at_mut(PKCS8_HEAD.len());
+    let mut key = PKCS8_PREFIX.to_vec();
+    key.resize(PKCS8_PREFIX.len() + 32, 0);
+    let (_, seed) = key.split_at_mut(PKCS8_PREFIX.len());
     Argon2::default().hash_password_into(secret.as_bytes(), SALT, seed)?;
     Ok(key)
 }
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn key_derivation_is_stable() {
         let key = key("0123456789abcdef").unwrap();
-        let digits: String = key[PKCS8_HEAD.len()..]
+        let digits: String = key[PKCS8_PREFIX.len()..]
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();

@@ -34,10 +34,10 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, AccessError> {
         let mib = bytes_max >> 20;
         return Err(content(format!("the file is larger than {mib} MiB")));
     }
-    decoded(bytes).ok_or_else(|| content("the file is not valid UTF-8 or UTF-16 text".to_owned()))
+    decode(bytes).ok_or_else(|| content("the file is not valid UTF-8 or UTF-16 text".to_owned()))
 }
 
-fn decoded(bytes: Vec<u8>) -> Option<String> {
+fn decode(bytes: Vec<u8>) -> Option<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks(2).map(|two| two.try_into().map(unit));
         let units: Result<Vec<u16>, _> = units.collect();
@@ -67,9 +67,9 @@ mod tests {
             wide([0xff, 0xfe], u16::to_le_bytes),
             wide([0xfe, 0xff], u16::to_be_bytes),
         ] {
-            assert_eq!(decoded(bytes).as_deref(), Some("é\r\n"));
+            assert_eq!(decode(bytes).as_deref(), Some("é\r\n"));
         }
-        assert_eq!(decoded(vec![0xff, 0xfe, 1]), None);
-        assert_eq!(decoded(vec![0xc3]), None);
+        assert_eq!(decode(vec![0xff, 0xfe, 1]), None);
+        assert_eq!(decode(vec![0xc3]), None);
     }
 }

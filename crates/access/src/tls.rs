@@ -1,7 +1,7 @@
 //! TLS for servers and clients. Certificates are reloaded when their files change, which doesn't
 //! affect established connections.
 
-use crate::trust::Judge;
+use crate::trust::CertificateVerifier;
 use crate::watched::Watched;
 use crate::{AccessError, Trust, certificates, secret};
 use rustls::crypto::{CryptoProvider, ring};
@@ -38,7 +38,7 @@ pub enum Identity {
 }
 
 /// An [`Identity`] that has been loaded from its files.
-pub(crate) struct Shown {
+pub(crate) struct LoadedIdentity {
     /// The certificate chain, with the leaf certificate first.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
@@ -55,14 +55,14 @@ impl Identity {
         }
     }
 
-    fn read(&self) -> Result<Shown, AccessError> {
+    fn read(&self) -> Result<LoadedIdentity, AccessError> {
         match self {
-            Self::Files { certificate, key } => Ok(Shown {
+            Self::Files { certificate, key } => Ok(LoadedIdentity {
                 chain: certificates::certificates(certificate)?,
                 key: certificates::key(key)?,
                 secrets: Vec::new(),
             }),
-            Self::Secret(path) => secret::shown(path),
+            Self::Secret(path) => secret::load_identity(path),
         }
     }
 
@@ -75,7 +75,7 @@ impl Identity {
                     key.display()
                 ),
             },
-            Self::Secret(_) => unfit(error),
+            Self::Secret(_) => tls_error(error),
         }
     }
 }
@@ -87,7 +87,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn unfit(error: impl std::fmt::Display) -> AccessError {
+fn tls_error(error: impl std::fmt::Display) -> AccessError {
     AccessError::Tls(format!("failed to set up TLS: {error}"))
 }
 
@@ -132,8 +132,8 @@ impl Acceptor {
     /// Fails if a file can't be read or is invalid, or if the certificate doesn't match the key.
     pub fn new(own: Identity, clients: Option<Trust>) -> Result<Self, AccessError> {
         let files = watched_files(Some(&own), clients.as_ref());
-        let made = move || accepting(&own, clients.as_ref());
-        Watched::new(files, made).map(Self)
+        let build = move || server_config(&own, clients.as_ref());
+        Watched::new(files, build).map(Self)
     }
 
     /// Performs the handshake with a client.
@@ -151,21 +151,21 @@ impl Acceptor {
     }
 }
 
-fn accepting(own: &Identity, clients: Option<&Trust>) -> Result<ServerConfig, AccessError> {
-    let shown = own.read()?;
+fn server_config(own: &Identity, clients: Option<&Trust>) -> Result<ServerConfig, AccessError> {
+    let loaded = own.read()?;
     let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder
         .with_safe_default_protocol_versions()
-        .map_err(unfit)?;
+        .map_err(tls_error)?;
     let builder = match clients {
         None => builder.with_no_client_auth(),
         Some(trust) => {
-            let judge = Judge::new(trust, Some(&shown), provider, false)?;
-            builder.with_client_cert_verifier(Arc::new(judge))
+            let verifier = CertificateVerifier::new(trust, Some(&loaded), provider, false)?;
+            builder.with_client_cert_verifier(Arc::new(verifier))
         }
     };
-    let config = builder.with_single_cert(shown.chain, shown.key);
+    let config = builder.with_single_cert(loaded.chain, loaded.key);
     let mut config = config.map_err(|error| own.mismatch(&error))?;
     config.alpn_protocols = vec![HTTP.to_vec()];
     Ok(config)
@@ -194,9 +194,9 @@ impl Connector {
     pub fn new(trust: Trust, own: Option<Identity>) -> Result<Self, AccessError> {
         let server_name = trust.server_name.as_deref().map(name).transpose()?;
         let files = watched_files(own.as_ref(), Some(&trust));
-        let made = move || calling(&trust, own.as_ref());
+        let build = move || client_config(&trust, own.as_ref());
         Ok(Self {
-            config: Watched::new(files, made)?,
+            config: Watched::new(files, build)?,
             server_name,
         })
     }
@@ -212,7 +212,7 @@ impl Connector {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let config = self.config.current().await;
-        self.shake(host, config, stream).await
+        self.handshake(host, config, stream).await
     }
 
     /// Like [`connect`](Self::connect), and negotiates `protocol` through ALPN.
@@ -231,10 +231,10 @@ impl Connector {
     {
         let mut config = ClientConfig::clone(&*self.config.current().await);
         config.alpn_protocols = vec![protocol.to_vec()];
-        self.shake(host, Arc::new(config), stream).await
+        self.handshake(host, Arc::new(config), stream).await
     }
 
-    async fn shake<S>(
+    async fn handshake<S>(
         &self,
         host: &str,
         config: Arc<ClientConfig>,
@@ -243,11 +243,13 @@ impl Connector {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let called = match &self.server_name {
+        let server_name = match &self.server_name {
             Some(name) => name.clone(),
             None => name(host).map_err(io::Error::other)?,
         };
-        TlsConnector::from(config).connect(called, stream).await
+        TlsConnector::from(config)
+            .connect(server_name, stream)
+            .await
     }
 
     /// Returns the current configuration, for clients that perform the handshake themselves.
@@ -267,20 +269,20 @@ fn name(host: &str) -> Result<ServerName<'static>, AccessError> {
     })
 }
 
-fn calling(trust: &Trust, own: Option<&Identity>) -> Result<ClientConfig, AccessError> {
+fn client_config(trust: &Trust, own: Option<&Identity>) -> Result<ClientConfig, AccessError> {
     let provider = provider();
-    let shown = own.map(Identity::read).transpose()?;
-    let judge = Judge::new(trust, shown.as_ref(), provider.clone(), true)?;
+    let loaded = own.map(Identity::read).transpose()?;
+    let verifier = CertificateVerifier::new(trust, loaded.as_ref(), provider.clone(), true)?;
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder
         .with_safe_default_protocol_versions()
-        .map_err(unfit)?;
+        .map_err(tls_error)?;
     let builder = builder
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(judge));
-    let (Some(own), Some(shown)) = (own, shown) else {
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let (Some(own), Some(loaded)) = (own, loaded) else {
         return Ok(builder.with_no_client_auth());
     };
-    let config = builder.with_client_auth_cert(shown.chain, shown.key);
+    let config = builder.with_client_auth_cert(loaded.chain, loaded.key);
     config.map_err(|error| own.mismatch(&error))
 }

@@ -10,7 +10,7 @@
 //! Each node uses one certificate for both incoming and outgoing connections, so a server
 //! certificate is accepted from a client too.
 
-use crate::tls::Shown;
+use crate::tls::LoadedIdentity;
 use crate::{AccessError, certificates};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -44,7 +44,7 @@ pub struct Trust {
 
 /// A certificate verifier that implements a [`Trust`] policy.
 #[derive(Debug)]
-pub(crate) struct Judge {
+pub(crate) struct CertificateVerifier {
     named: Vec<CertificateDer<'static>>,
     /// This endpoint's own public keys: that of its certificate, and those derived from its
     /// secrets.
@@ -60,12 +60,12 @@ pub(crate) struct Judge {
     provider: Arc<CryptoProvider>,
 }
 
-fn refused(why: CertificateError) -> Error {
-    Error::InvalidCertificate(why)
+fn certificate_error(cause: CertificateError) -> Error {
+    Error::InvalidCertificate(cause)
 }
 
 fn read(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {
-    Certificate::from_der(certificate).map_err(|_| refused(CertificateError::BadEncoding))
+    Certificate::from_der(certificate).map_err(|_| certificate_error(CertificateError::BadEncoding))
 }
 
 /// Returns the certificate's DER-encoded `SubjectPublicKeyInfo`.
@@ -79,25 +79,25 @@ fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 
 /// Checks a certificate's validity period. A directly trusted certificate skips chain verification,
 /// which normally does this.
-fn is_of_today(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+fn check_validity_period(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let read = read(certificate)?;
     let validity = read.tbs_certificate().validity();
-    let today = now.as_secs();
-    if today < validity.not_before.to_unix_duration().as_secs() {
-        return Err(refused(CertificateError::NotValidYet));
+    let now_secs = now.as_secs();
+    if now_secs < validity.not_before.to_unix_duration().as_secs() {
+        return Err(certificate_error(CertificateError::NotValidYet));
     }
-    if today > validity.not_after.to_unix_duration().as_secs() {
-        return Err(refused(CertificateError::Expired));
+    if now_secs > validity.not_after.to_unix_duration().as_secs() {
+        return Err(certificate_error(CertificateError::Expired));
     }
     Ok(())
 }
 
-impl Judge {
+impl CertificateVerifier {
     pub(crate) fn new(
         trust: &Trust,
-        own: Option<&Shown>,
+        own: Option<&LoadedIdentity>,
         provider: Arc<CryptoProvider>,
-        machine: bool,
+        use_system_roots: bool,
     ) -> Result<Self, AccessError> {
         let named = match &trust.authorities {
             Some(path) => certificates::certificates(path)?,
@@ -107,8 +107,8 @@ impl Judge {
         let own = own.and_then(|own| own.chain.first()).into_iter();
         let own = own.chain(secrets).filter_map(public_key).collect();
         let secrets = certificates::roots(secrets, false);
-        let machine = machine && trust.authorities.is_none() && !trust.any;
-        let roots = Arc::new(certificates::roots(&named, machine));
+        let use_system_roots = use_system_roots && trust.authorities.is_none() && !trust.any;
+        let roots = Arc::new(certificates::roots(&named, use_system_roots));
         let clients =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         Ok(Self {
@@ -124,15 +124,15 @@ impl Judge {
     }
 
     fn is_own(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let is_it = |key| self.own.contains(&key);
-        public_key(certificate).is_some_and(is_it)
+        let is_own_key = |key| self.own.contains(&key);
+        public_key(certificate).is_some_and(is_own_key)
             || !self.secrets.is_empty()
                 && self
-                    .is_signed_by(&self.secrets, certificate, &[], now)
+                    .verify_chain(&self.secrets, certificate, &[], now)
                     .is_ok()
     }
 
-    fn is_signed_by(
+    fn verify_chain(
         &self,
         roots: &RootCertStore,
         certificate: &CertificateDer<'_>,
@@ -145,7 +145,7 @@ impl Judge {
     }
 
     /// Checks that a certificate is signed by a trusted CA or is directly trusted.
-    fn is_signed(
+    fn verify_trusted(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -155,12 +155,12 @@ impl Judge {
             return Ok(());
         }
         if self.is_own(certificate, now) || self.named.contains(certificate) {
-            return is_of_today(certificate, now);
+            return check_validity_period(certificate, now);
         }
-        self.is_signed_by(&self.roots, certificate, intermediates, now)
+        self.verify_chain(&self.roots, certificate, intermediates, now)
     }
 
-    fn has_the_common_name(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    fn verify_common_name(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let Some(wanted) = &self.common_name else {
             return Ok(());
         };
@@ -168,7 +168,7 @@ impl Judge {
         let found = read.tbs_certificate().subject().common_name();
         match found {
             Ok(Some(name)) if name.value() == wanted.as_str() => Ok(()),
-            _ => Err(refused(CertificateError::NotValidForName)),
+            _ => Err(certificate_error(CertificateError::NotValidForName)),
         }
     }
 }
@@ -203,7 +203,7 @@ macro_rules! signatures {
     };
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for CertificateVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -212,18 +212,18 @@ impl ServerCertVerifier for Judge {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.is_signed(certificate, intermediates, now)?;
+        self.verify_trusted(certificate, intermediates, now)?;
         if !self.any && !self.is_own(certificate, now) {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
         }
-        self.has_the_common_name(certificate)?;
+        self.verify_common_name(certificate)?;
         Ok(ServerCertVerified::assertion())
     }
 
     signatures!();
 }
 
-impl ClientCertVerifier for Judge {
+impl ClientCertVerifier for CertificateVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -235,13 +235,13 @@ impl ClientCertVerifier for Judge {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let as_client = |clients: &Arc<dyn ClientCertVerifier>| {
-            let judged = clients.verify_client_cert(certificate, intermediates, now);
-            judged.is_ok()
+            let result = clients.verify_client_cert(certificate, intermediates, now);
+            result.is_ok()
         };
         if !self.clients.as_ref().is_some_and(as_client) {
-            self.is_signed(certificate, intermediates, now)?;
+            self.verify_trusted(certificate, intermediates, now)?;
         }
-        self.has_the_common_name(certificate)?;
+        self.verify_common_name(certificate)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -14,31 +14,31 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// Minimum interval between checks for changed files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file's modification time and size, or `None` if the file doesn't exist.
 type Stamp = Option<(SystemTime, u64)>;
 
-type Make<T> = Box<dyn Fn() -> Result<T, AccessError> + Send + Sync>;
+type Builder<T> = Box<dyn Fn() -> Result<T, AccessError> + Send + Sync>;
 
 pub(crate) struct Watched<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
     files: Vec<PathBuf>,
-    make: Make<T>,
+    build: Builder<T>,
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
-    made: Arc<T>,
+    value: Arc<T>,
     /// The stamps of the files when the value was built.
-    of: Vec<Stamp>,
-    looked: Instant,
+    stamps: Vec<Stamp>,
+    checked_at: Instant,
     /// The last reload error, remembered so that it is logged only once.
-    complaint: String,
+    last_error: String,
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+fn read_stamps(files: &[PathBuf]) -> Vec<Stamp> {
     let stamp = |path: &PathBuf| {
         let found = std::fs::metadata(path).ok()?;
         Some((found.modified().ok()?, found.len()))
@@ -49,23 +49,23 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 impl<T> Watched<T> {
     pub(crate) fn new(
         files: impl IntoIterator<Item = impl AsRef<Path>>,
-        make: impl Fn() -> Result<T, AccessError> + Send + Sync + 'static,
+        build: impl Fn() -> Result<T, AccessError> + Send + Sync + 'static,
     ) -> Result<Self, AccessError> {
         let files: Vec<PathBuf> = files
             .into_iter()
             .map(|file| file.as_ref().to_owned())
             .collect();
         // Take the stamps before reading the files, so that a concurrent change is detected later.
-        let of = stamps(&files);
+        let stamps = read_stamps(&files);
         let state = State {
-            made: Arc::new(make()?),
-            of,
-            looked: Instant::now(),
-            complaint: String::new(),
+            value: Arc::new(build()?),
+            stamps,
+            checked_at: Instant::now(),
+            last_error: String::new(),
         };
         Ok(Self(Arc::new(Inner {
             files,
-            make: Box::new(make),
+            build: Box::new(build),
             state: Mutex::new(state),
         })))
     }
@@ -79,13 +79,13 @@ impl<T> Watched<T> {
     where
         T: Send + Sync + 'static,
     {
-        if let Some(made) = self.0.at_hand() {
-            return made;
+        if let Some(value) = self.0.cached() {
+            return value;
         }
         let inner = self.0.clone();
-        let looked = tokio::task::spawn_blocking(move || inner.get()).await;
+        let reloaded = tokio::task::spawn_blocking(move || inner.get()).await;
         // If the reload panicked or the runtime is shutting down, keep the previous value.
-        looked.unwrap_or_else(|_| self.0.state().made.clone())
+        reloaded.unwrap_or_else(|_| self.0.state().value.clone())
     }
 }
 
@@ -96,40 +96,40 @@ impl<T> Inner<T> {
     }
 
     /// Returns the cached value, unless a check is due or in progress.
-    fn at_hand(&self) -> Option<Arc<T>> {
+    fn cached(&self) -> Option<Arc<T>> {
         let state = match self.state.try_lock() {
             Ok(state) => state,
             Err(TryLockError::Poisoned(state)) => state.into_inner(),
             Err(TryLockError::WouldBlock) => return None,
         };
-        (state.looked.elapsed() < LOOK_INTERVAL).then(|| state.made.clone())
+        (state.checked_at.elapsed() < CHECK_INTERVAL).then(|| state.value.clone())
     }
 
     fn get(&self) -> Arc<T> {
         let mut state = self.state();
-        if state.looked.elapsed() >= LOOK_INTERVAL {
-            state.looked = Instant::now();
-            let now = stamps(&self.files);
-            if now != state.of {
-                self.renew(&mut state, now);
+        if state.checked_at.elapsed() >= CHECK_INTERVAL {
+            state.checked_at = Instant::now();
+            let now = read_stamps(&self.files);
+            if now != state.stamps {
+                self.reload(&mut state, now);
             }
         }
-        state.made.clone()
+        state.value.clone()
     }
 
-    fn renew(&self, state: &mut State<T>, now: Vec<Stamp>) {
+    fn reload(&self, state: &mut State<T>, now: Vec<Stamp>) {
         let file = self.files.first().map(|file| file.display().to_string());
-        match (self.make)() {
-            Ok(made) => {
+        match (self.build)() {
+            Ok(value) => {
                 tracing::info!(file, "reloaded a changed file");
-                (state.made, state.of) = (Arc::new(made), now);
-                state.complaint.clear();
+                (state.value, state.stamps) = (Arc::new(value), now);
+                state.last_error.clear();
             }
             Err(error) => {
-                let complaint = error.to_string();
-                if complaint != state.complaint {
-                    tracing::warn!(file, error = %complaint, "failed to reload a changed file; keeping the previous configuration");
-                    state.complaint = complaint;
+                let message = error.to_string();
+                if message != state.last_error {
+                    tracing::warn!(file, error = %message, "failed to reload a changed file; keeping the previous configuration");
+                    state.last_error = message;
                 }
             }
         }
@@ -156,12 +156,12 @@ mod tests {
         let watched = Watched::new([&path], number).unwrap();
         for (text, expected) in [("22", 22), ("333", 333), ("bad!", 333), ("55555", 55555)] {
             std::fs::write(&path, text).unwrap();
-            tokio::time::advance(LOOK_INTERVAL).await;
+            tokio::time::advance(CHECK_INTERVAL).await;
             assert_eq!(*watched.current().await, expected);
             assert_eq!(*watched.get(), expected);
         }
         std::fs::remove_file(&path).unwrap();
-        tokio::time::advance(LOOK_INTERVAL).await;
+        tokio::time::advance(CHECK_INTERVAL).await;
         assert_eq!(*watched.get(), 55555);
     }
 }

@@ -3,10 +3,10 @@
 
 use crate::Dqlite;
 use crate::failure::{Failure, code};
-use crate::handler::{Answer, Talk};
-use crate::input::{End, Input, PROGRESS_BYTES};
+use crate::handler::{RequestHandler, Response};
+use crate::input::{Disconnect, Input, PROGRESS_BYTES};
 use crate::request::Request;
-use crate::response::{self, Parts};
+use crate::response::{self, RowMessages};
 use sqlrep_service::Backup;
 use std::io;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// Protocol versions that a client sends first: the current one, and the one from before dqlite
 /// 1.0.
 const VERSION: u64 = 1;
-const VERSION_BEFORE: u64 = 0x8610_4dd7_6043_3fe5;
+const LEGACY_VERSION: u64 = 0x8610_4dd7_6043_3fe5;
 
 struct Output<W> {
     writer: W,
@@ -25,8 +25,8 @@ struct Output<W> {
 
 impl<W: AsyncWrite + Unpin> Output<W> {
     async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        for piece in bytes.chunks(PROGRESS_BYTES) {
-            timeout(self.stall_max, self.writer.write_all(piece)).await??;
+        for chunk in bytes.chunks(PROGRESS_BYTES) {
+            timeout(self.stall_max, self.writer.write_all(chunk)).await??;
         }
         timeout(self.stall_max, self.writer.flush()).await?
     }
@@ -37,17 +37,21 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     }
 
     /// Sends a DUMP response, streaming the database file as it is read.
-    async fn dump(&mut self, around: response::Dump, mut backup: Backup) -> io::Result<()> {
-        self.send(&around.before).await?;
-        while let Some(piece) = backup.pieces.next().await.map_err(io::Error::other)? {
-            self.send(&piece).await?;
+    async fn dump(&mut self, framing: response::Dump, mut backup: Backup) -> io::Result<()> {
+        self.send(&framing.before).await?;
+        while let Some(chunk) = backup.pieces.next().await.map_err(io::Error::other)? {
+            self.send(&chunk).await?;
         }
-        self.send(&around.after).await
+        self.send(&framing.after).await
     }
 }
 
 /// Sends rows until all are sent or the client interrupts.
-async fn rows<R, W>(input: &mut Input<R>, output: &mut Output<W>, parts: Parts) -> Result<(), End>
+async fn send_rows<R, W>(
+    input: &mut Input<R>,
+    output: &mut Output<W>,
+    parts: RowMessages,
+) -> Result<(), Disconnect>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -65,7 +69,7 @@ where
 impl Dqlite {
     /// Serves a client until it disconnects or `stopping` completes. A request in flight at
     /// shutdown still gets its response.
-    pub(crate) async fn converse<S>(
+    pub(crate) async fn serve_connection<S>(
         &self,
         stream: S,
         stopping: impl Future<Output = ()> + Send,
@@ -79,9 +83,9 @@ impl Dqlite {
             writer,
             stall_max: self.options.stall_max,
         };
-        let knows_ids = match input.version().await? {
+        let has_node_ids = match input.version().await? {
             VERSION => true,
-            VERSION_BEFORE => false,
+            LEGACY_VERSION => false,
             other => {
                 let text = format!(
                     "unsupported protocol version {other:#x}: this port serves the dqlite \
@@ -90,17 +94,17 @@ impl Dqlite {
                 return output.fail(&Failure::new(code::PARSE, text)).await;
             }
         };
-        let mut talk = Talk::new(self, knows_ids);
+        let mut handler = RequestHandler::new(self, has_node_ids);
         let mut stopping = std::pin::pin!(stopping);
         loop {
             tokio::select! {
-                waiting = input.waiting() => waiting?,
+                readable = input.readable() => readable?,
                 () = &mut stopping => return Ok(()),
             }
-            match self.exchange(&mut talk, &mut input, &mut output).await {
+            match self.exchange(&mut handler, &mut input, &mut output).await {
                 Ok(()) => {}
-                Err(End::Gone(error)) => return Err(error),
-                Err(End::Refused(failure)) => return output.fail(&failure).await,
+                Err(Disconnect::Closed(error)) => return Err(error),
+                Err(Disconnect::Rejected(failure)) => return output.fail(&failure).await,
             }
         }
     }
@@ -108,28 +112,28 @@ impl Dqlite {
     /// Reads one request and sends its response.
     async fn exchange<R, W>(
         &self,
-        talk: &mut Talk<'_>,
+        handler: &mut RequestHandler<'_>,
         input: &mut Input<R>,
         output: &mut Output<W>,
-    ) -> Result<(), End>
+    ) -> Result<(), Disconnect>
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
         let message = input.message().await?;
-        let request = match Request::read(message.head, &message.body) {
+        let request = match Request::read(message.header, &message.body) {
             Ok(request) => request,
             Err(error) => return Ok(output.fail(&error.into()).await?),
         };
-        let answer = tokio::select! {
-            answer = talk.answer(request) => answer,
-            gone = input.gone() => return Err(End::Gone(gone)),
+        let response = tokio::select! {
+            response = handler.handle(request) => response,
+            wait_for_disconnect = input.wait_for_disconnect() => return Err(Disconnect::Closed(wait_for_disconnect)),
         };
         drop(message);
-        match answer {
-            Answer::Whole(answer) => output.send(&answer).await?,
-            Answer::Rows(parts, _share) => rows(input, output, parts).await?,
-            Answer::Dump(around, backup) => output.dump(around, backup).await?,
+        match response {
+            Response::Whole(response) => output.send(&response).await?,
+            Response::Rows(parts, _reservation) => send_rows(input, output, parts).await?,
+            Response::Dump(framing, backup) => output.dump(framing, backup).await?,
         }
         Ok(())
     }

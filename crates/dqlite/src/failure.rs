@@ -10,7 +10,7 @@
 //! | the cluster rolled back the transaction | 516 |
 //! | the message is invalid | 1005 |
 
-use crate::request::Unreadable;
+use crate::request::DecodeError;
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_hrana::HranaError;
 use sqlrep_service::{AdminError, End, SessionError};
@@ -52,10 +52,10 @@ impl Failure {
     }
 }
 
-impl From<Unreadable> for Failure {
-    fn from(error: Unreadable) -> Self {
+impl From<DecodeError> for Failure {
+    fn from(error: DecodeError) -> Self {
         let code = match error {
-            Unreadable::Schema { of_statement: true } => code::ERROR,
+            DecodeError::Schema { of_statement: true } => code::ERROR,
             _ => code::PARSE,
         };
         Self::new(code, error.to_string())
@@ -70,9 +70,9 @@ impl From<HranaError> for Failure {
                 let code = u64::try_from(error.code).unwrap_or(code::ERROR);
                 return Self::new(code, error.message);
             }
-            HranaError::Write(error) => of_write(&error),
-            HranaError::Read(error) => of_read(&error),
-            HranaError::Session(error) => of_session(&error),
+            HranaError::Write(error) => write_error_code(&error),
+            HranaError::Read(error) => read_error_code(&error),
+            HranaError::Session(error) => session_error_code(&error),
             HranaError::Request {
                 code: "RESPONSE_TOO_LARGE",
                 ..
@@ -94,7 +94,7 @@ impl From<AdminError> for Failure {
     }
 }
 
-fn of_write(error: &WriteError) -> u64 {
+fn write_error_code(error: &WriteError) -> u64 {
     match (error, error.retry()) {
         (WriteError::Conflict, _) => code::BUSY_SNAPSHOT,
         (WriteError::TooLarge { .. }, _) => code::TOO_BIG,
@@ -107,7 +107,7 @@ fn of_write(error: &WriteError) -> u64 {
     }
 }
 
-const fn of_read(error: &ReadError) -> u64 {
+const fn read_error_code(error: &ReadError) -> u64 {
     match error {
         ReadError::Overloaded | ReadError::Stale => code::BUSY,
         ReadError::Failed { .. } => code::IO,
@@ -116,11 +116,11 @@ const fn of_read(error: &ReadError) -> u64 {
     }
 }
 
-fn of_session(error: &SessionError) -> u64 {
+fn session_error_code(error: &SessionError) -> u64 {
     match error {
         SessionError::Ended(End::LeaderChanged | End::NodeStopped)
         | SessionError::Unreachable(_) => code::NOT_LEADER,
-        SessionError::Ended(End::Refused(error)) => of_write(error),
+        SessionError::Ended(End::Refused(error)) => write_error_code(error),
         SessionError::Ended(End::Unknown(_)) => code::LEADERSHIP_LOST,
         SessionError::Ended(End::Committed(_)) => code::ERROR,
         SessionError::ReadOnly => code::READ_ONLY,

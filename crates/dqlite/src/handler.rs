@@ -5,66 +5,66 @@ use crate::failure::{Failure, code};
 use crate::members::Leader;
 use crate::pragmas::Pragma;
 use crate::prepared::Prepared;
-use crate::request::{Request, Wants};
-use crate::response::{self, Counts, Parts};
+use crate::request::{Request, ResultKind};
+use crate::response::{self, Counts, RowMessages};
 use crate::{Dqlite, names};
 use sqlrep_env::Share;
-use sqlrep_hrana::{Column, Connection, Ran, parameters, statements};
+use sqlrep_hrana::{Column, Connection, StatementResult, parameters, statements};
 use sqlrep_service::Backup;
 use sqlrep_sql::{Value, tokens};
 use std::sync::atomic::Ordering;
 
 /// A response to send to the client.
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Whole(Vec<u8>),
     /// Rows, sent as a series of messages. Their memory stays reserved until all are sent.
-    Rows(Parts, Share),
+    Rows(RowMessages, Share),
     Dump(response::Dump, Backup),
 }
 
 /// Id of the connection's only database.
 const DATABASE: u64 = 0;
 
-pub(crate) struct Talk<'a> {
-    served: &'a Dqlite,
+pub(crate) struct RequestHandler<'a> {
+    dqlite: &'a Dqlite,
     sqlite: Connection<'a>,
     is_open: bool,
     /// Whether this node acts as the leader, because the real leader has no dqlite port.
-    stands_in: bool,
+    acts_as_leader: bool,
     prepared: Prepared,
     counts: Counts,
     /// The error of the last COMMIT, if it ended the transaction. Clients retry a COMMIT after
     /// `SQLITE_BUSY` and treat "no transaction is active" as success, so a retry must get the same
     /// error.
-    uncommitted: Option<Failure>,
+    failed_commit: Option<Failure>,
     /// The value of `PRAGMA query_only`.
     query_only: bool,
     /// Whether the client's protocol version has node ids, as dqlite 1.0 and later do.
-    knows_ids: bool,
+    has_node_ids: bool,
 }
 
-impl<'a> Talk<'a> {
-    pub(crate) fn new(served: &'a Dqlite, knows_ids: bool) -> Self {
+impl<'a> RequestHandler<'a> {
+    pub(crate) fn new(dqlite: &'a Dqlite, has_node_ids: bool) -> Self {
         Self {
-            served,
-            sqlite: served.sqlite.connect(true),
+            dqlite,
+            sqlite: dqlite.sqlite.connect(true),
             is_open: false,
-            stands_in: false,
+            acts_as_leader: false,
             prepared: Prepared::default(),
             counts: Counts::default(),
-            uncommitted: None,
+            failed_commit: None,
             query_only: false,
-            knows_ids,
+            has_node_ids,
         }
     }
 
-    pub(crate) async fn answer(&mut self, request: Request) -> Answer {
-        let answered = match request.needs_leader() && !self.serves(&request).await {
+    pub(crate) async fn handle(&mut self, request: Request) -> Response {
+        let result = match request.needs_leader() && !self.serves(&request).await {
             true => Err(Failure::not_leader()),
-            false => self.done(request).await,
+            false => self.dispatch(request).await,
         };
-        answered.unwrap_or_else(|failure| {
-            Answer::Whole(response::failure(failure.code, &failure.message))
+        result.unwrap_or_else(|failure| {
+            Response::Whole(response::failure(failure.code, &failure.message))
         })
     }
 
@@ -72,28 +72,28 @@ impl<'a> Talk<'a> {
     /// rolled back and its database is closed, because the client could never learn the
     /// transaction's outcome.
     async fn serves(&mut self, request: &Request) -> bool {
-        if self.served.leads() {
+        if self.dqlite.is_leader() {
             return true;
         }
-        if !self.stands_in && matches!(request, Request::Open { .. }) {
-            self.stands_in = matches!(self.served.leader().await, Leader::Here { .. });
+        if !self.acts_as_leader && matches!(request, Request::Open { .. }) {
+            self.acts_as_leader = matches!(self.dqlite.leader().await, Leader::Here { .. });
         }
-        if !self.stands_in && self.is_open {
+        if !self.acts_as_leader && self.is_open {
             self.sqlite.reset().await;
             self.is_open = false;
             self.prepared = Prepared::default();
         }
-        self.stands_in
+        self.acts_as_leader
     }
 
-    async fn done(&mut self, request: Request) -> Result<Answer, Failure> {
-        let served = self.served;
-        let answer = match request {
-            Request::Leader => match served.leader().await {
+    async fn dispatch(&mut self, request: Request) -> Result<Response, Failure> {
+        let dqlite = self.dqlite;
+        let response = match request {
+            Request::Leader => match dqlite.leader().await {
                 Leader::Here { id, address } | Leader::Elsewhere { id, address } => {
-                    response::server(Some((id, &address)), self.knows_ids)
+                    response::server(Some((id, &address)), self.has_node_ids)
                 }
-                Leader::Unknown => response::server(None, self.knows_ids),
+                Leader::Unknown => response::server(None, self.has_node_ids),
             },
             Request::Client => response::welcome(),
             Request::Open { name } => self.open(&name)?,
@@ -106,20 +106,20 @@ impl<'a> Talk<'a> {
                 database,
                 statement,
                 values,
-                wants,
+                result_kind,
             } => {
                 self.check(database)?;
                 let sql = self.prepared.get(statement)?;
-                return self.run(&sql, values, wants).await;
+                return self.run(&sql, values, result_kind).await;
             }
             Request::RunSql {
                 database,
                 sql,
                 values,
-                wants,
+                result_kind,
             } => {
                 self.check(database)?;
-                return self.run(&sql, values, wants).await;
+                return self.run(&sql, values, result_kind).await;
             }
             Request::Finalize {
                 database,
@@ -138,36 +138,36 @@ impl<'a> Talk<'a> {
                 return Err(Failure::new(code::ERROR, text));
             }
             Request::Assign { node, role } => {
-                served.assign(node, role).await?;
+                dqlite.assign(node, role).await?;
                 response::done()
             }
             Request::Remove { node } => {
-                served.remove(node).await?;
+                dqlite.remove(node).await?;
                 response::done()
             }
             Request::Transfer { node } => {
-                served.transfer(node).await?;
+                dqlite.transfer(node).await?;
                 response::done()
             }
             Request::Dump { name } => {
-                let (backup, bytes) = served.dump(&name).await?;
+                let (backup, bytes) = dqlite.dump(&name).await?;
                 let large = || {
                     Failure::new(
                         code::TOO_BIG,
                         "the database is too large for a dqlite dump message",
                     )
                 };
-                let around = response::dump(&name, bytes).ok_or_else(large)?;
-                return Ok(Answer::Dump(around, backup));
+                let framing = response::dump(&name, bytes).ok_or_else(large)?;
+                return Ok(Response::Dump(framing, backup));
             }
-            Request::Cluster { roles } => response::servers(&served.servers().await, roles),
-            Request::Describe => response::described(served.weight.load(Ordering::Relaxed)),
+            Request::Cluster { roles } => response::servers(&dqlite.servers().await, roles),
+            Request::Describe => response::metadata(dqlite.weight.load(Ordering::Relaxed)),
             Request::Weight(weight) => {
-                served.weight.store(weight, Ordering::Relaxed);
+                dqlite.weight.store(weight, Ordering::Relaxed);
                 response::done()
             }
         };
-        Ok(Answer::Whole(answer))
+        Ok(Response::Whole(response))
     }
 
     fn open(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
@@ -182,9 +182,9 @@ impl<'a> Talk<'a> {
             );
             return Err(Failure::new(code::ERROR, text));
         }
-        self.served.names.add(name);
+        self.dqlite.names.add(name);
         self.is_open = true;
-        Ok(response::opened())
+        Ok(response::database())
     }
 
     fn check(&self, database: u64) -> Result<(), Failure> {
@@ -202,7 +202,7 @@ impl<'a> Talk<'a> {
         self.check(database)?;
         let first = first(sql, takes_tail)?;
         self.sqlite.compile(first).await?;
-        let number = self.prepared.keep(first, &self.served.options)?;
+        let number = self.prepared.insert(first, &self.dqlite.options)?;
         let tail = first.as_ptr().addr() - sql.as_ptr().addr() + first.len();
         let tail = takes_tail.then_some(tail as u64);
         Ok(response::prepared(number, parameters(first) as u64, tail))
@@ -212,13 +212,13 @@ impl<'a> Talk<'a> {
         &mut self,
         sql: &str,
         values: Vec<Value>,
-        wants: Wants,
-    ) -> Result<Answer, Failure> {
-        if wants == Wants::Rows {
+        result_kind: ResultKind,
+    ) -> Result<Response, Failure> {
+        if result_kind == ResultKind::Rows {
             let only = first(sql, false)?;
             check_count(parameters(only), &values)?;
-            let ran = self.statement(only, values).await?;
-            return self.rows(ran);
+            let result = self.statement(only, values).await?;
+            return self.rows(result);
         }
         // Check the number of values first, so that a mismatch doesn't leave the statements half
         // executed.
@@ -226,53 +226,60 @@ impl<'a> Talk<'a> {
             check_count(statements(sql).map(parameters).sum(), &values)?;
         }
         let mut values = values.into_iter();
-        for one in statements(sql) {
-            let own = values.by_ref().take(parameters(one)).collect();
-            let ran = self.statement(one, own).await?;
-            if ran.counted.is_none() && !ran.rows.is_empty() {
+        for statement in statements(sql) {
+            let own = values.by_ref().take(parameters(statement)).collect();
+            let result = self.statement(statement, own).await?;
+            if result.counted.is_none() && !result.rows.is_empty() {
                 let text = "rows yielded when none expected for EXEC request";
                 return Err(Failure::new(code::ERROR, text));
             }
         }
-        Ok(Answer::Whole(response::result(self.counts)))
+        Ok(Response::Whole(response::result(self.counts)))
     }
 
-    async fn statement(&mut self, sql: &str, values: Vec<Value>) -> Result<Ran, Failure> {
+    async fn statement(
+        &mut self,
+        sql: &str,
+        values: Vec<Value>,
+    ) -> Result<StatementResult, Failure> {
         match Pragma::of(sql) {
             Pragma::Refused => return Err(Failure::new(code::AUTH, "not authorized")),
             Pragma::QueryOnly(Some(on)) => {
                 self.sqlite.set_read_only(on)?;
                 self.query_only = on;
-                return Ok(Ran::default());
+                return Ok(StatementResult::default());
             }
-            Pragma::QueryOnly(None) => return Ok(answered("query_only", self.query_only)),
+            Pragma::QueryOnly(None) => return Ok(pragma_result("query_only", self.query_only)),
             Pragma::Other => {}
         }
-        let ran = match (commits(sql), self.uncommitted.take()) {
+        let result = match (commits(sql), self.failed_commit.take()) {
             (true, Some(failure)) => Err(failure),
             _ => self.sqlite.run(sql, values).await.map_err(Failure::from),
         };
-        if let Err(failure) = &ran
+        if let Err(failure) = &result
             && commits(sql)
             && self.sqlite.is_autocommit()
         {
-            self.uncommitted = Some(failure.clone());
+            self.failed_commit = Some(failure.clone());
         }
-        let ran = ran?;
-        if let Some(counted) = ran.counted {
+        let result = result?;
+        if let Some(counted) = result.counted {
             self.counts.rows = counted.rows;
             self.counts.rowid = counted.rowid.unwrap_or(self.counts.rowid);
         }
-        Ok(ran)
+        Ok(result)
     }
 
-    fn rows(&self, ran: Ran) -> Result<Answer, Failure> {
-        let mut share = self.served.traffic.share();
-        if !share.grow(ran.bytes()) {
+    fn rows(&self, result: StatementResult) -> Result<Response, Failure> {
+        let mut reservation = self.dqlite.traffic.share();
+        if !reservation.grow(result.bytes()) {
             let text = "the statement was executed, but its rows were dropped: response memory limit reached";
             return Err(Failure::new(code::NO_MEMORY, text));
         }
-        Ok(Answer::Rows(Parts::new(ran.columns, ran.rows), share))
+        Ok(Response::Rows(
+            RowMessages::new(result.columns, result.rows),
+            reservation,
+        ))
     }
 }
 
@@ -296,8 +303,8 @@ fn commits(sql: &str) -> bool {
 }
 
 /// Returns the result of reading a boolean pragma.
-fn answered(pragma: &str, on: bool) -> Ran {
-    Ran {
+fn pragma_result(pragma: &str, on: bool) -> StatementResult {
+    StatementResult {
         columns: vec![Column {
             name: pragma.to_owned(),
             declared: None,

@@ -101,7 +101,7 @@ pub struct Dqlite {
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
     weight: AtomicU64,
     /// The last known dqlite address of each member.
-    known: members::Known,
+    addresses: members::AddressCache,
     traffic: Arc<Room>,
     options: Options,
 }
@@ -124,7 +124,7 @@ impl Dqlite {
             admin,
             names: Names::default(),
             weight: AtomicU64::new(0),
-            known: members::Known::default(),
+            addresses: members::AddressCache::default(),
             traffic: Room::new(options.traffic_bytes_max),
             options,
         }

@@ -14,10 +14,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 /// Timeout for querying a member's dqlite address.
-const ASKED_MAX: Duration = Duration::from_secs(1);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for a membership change.
-const CHANGE_MAX: Duration = Duration::from_secs(30);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// dqlite's roles for members that don't vote.
 const STAND_BY: u64 = 1;
@@ -25,27 +25,27 @@ const SPARE: u64 = 2;
 
 /// The last known address of each member, used when the member is unreachable.
 #[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<BTreeMap<NodeId, String>>);
+pub(crate) struct AddressCache(Mutex<BTreeMap<NodeId, String>>);
 
-impl Known {
-    fn told(&self, status: &Status, node: NodeId, address: Option<&String>) {
-        let mut known = self
+impl AddressCache {
+    fn update(&self, status: &Status, node: NodeId, address: Option<&String>) {
+        let mut addresses = self
             .0
             .lock()
             .expect("no code panics while holding this lock");
-        known.retain(|node, _| status.members.iter().any(|member| member.id == *node));
+        addresses.retain(|node, _| status.members.iter().any(|member| member.id == *node));
         match address {
-            Some(address) => known.insert(node, address.clone()),
-            None => known.remove(&node),
+            Some(address) => addresses.insert(node, address.clone()),
+            None => addresses.remove(&node),
         };
     }
 
     fn get(&self, node: NodeId) -> Option<String> {
-        let known = self
+        let addresses = self
             .0
             .lock()
             .expect("no code panics while holding this lock");
-        known.get(&node).cloned()
+        addresses.get(&node).cloned()
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) enum Leader {
 }
 
 impl Dqlite {
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.admin.role() == Role::Leader
     }
 
@@ -74,14 +74,18 @@ impl Dqlite {
     async fn address(&self, status: &Status, node: NodeId) -> Result<Option<String>, Failure> {
         match self
             .admin
-            .advertised_address(node, Self::NAME, ASKED_MAX)
+            .advertised_address(node, Self::NAME, ADDRESS_TIMEOUT)
             .await
         {
             Ok(address) => {
-                self.known.told(status, node, address.as_ref());
+                self.addresses.update(status, node, address.as_ref());
                 Ok(address)
             }
-            Err(error) => self.known.get(node).map(Some).ok_or_else(|| error.into()),
+            Err(error) => self
+                .addresses
+                .get(node)
+                .map(Some)
+                .ok_or_else(|| error.into()),
         }
     }
 
@@ -113,7 +117,7 @@ impl Dqlite {
     /// Returns all members with a known dqlite address.
     pub(crate) async fn servers(&self) -> Vec<Server> {
         let status = &self.admin.status();
-        let asked = status.members.iter().map(|member| async move {
+        let lookups = status.members.iter().map(|member| async move {
             let address = self.address(status, member.id).await.ok()??;
             Some(Server {
                 id: member.id.get(),
@@ -121,18 +125,18 @@ impl Dqlite {
                 role: if member.voter { VOTER } else { STAND_BY },
             })
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(lookups).await.into_iter().flatten().collect()
     }
 
     fn member(&self, node: u64) -> Result<NodeId, Failure> {
-        let known = |id: &NodeId| self.admin.status().members.iter().any(|one| one.id == *id);
+        let is_member = |id: &NodeId| self.admin.status().members.iter().any(|one| one.id == *id);
         let unknown = || {
             Failure::new(
                 code::ERROR,
                 format!("node {node} is not a member of the cluster"),
             )
         };
-        NodeId::new(node).filter(known).ok_or_else(unknown)
+        NodeId::new(node).filter(is_member).ok_or_else(unknown)
     }
 
     /// Assigns a role to a member. Both stand-by and spare map to a read replica, although a spare
@@ -144,12 +148,15 @@ impl Dqlite {
             return Err(Failure::new(code::ERROR, text));
         }
         let node = self.member(node)?;
-        Ok(self.admin.set_vote(node, role == VOTER, CHANGE_MAX).await?)
+        Ok(self
+            .admin
+            .set_vote(node, role == VOTER, MEMBERSHIP_TIMEOUT)
+            .await?)
     }
 
     pub(crate) async fn remove(&self, node: u64) -> Result<(), Failure> {
         let node = self.member(node)?;
-        Ok(self.admin.remove(node, CHANGE_MAX).await?)
+        Ok(self.admin.remove(node, MEMBERSHIP_TIMEOUT).await?)
     }
 
     /// Transfers leadership to `node`. If `node` is 0, the leader chooses its successor.
@@ -158,12 +165,12 @@ impl Dqlite {
             0 => None,
             node => Some(self.member(node)?),
         };
-        Ok(self.admin.step_down(node, CHANGE_MAX).await?)
+        Ok(self.admin.step_down(node, MEMBERSHIP_TIMEOUT).await?)
     }
 
     /// Returns this node's database as a SQLite file, and the file's size.
     pub(crate) async fn dump(&self, name: &str) -> Result<(Backup, u64), Failure> {
-        if name.len() > names::BYTES_MAX || !self.names.knows(name) {
+        if name.len() > names::BYTES_MAX || !self.names.is_known(name) {
             return Err(Failure::new(code::NO_DATABASE, "database does not exists"));
         }
         let options = BackupOptions {
@@ -172,7 +179,7 @@ impl Dqlite {
             vacuum: false,
             compress: false,
             local: true,
-            wait_max: CHANGE_MAX,
+            wait_max: MEMBERSHIP_TIMEOUT,
         };
         let failed = |error: FileError| Failure::new(code::IO, error.to_string());
         let backup = self.admin.backup(options).await.map_err(failed)?;

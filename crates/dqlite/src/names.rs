@@ -26,7 +26,7 @@ impl Names {
 
     /// Returns whether a client has opened `name`. Until the first name is opened, every name
     /// counts as known.
-    pub(crate) fn knows(&self, name: &str) -> bool {
+    pub(crate) fn is_known(&self, name: &str) -> bool {
         let names = self
             .0
             .lock()
@@ -42,10 +42,10 @@ mod tests {
     #[test]
     fn a_name_is_known_once_it_was_opened() {
         let names = Names::default();
-        assert!(names.knows("app"));
+        assert!(names.is_known("app"));
         names.add("app");
-        assert!(names.knows("app") && !names.knows("ap"));
+        assert!(names.is_known("app") && !names.is_known("ap"));
         (0..NAMES_MAX).for_each(|number| names.add(&number.to_string()));
-        assert!(names.knows("ap"));
+        assert!(names.is_known("ap"));
     }
 }

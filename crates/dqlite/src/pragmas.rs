@@ -3,7 +3,7 @@
 use sqlrep_sql::tokens;
 
 /// Pragmas that can be neither read nor set.
-const NEVER: [&str; 4] = [
+const FORBIDDEN: [&str; 4] = [
     "wal_checkpoint",
     "busy_timeout",
     "read_uncommitted",
@@ -11,7 +11,7 @@ const NEVER: [&str; 4] = [
 ];
 
 /// Pragmas that can be read but not set.
-const NOT_SET: [&str; 4] = [
+const READ_ONLY: [&str; 4] = [
     "journal_mode",
     "page_size",
     "wal_autocheckpoint",
@@ -47,7 +47,7 @@ impl Pragma {
         if is(&"query_only") {
             return Self::QueryOnly(sets.then(|| is_on(words.next().unwrap_or_default())));
         }
-        match NEVER.iter().any(is) || (NOT_SET.iter().any(is) && sets) {
+        match FORBIDDEN.iter().any(is) || (READ_ONLY.iter().any(is) && sets) {
             true => Self::Refused,
             false => Self::Other,
         }

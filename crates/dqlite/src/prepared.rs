@@ -13,23 +13,23 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Stores a statement and returns its id.
-    pub(crate) fn keep(&mut self, sql: &str, options: &Options) -> Result<u32, Failure> {
+    pub(crate) fn insert(&mut self, sql: &str, options: &Options) -> Result<u32, Failure> {
         let free = self.texts.iter().position(Option::is_none);
-        let place = free.unwrap_or(self.texts.len());
-        let (most, bytes_max) = (options.statements_max, options.statements_bytes_max);
-        if place >= most || self.bytes + sql.len() > bytes_max {
+        let slot = free.unwrap_or(self.texts.len());
+        let (limit, bytes_max) = (options.statements_max, options.statements_bytes_max);
+        if slot >= limit || self.bytes + sql.len() > bytes_max {
             let text = format!(
-                "prepared statement limit reached ({most} statements or {bytes_max} bytes per \
+                "prepared statement limit reached ({limit} statements or {bytes_max} bytes per \
                  connection); finalize unused statements"
             );
             return Err(Failure::new(code::NO_MEMORY, text));
         }
-        if place == self.texts.len() {
+        if slot == self.texts.len() {
             self.texts.push(None);
         }
-        self.texts[place] = Some(sql.into());
+        self.texts[slot] = Some(sql.into());
         self.bytes += sql.len();
-        Ok(u32::try_from(place).expect("the statement limit fits in 32 bits"))
+        Ok(u32::try_from(slot).expect("the statement limit fits in 32 bits"))
     }
 
     pub(crate) fn get(&self, number: u32) -> Result<Arc<str>, Failure> {
@@ -40,8 +40,8 @@ impl Prepared {
     }
 
     pub(crate) fn drop(&mut self, number: u32) -> Result<(), Failure> {
-        let place = usize::try_from(number).ok();
-        let text = place
+        let slot = usize::try_from(number).ok();
+        let text = slot
             .and_then(|at| self.texts.get_mut(at))
             .and_then(Option::take);
         self.bytes -= text.ok_or_else(unknown)?.len();
@@ -65,11 +65,11 @@ mod tests {
             ..Options::default()
         };
         let mut prepared = Prepared::default();
-        assert_eq!(prepared.keep("ab", &options), Ok(0));
-        assert_eq!(prepared.keep("cd", &options), Ok(1));
+        assert_eq!(prepared.insert("ab", &options), Ok(0));
+        assert_eq!(prepared.insert("cd", &options), Ok(1));
         assert!(
             prepared
-                .keep("e", &options)
+                .insert("e", &options)
                 .unwrap_err()
                 .message
                 .contains("finalize")
@@ -77,8 +77,8 @@ mod tests {
         assert_eq!(prepared.drop(0), Ok(()));
         assert_eq!(prepared.drop(0), Err(unknown()));
         assert_eq!(prepared.get(0), Err(unknown()));
-        assert!(prepared.keep("efg", &options).is_err());
-        assert_eq!(prepared.keep("ef", &options), Ok(0));
+        assert!(prepared.insert("efg", &options).is_err());
+        assert_eq!(prepared.insert("ef", &options), Ok(0));
         assert_eq!(prepared.get(1).as_deref(), Ok("cd"));
     }
 }

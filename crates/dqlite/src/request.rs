@@ -1,6 +1,6 @@
 //! Request types and their decoding.
 
-use crate::wire::{Counted, Fields, Head, Malformed};
+use crate::wire::{CountWidth, Fields, Header, Malformed};
 use sqlrep_sql::Value;
 
 /// A decoded request.
@@ -22,14 +22,14 @@ pub(crate) enum Request {
         database: u64,
         statement: u32,
         values: Vec<Value>,
-        wants: Wants,
+        result_kind: ResultKind,
     },
     /// `EXEC_SQL` or `QUERY_SQL`, which run SQL text.
     RunSql {
         database: u64,
         sql: String,
         values: Vec<Value>,
-        wants: Wants,
+        result_kind: ResultKind,
     },
     Finalize {
         database: u64,
@@ -59,14 +59,14 @@ pub(crate) enum Request {
 
 /// The kind of result that the client expects from a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wants {
+pub(crate) enum ResultKind {
     Counts,
     Rows,
 }
 
 /// An error from decoding a request. The connection remains usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum DecodeError {
     /// The request type is unknown or unsupported. This includes CONNECT, which dqlite nodes use to
     /// talk to each other.
     #[error("unrecognized request type")]
@@ -94,25 +94,25 @@ pub(crate) const VOTER: u64 = 0;
 
 impl Request {
     /// Decodes a request from its header and body.
-    pub(crate) fn read(head: Head, body: &[u8]) -> Result<Self, Unreadable> {
-        let of_statement = matches!(head.kind, PREPARE | EXEC | QUERY | EXEC_SQL | QUERY_SQL);
+    pub(crate) fn read(header: Header, body: &[u8]) -> Result<Self, DecodeError> {
+        let of_statement = matches!(header.kind, PREPARE | EXEC | QUERY | EXEC_SQL | QUERY_SQL);
         let newest = u8::from(of_statement);
-        if head.kind > 19 || matches!(head.kind, 2 | 11) {
-            return Err(Unreadable::Kind);
+        if header.kind > 19 || matches!(header.kind, 2 | 11) {
+            return Err(DecodeError::Kind);
         }
-        if head.schema > newest {
-            return Err(Unreadable::Schema { of_statement });
+        if header.schema > newest {
+            return Err(DecodeError::Schema { of_statement });
         }
-        let counted = match head.schema {
-            0 => Counted::Byte,
-            _ => Counted::Word,
+        let count_width = match header.schema {
+            0 => CountWidth::Byte,
+            _ => CountWidth::Word,
         };
-        let wants = match head.kind {
-            QUERY | QUERY_SQL => Wants::Rows,
-            _ => Wants::Counts,
+        let result_kind = match header.kind {
+            QUERY | QUERY_SQL => ResultKind::Rows,
+            _ => ResultKind::Counts,
         };
         let mut fields = Fields::new(body);
-        Ok(match head.kind {
+        Ok(match header.kind {
             0 => Self::Leader,
             1 => Self::Client,
             3 => Self::Open {
@@ -121,15 +121,15 @@ impl Request {
             PREPARE => Self::Prepare {
                 database: fields.word("database")?,
                 sql: fields.text("SQL")?.to_owned(),
-                takes_tail: head.schema > 0,
+                takes_tail: header.schema > 0,
             },
             EXEC | QUERY => {
                 let (database, statement) = fields.pair("statement")?;
                 Self::Run {
                     database: database.into(),
                     statement,
-                    values: fields.parameters(counted)?,
-                    wants,
+                    values: fields.parameters(count_width)?,
+                    result_kind,
                 }
             }
             7 => {
@@ -142,8 +142,8 @@ impl Request {
             EXEC_SQL | QUERY_SQL => Self::RunSql {
                 database: fields.word("database")?,
                 sql: fields.text("SQL")?.to_owned(),
-                values: fields.parameters(counted)?,
-                wants,
+                values: fields.parameters(count_width)?,
+                result_kind,
             },
             INTERRUPT => Self::Interrupt,
             12 => Self::Add,
@@ -193,10 +193,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn read(kind: u8, schema: u8, body: &[u8]) -> Result<Request, Unreadable> {
+    fn read(kind: u8, schema: u8, body: &[u8]) -> Result<Request, DecodeError> {
         let body_bytes = body.len() as u64;
         Request::read(
-            Head {
+            Header {
                 body_bytes,
                 kind,
                 schema,
@@ -215,7 +215,7 @@ mod tests {
             database: 0,
             sql: "X ?".to_owned(),
             values: vec![Value::Integer(7)],
-            wants: Wants::Rows,
+            result_kind: ResultKind::Rows,
         };
         assert_eq!(read(9, 0, insert), Ok(expected));
         let promote = 3_u64.to_le_bytes();
@@ -231,11 +231,11 @@ mod tests {
     #[test]
     fn unknown_types_and_schemas_are_rejected() {
         for kind in [2, 11, 20, 255] {
-            assert_eq!(read(kind, 0, &[0; 8]), Err(Unreadable::Kind), "{kind}");
+            assert_eq!(read(kind, 0, &[0; 8]), Err(DecodeError::Kind), "{kind}");
         }
         for (kind, schema, of_statement) in [(0, 1, false), (4, 2, true), (9, 9, true)] {
-            let refused = Err(Unreadable::Schema { of_statement });
-            assert_eq!(read(kind, schema, &[0; 8]), refused, "{kind}");
+            let expected = Err(DecodeError::Schema { of_statement });
+            assert_eq!(read(kind, schema, &[0; 8]), expected, "{kind}");
         }
     }
 

@@ -58,7 +58,7 @@ pub(crate) fn servers(servers: &[Server], roles: bool) -> Vec<u8> {
 }
 
 /// Encodes the response to OPEN. The database id is always 0.
-pub(crate) fn opened() -> Vec<u8> {
+pub(crate) fn database() -> Vec<u8> {
     words(4, 0, &[0])
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn done() -> Vec<u8> {
 }
 
 /// Encodes a node's failure domain and weight.
-pub(crate) fn described(weight: u64) -> Vec<u8> {
+pub(crate) fn metadata(weight: u64) -> Vec<u8> {
     words(10, 0, &[0, weight])
 }
 
@@ -118,27 +118,27 @@ pub(crate) fn dump(name: &str, bytes: u64) -> Option<Dump> {
     let mut second = Writer::new(9, 0);
     second.text(&format!("{name}-wal"));
     second.word(0);
-    let head = crate::wire::HEAD_BYTES;
-    let after = second.end().split_off(head);
+    let header = crate::wire::HEADER_BYTES;
+    let after = second.end().split_off(header);
     let mut before = first.end();
-    let own = (before.len() - head + after.len()) as u64;
-    let whole = crate::wire::Head {
+    let own = (before.len() - header + after.len()) as u64;
+    let whole = crate::wire::Header {
         body_bytes: own.checked_add(bytes)?,
         kind: 9,
         schema: 0,
     };
-    before[..head].copy_from_slice(&whole.written()?);
+    before[..header].copy_from_slice(&whole.encode()?);
     Some(Dump { before, after })
 }
 
 /// An iterator that encodes rows as a series of messages. Each message repeats the column names.
-pub(crate) struct Parts {
+pub(crate) struct RowMessages {
     columns: Vec<Column>,
     rows: std::iter::Peekable<std::vec::IntoIter<Vec<Value>>>,
     ended: bool,
 }
 
-impl Parts {
+impl RowMessages {
     pub(crate) fn new(columns: Vec<Column>, rows: Vec<Vec<Value>>) -> Self {
         Self {
             columns,
@@ -148,7 +148,7 @@ impl Parts {
     }
 }
 
-impl Iterator for Parts {
+impl Iterator for RowMessages {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(leader[..8], *b"\x03\0\0\0\x01\0\0\0");
         assert_eq!(leader[16..], *b"127.0.0.1:9301\0\0");
         let rows: Vec<_> =
-            Parts::new(vec![column("n", None)], vec![vec![Value::Integer(42)]]).collect();
+            RowMessages::new(vec![column("n", None)], vec![vec![Value::Integer(42)]]).collect();
         let expected = b"\x05\0\0\0\x07\0\0\0\x01\0\0\0\0\0\0\0n\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x2a\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff";
         assert_eq!(rows, [expected]);
     }
@@ -241,10 +241,10 @@ mod tests {
     #[test]
     fn long_result_is_split_into_nonempty_messages() {
         let row = || vec![Value::Text("x".repeat(PART_BYTES / 2))];
-        let parts = Parts::new(vec![column("x", None)], (0..5).map(|_| row()).collect());
+        let parts = RowMessages::new(vec![column("x", None)], (0..5).map(|_| row()).collect());
         let ends: Vec<u8> = parts.map(|part| part[part.len() - 1]).collect();
         assert_eq!(ends, [0xee, 0xee, 0xff]);
-        assert_eq!(Parts::new(vec![], vec![]).count(), 1);
+        assert_eq!(RowMessages::new(vec![], vec![]).count(), 1);
     }
 
     #[test]

@@ -31,9 +31,9 @@ impl Server {
     ///
     /// Panics if called outside a tokio runtime.
     #[must_use]
-    pub fn start(listener: TcpListener, served: Dqlite) -> Self {
+    pub fn start(listener: TcpListener, dqlite: Dqlite) -> Self {
         Self {
-            listener: Listener::start(listener, Arc::new(served)),
+            listener: Listener::start(listener, Arc::new(dqlite)),
         }
     }
 
@@ -72,13 +72,13 @@ impl ClientProtocol for Dqlite {
         self: Arc<Self>,
         stream: TcpStream,
         (): (),
-        draining: ShutdownSignal,
+        shutdown: ShutdownSignal,
     ) -> impl Future<Output = ()> + Send + 'static {
-        serve(stream, self, draining)
+        serve(stream, self, shutdown)
     }
 }
 
-async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: ShutdownSignal) {
+async fn serve(stream: TcpStream, dqlite: Arc<Dqlite>, mut shutdown: ShutdownSignal) {
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
         .with_interval(KEEPALIVE);
@@ -88,29 +88,29 @@ async fn serve(stream: TcpStream, served: Arc<Dqlite>, mut draining: ShutdownSig
     if let Err(error) = tuned {
         tracing::debug!(%error, "failed to set socket options on a dqlite connection");
     }
-    let ended = talk(stream, &served, draining.wait()).await;
+    let ended = negotiate_tls(stream, &dqlite, shutdown.wait()).await;
     if let Err(error) = ended {
         tracing::debug!(%error, "dqlite connection closed");
     }
 }
 
-async fn talk(
+async fn negotiate_tls(
     stream: TcpStream,
-    served: &Dqlite,
+    dqlite: &Dqlite,
     stopping: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let Some(tls) = &served.options.tls else {
-        return served.converse(stream, stopping).await;
+    let Some(tls) = &dqlite.options.tls else {
+        return dqlite.serve_connection(stream, stopping).await;
     };
-    let limit = served.options.stall_max;
+    let limit = dqlite.options.stall_max;
     let mut first = [0];
     timeout(limit, stream.peek(&mut first)).await??;
     if begins_tls(first[0]) {
         let stream = timeout(limit, tls.acceptor.accept(stream)).await??;
-        return Box::pin(served.converse(stream, stopping)).await;
+        return Box::pin(dqlite.serve_connection(stream, stopping)).await;
     }
     if tls.plain_too {
-        return served.converse(stream, stopping).await;
+        return dqlite.serve_connection(stream, stopping).await;
     }
     let text = "this port requires TLS; configure the client with a TLS dial function";
     stream.try_write(&response::failure(code::AUTH, text))?;

@@ -25,7 +25,7 @@ pub(crate) mod code {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the message is truncated in its {0} field")]
-    Cut(&'static str),
+    Truncated(&'static str),
     #[error("the {0} is not valid UTF-8")]
     Text(&'static str),
     #[error("invalid parameter type {0}: expected 1 to 5, 10 or 11")]
@@ -51,13 +51,16 @@ impl<'m> Fields<'m> {
     fn padded(&mut self, bytes: usize, what: &'static str) -> Result<&'m [u8], Malformed> {
         let whole = bytes.checked_next_multiple_of(WORD_BYTES);
         let taken = whole.and_then(|whole| self.left.split_at_checked(whole));
-        let (field, left) = taken.ok_or(Malformed::Cut(what))?;
+        let (field, left) = taken.ok_or(Malformed::Truncated(what))?;
         self.left = left;
         Ok(&field[..bytes])
     }
 
     pub(crate) fn word(&mut self, what: &'static str) -> Result<u64, Malformed> {
-        let (word, left) = self.left.split_first_chunk().ok_or(Malformed::Cut(what))?;
+        let (word, left) = self
+            .left
+            .split_first_chunk()
+            .ok_or(Malformed::Truncated(what))?;
         self.left = left;
         Ok(u64::from_le_bytes(*word))
     }
@@ -74,32 +77,32 @@ impl<'m> Fields<'m> {
 
     pub(crate) fn text(&mut self, what: &'static str) -> Result<&'m str, Malformed> {
         let end = self.left.iter().position(|byte| *byte == 0);
-        let bytes = end.ok_or(Malformed::Cut(what))?;
+        let bytes = end.ok_or(Malformed::Truncated(what))?;
         let text = self.padded(bytes + 1, what)?;
         std::str::from_utf8(&text[..bytes]).map_err(|_| Malformed::Text(what))
     }
 
     fn blob(&mut self, what: &'static str) -> Result<&'m [u8], Malformed> {
         let bytes = usize::try_from(self.word(what)?);
-        self.padded(bytes.map_err(|_| Malformed::Cut(what))?, what)
+        self.padded(bytes.map_err(|_| Malformed::Truncated(what))?, what)
     }
 
     /// Reads a statement's parameters, which are the last field of the message. An empty list is
     /// either absent or a word of zeros.
-    pub(crate) fn parameters(mut self, counted_by: Counted) -> Result<Vec<Value>, Malformed> {
+    pub(crate) fn parameters(mut self, count_width: CountWidth) -> Result<Vec<Value>, Malformed> {
         const WHAT: &str = "parameters";
         if self.is_empty() {
             return Ok(Vec::new());
         }
-        let width = counted_by.bytes();
+        let width = count_width.bytes();
         let mut digits = [0; 4];
-        digits[..width].copy_from_slice(self.left.get(..width).ok_or(Malformed::Cut(WHAT))?);
+        digits[..width].copy_from_slice(self.left.get(..width).ok_or(Malformed::Truncated(WHAT))?);
         let count = usize::try_from(u32::from_le_bytes(digits)).unwrap_or(usize::MAX);
         let header = self.padded(width.saturating_add(count), WHAT)?;
         let types = &header[width..];
         // Each value takes at least one word, so the message size bounds the allocation.
         if count > self.left.len() / WORD_BYTES {
-            return Err(Malformed::Cut(WHAT));
+            return Err(Malformed::Truncated(WHAT));
         }
         types.iter().map(|kind| self.value(*kind)).collect()
     }
@@ -123,13 +126,13 @@ impl<'m> Fields<'m> {
 
 /// The width of the parameter count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Counted {
+pub(crate) enum CountWidth {
     /// One byte, for up to 255 parameters.
     Byte,
     Word,
 }
 
-impl Counted {
+impl CountWidth {
     const fn bytes(self) -> usize {
         match self {
             Self::Byte => 1,
@@ -139,19 +142,19 @@ impl Counted {
 }
 
 /// Size of a message header.
-pub(crate) const HEAD_BYTES: usize = 8;
+pub(crate) const HEADER_BYTES: usize = 8;
 
 /// A message header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     /// Size of the message body.
     pub(crate) body_bytes: u64,
     pub(crate) kind: u8,
     pub(crate) schema: u8,
 }
 
-impl Head {
-    pub(crate) fn read(bytes: [u8; HEAD_BYTES]) -> Self {
+impl Header {
+    pub(crate) fn read(bytes: [u8; HEADER_BYTES]) -> Self {
         let [a, b, c, d, kind, schema, _, _] = bytes;
         Self {
             body_bytes: u64::from(u32::from_le_bytes([a, b, c, d])) * WORD_BYTES as u64,
@@ -161,7 +164,7 @@ impl Head {
     }
 
     /// Encodes the header. Returns `None` if the body is too large for the protocol.
-    pub(crate) fn written(self) -> Option<[u8; HEAD_BYTES]> {
+    pub(crate) fn encode(self) -> Option<[u8; HEADER_BYTES]> {
         let words = u32::try_from(self.body_bytes / WORD_BYTES as u64).ok()?;
         let [a, b, c, d] = words.to_le_bytes();
         Some([a, b, c, d, self.kind, self.schema, 0, 0])
@@ -181,7 +184,7 @@ impl Writer {
         Self {
             kind,
             schema,
-            bytes: vec![0; HEAD_BYTES],
+            bytes: vec![0; HEADER_BYTES],
         }
     }
 
@@ -224,15 +227,15 @@ impl Writer {
 
     /// Fills in the header and returns the complete message.
     pub(crate) fn end(mut self) -> Vec<u8> {
-        let head = Head {
-            body_bytes: (self.bytes.len() - HEAD_BYTES) as u64,
+        let header = Header {
+            body_bytes: (self.bytes.len() - HEADER_BYTES) as u64,
             kind: self.kind,
             schema: self.schema,
         };
-        let head = head
-            .written()
+        let header = header
+            .encode()
             .expect("a message in memory is smaller than 32 GiB");
-        self.bytes[..HEAD_BYTES].copy_from_slice(&head);
+        self.bytes[..HEADER_BYTES].copy_from_slice(&header);
         self.bytes
     }
 }
@@ -255,8 +258,8 @@ mod tests {
             let mut writer = Writer::new(0, 0);
             writer.text(text);
             let message = writer.end();
-            assert_eq!(message.len() - HEAD_BYTES, bytes);
-            assert_eq!(Fields::new(&message[HEAD_BYTES..]).text("text"), Ok(text));
+            assert_eq!(message.len() - HEADER_BYTES, bytes);
+            assert_eq!(Fields::new(&message[HEADER_BYTES..]).text("text"), Ok(text));
         }
     }
 
@@ -282,36 +285,39 @@ mod tests {
             Value::Integer(1),
         ];
         assert_eq!(
-            Fields::new(&short).parameters(Counted::Byte),
+            Fields::new(&short).parameters(CountWidth::Byte),
             Ok(expected.clone())
         );
-        assert_eq!(Fields::new(&long).parameters(Counted::Word), Ok(expected));
+        assert_eq!(
+            Fields::new(&long).parameters(CountWidth::Word),
+            Ok(expected)
+        );
         for none in [&[][..], &[0; 8]] {
-            assert_eq!(Fields::new(none).parameters(Counted::Byte), Ok(vec![]));
+            assert_eq!(Fields::new(none).parameters(CountWidth::Byte), Ok(vec![]));
         }
     }
 
     #[test]
     fn truncated_message_error_names_the_field() {
-        let cut = Err(Malformed::Cut("parameters"));
+        let cut = Err(Malformed::Truncated("parameters"));
         assert_eq!(
-            Fields::new(&[3, 1, 1, 1, 0, 0, 0, 0, 1]).parameters(Counted::Byte),
+            Fields::new(&[3, 1, 1, 1, 0, 0, 0, 0, 1]).parameters(CountWidth::Byte),
             cut
         );
-        assert_eq!(Fields::new(&[255; 8]).parameters(Counted::Word), cut);
+        assert_eq!(Fields::new(&[255; 8]).parameters(CountWidth::Word), cut);
         let mut long = vec![1, 4, 0, 0, 0, 0, 0, 0];
         long.extend([255; 8]);
         assert_eq!(
-            Fields::new(&long).parameters(Counted::Byte),
-            Err(Malformed::Cut("parameter"))
+            Fields::new(&long).parameters(CountWidth::Byte),
+            Err(Malformed::Truncated("parameter"))
         );
         assert_eq!(
             Fields::new(b"no end!!").text("name"),
-            Err(Malformed::Cut("name"))
+            Err(Malformed::Truncated("name"))
         );
         let unix_time = [1, 9, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(
-            Fields::new(&unix_time).parameters(Counted::Byte),
+            Fields::new(&unix_time).parameters(CountWidth::Byte),
             Err(Malformed::Type(9))
         );
     }
@@ -321,8 +327,8 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            for counted in [Counted::Byte, Counted::Word] {
-                if let Ok(values) = Fields::new(&bytes).parameters(counted) {
+            for count_width in [CountWidth::Byte, CountWidth::Word] {
+                if let Ok(values) = Fields::new(&bytes).parameters(count_width) {
                     prop_assert!(values.len() <= bytes.len());
                 }
             }
@@ -332,8 +338,8 @@ mod tests {
 
         #[test]
         fn header_round_trips(words in any::<u32>(), kind in any::<u8>(), schema in any::<u8>()) {
-            let head = Head { body_bytes: u64::from(words) * 8, kind, schema };
-            prop_assert_eq!(head.written().map(Head::read), Some(head));
+            let header = Header { body_bytes: u64::from(words) * 8, kind, schema };
+            prop_assert_eq!(header.encode().map(Header::read), Some(header));
         }
     }
 }

@@ -6,11 +6,11 @@
 //! can't conflict, and is safe to retry.
 
 use crate::HranaError;
-use crate::classify::{Kind, only};
-use crate::execute::{Sending, done};
+use crate::classify::{Kind, single_statement};
+use crate::execute::{OutgoingStatements, take_result};
 use crate::parameters;
 use crate::request::{BatchStep, Condition, Stmt};
-use crate::result::{Done, Step};
+use crate::result::{StatementOutput, StepResult};
 use crate::stream::Stream;
 use sqlrep_core::EntryId;
 use sqlrep_sql::{Begin, Outcome, Request, Shape, Statement, tokens};
@@ -20,7 +20,7 @@ use sqlrep_sql::{Begin, Outcome, Request, Shape, Statement, tokens};
 const TEXTS_BYTES_MAX: usize = 256 << 20;
 
 /// The transaction type, and the kinds of the statements between BEGIN and COMMIT.
-pub(super) struct Whole {
+pub(super) struct AtomicBatch {
     begin: Begin,
     kinds: Vec<Kind>,
 }
@@ -39,7 +39,7 @@ fn follows(condition: Option<&Condition>, before: usize) -> bool {
     }
 }
 
-fn unless(condition: Option<&Condition>, step: usize) -> bool {
+fn runs_on_failure_of(condition: Option<&Condition>, step: usize) -> bool {
     condition == Some(&Condition::Not(Box::new(Condition::Ok(step))))
 }
 
@@ -54,36 +54,36 @@ impl Stream<'_> {
 
     /// Recognizes a whole transaction that starts at step `at`. Returns `None` if the steps don't
     /// match the pattern and must run one at a time.
-    pub(super) fn whole(&self, steps: &[BatchStep], at: usize) -> Option<Whole> {
+    pub(super) fn match_atomic_batch(&self, steps: &[BatchStep], at: usize) -> Option<AtomicBatch> {
         let first = self.sql(&steps[at].stmt)?;
         let begins = tokens(first)
             .find(|token| *token != ";")?
             .eq_ignore_ascii_case("BEGIN");
-        if !begins || !self.is_autocommit() || !self.rest.temporary.is_empty() {
+        if !begins || !self.is_autocommit() || !self.state.temporary.is_empty() {
             return None;
         }
-        let Kind::Begin(begin) = Kind::of(only(first).ok()?) else {
+        let Kind::Begin(begin) = Kind::of(single_statement(first).ok()?) else {
             return None;
         };
         let mut kinds = Vec::new();
         let mut bytes = 0;
-        for (place, step) in steps.iter().enumerate().skip(at + 1) {
+        for (position, step) in steps.iter().enumerate().skip(at + 1) {
             let sql = self.sql(&step.stmt)?;
-            let kind = Kind::of(only(sql).ok()?);
+            let kind = Kind::of(single_statement(sql).ok()?);
             bytes += sql.len();
             if bytes > TEXTS_BYTES_MAX
-                || !follows(step.condition.as_ref(), place - 1)
+                || !follows(step.condition.as_ref(), position - 1)
                 || parameters::check(sql, &step.stmt).is_err()
             {
                 return None;
             }
             if kind == Kind::Commit {
-                let last = steps.get(place + 1)?;
+                let last = steps.get(position + 1)?;
                 let rolls_back = self
                     .sql(&last.stmt)
                     .is_some_and(|sql| Kind::of(sql) == Kind::Rollback);
-                let guarded = rolls_back && unless(last.condition.as_ref(), place);
-                return guarded.then_some(Whole { begin, kinds });
+                let guarded = rolls_back && runs_on_failure_of(last.condition.as_ref(), position);
+                return guarded.then_some(AtomicBatch { begin, kinds });
             }
             // SQLite allows a COMMIT with open savepoints, but a single request doesn't.
             if kind.is_control() || matches!(kind, Kind::Vacuum | Kind::Savepoint(_)) {
@@ -96,61 +96,63 @@ impl Stream<'_> {
 
     /// Runs the transaction as one request, and returns a result for each step from BEGIN to
     /// COMMIT.
-    pub(super) async fn run_whole(
+    pub(super) async fn run_atomic_batch(
         &mut self,
         steps: &mut [BatchStep],
         at: usize,
-        whole: Whole,
-    ) -> Vec<Step> {
-        let Whole { begin, kinds } = whole;
+        atomic: AtomicBatch,
+    ) -> Vec<StepResult> {
+        let AtomicBatch { begin, kinds } = atomic;
         let taken = &mut steps[at + 1..=at + kinds.len()];
         let mut wanted = Vec::with_capacity(kinds.len());
         let reads = begin == Begin::Read || !self.rights.write;
-        let mut sending = Sending::new(self.rest.foreign_keys.filter(|_| !reads));
+        let mut outgoing = OutgoingStatements::new(self.state.foreign_keys.filter(|_| !reads));
         for (step, kind) in taken.iter_mut().zip(&kinds) {
             let stmt = &mut step.stmt;
             wanted.push(stmt.want_rows);
             let sql = self.sql(stmt).unwrap_or_default().to_owned();
             let parameters = parameters::take(stmt);
-            sending.add(kind, Statement { sql, parameters });
+            outgoing.add(kind, Statement { sql, parameters });
         }
-        let mut gave = Vec::with_capacity(kinds.len() + 2);
-        (self.rest.undone, self.begin_failed) = (false, false);
-        let (outcomes, entry) = match self.send(&mut sending, reads, &kinds).await {
-            Ok(answered) => answered,
+        let mut results = Vec::with_capacity(kinds.len() + 2);
+        (self.state.undone, self.begin_failed) = (false, false);
+        let (outcomes, entry) = match self.send(&mut outgoing, reads, &kinds).await {
+            Ok(sent) => sent,
             Err(error) => {
-                gave.push(Step::Failed(error));
-                gave.resize(kinds.len() + 2, Step::Skipped);
-                self.rest.undone = true;
-                return gave;
+                results.push(StepResult::Failed(error));
+                results.resize(kinds.len() + 2, StepResult::Skipped);
+                self.state.undone = true;
+                return results;
             }
         };
-        gave.push(Step::Done(Box::default()));
-        let at = self.saw_entry(entry);
-        let mut outcomes = sending.strip(outcomes);
+        results.push(StepResult::Done(Box::default()));
+        let at = self.observe_entry(entry);
+        let mut outcomes = outgoing.strip(outcomes);
         for (kind, wanted) in kinds.iter().zip(wanted) {
-            let failed = match done(kind, &mut outcomes) {
-                Ok(done) => {
-                    gave.push(Step::of(self.fitting(Done { at, ..done }, wanted)));
+            let failed = match take_result(kind, &mut outcomes) {
+                Ok(output) => {
+                    results.push(StepResult::from_result(
+                        self.limit_rows(StatementOutput { at, ..output }, wanted),
+                    ));
                     continue;
                 }
                 Err(error) => error,
             };
-            gave.push(Step::Failed(failed));
-            gave.resize(kinds.len() + 2, Step::Skipped);
-            self.rest.undone = true;
-            return gave;
+            results.push(StepResult::Failed(failed));
+            results.resize(kinds.len() + 2, StepResult::Skipped);
+            self.state.undone = true;
+            return results;
         }
-        gave.push(Step::Done(Box::new(Done {
+        results.push(StepResult::Done(Box::new(StatementOutput {
             at,
-            ..Done::default()
+            ..StatementOutput::default()
         })));
-        gave
+        results
     }
 
     async fn send(
         &mut self,
-        sending: &mut Sending,
+        outgoing: &mut OutgoingStatements,
         reads: bool,
         kinds: &[Kind],
     ) -> Result<(Vec<Outcome>, Option<EntryId>), HranaError> {
@@ -158,14 +160,14 @@ impl Stream<'_> {
             return Ok((Vec::new(), None));
         }
         let request = Request {
-            statements: std::mem::take(&mut sending.statements),
+            statements: std::mem::take(&mut outgoing.statements),
             transaction: true,
             shape: Shape::Request,
             ..Request::default()
         };
-        let certainly = reads || kinds.iter().all(Kind::only_reads);
-        let certainly_not = kinds.iter().any(|kind| matches!(kind, Kind::Change(_)));
-        let answer = match self.reads(certainly, certainly_not, &request).await {
+        let is_read = reads || kinds.iter().all(Kind::only_reads);
+        let is_write = kinds.iter().any(|kind| matches!(kind, Kind::Change(_)));
+        let response = match self.reads(is_read, is_write, &request).await {
             true => {
                 self.hrana
                     .database
@@ -179,7 +181,7 @@ impl Stream<'_> {
                     .await?
             }
         };
-        Ok((answer.reply.outcomes, answer.entry))
+        Ok((response.reply.outcomes, response.entry))
     }
 }
 

@@ -3,17 +3,17 @@
 
 use crate::HranaError;
 use crate::request::{Batch, BatchStep, Condition};
-use crate::result::Step;
+use crate::result::StepResult;
 use crate::stream::Stream;
 
 impl Condition {
     /// Evaluates the condition against the results of the earlier steps. A skipped step counts as
     /// neither a success nor an error.
-    fn holds(&self, gave: &[Step], is_autocommit: bool) -> bool {
-        let holds = |one: &Self| one.holds(gave, is_autocommit);
+    fn holds(&self, results: &[StepResult], is_autocommit: bool) -> bool {
+        let holds = |one: &Self| one.holds(results, is_autocommit);
         match self {
-            Self::Ok(step) => matches!(gave.get(*step), Some(Step::Done(_))),
-            Self::Error(step) => matches!(gave.get(*step), Some(Step::Failed(_))),
+            Self::Ok(step) => matches!(results.get(*step), Some(StepResult::Done(_))),
+            Self::Error(step) => matches!(results.get(*step), Some(StepResult::Failed(_))),
             Self::Not(one) => !holds(one),
             Self::And(all) => all.iter().all(holds),
             Self::Or(all) => all.iter().any(holds),
@@ -22,11 +22,11 @@ impl Condition {
     }
 
     /// Returns whether the condition refers only to steps before `from`.
-    fn looks_back(&self, from: usize) -> bool {
+    fn precedes(&self, from: usize) -> bool {
         match self {
             Self::Ok(step) | Self::Error(step) => *step < from,
-            Self::Not(one) => one.looks_back(from),
-            Self::And(all) | Self::Or(all) => all.iter().all(|one| one.looks_back(from)),
+            Self::Not(one) => one.precedes(from),
+            Self::And(all) | Self::Or(all) => all.iter().all(|one| one.precedes(from)),
             Self::IsAutocommit => true,
         }
     }
@@ -35,7 +35,7 @@ impl Condition {
 fn check(steps: &[BatchStep]) -> Result<(), HranaError> {
     let bad = steps.iter().enumerate().position(|(at, step)| {
         let condition = step.condition.as_ref();
-        condition.is_some_and(|condition| !condition.looks_back(at))
+        condition.is_some_and(|condition| !condition.precedes(at))
     });
     match bad {
         None => Ok(()),
@@ -53,34 +53,34 @@ impl Stream<'_> {
     /// # Errors
     ///
     /// Returns [`HranaError::Protocol`] if the batch is invalid.
-    pub(crate) async fn batch(&mut self, batch: Batch) -> Result<Vec<Step>, HranaError> {
+    pub(crate) async fn batch(&mut self, batch: Batch) -> Result<Vec<StepResult>, HranaError> {
         let mut steps = batch.steps;
         check(&steps)?;
-        self.told(batch.replication_index);
-        let mut gave = Vec::with_capacity(steps.len());
-        while let Some(step) = steps.get_mut(gave.len()) {
+        self.observe_client_index(batch.replication_index);
+        let mut results = Vec::with_capacity(steps.len());
+        while let Some(step) = steps.get_mut(results.len()) {
             let condition = step.condition.as_ref();
-            if !condition.is_none_or(|condition| condition.holds(&gave, self.is_autocommit())) {
-                gave.push(Step::Skipped);
+            if !condition.is_none_or(|condition| condition.holds(&results, self.is_autocommit())) {
+                results.push(StepResult::Skipped);
                 self.advance(1);
                 continue;
             }
-            let at = gave.len();
-            if let Some(whole) = self.whole(&steps, at) {
-                gave.extend(self.run_whole(&mut steps, at, whole).await);
-                self.advance(gave.len() - at);
+            let at = results.len();
+            if let Some(atomic) = self.match_atomic_batch(&steps, at) {
+                results.extend(self.run_atomic_batch(&mut steps, at, atomic).await);
+                self.advance(results.len() - at);
                 continue;
             }
             let stmt = std::mem::take(&mut steps[at].stmt);
-            let ran = self.execute(stmt).await;
-            if let Err(error) = &ran
+            let result = self.execute(stmt).await;
+            if let Err(error) = &result
                 && error.is_fatal()
             {
                 return Err(error.clone());
             }
-            gave.push(Step::of(ran));
+            results.push(StepResult::from_result(result));
         }
-        Ok(gave)
+        Ok(results)
     }
 }
 
@@ -90,13 +90,13 @@ mod tests {
 
     #[test]
     fn conditions_are_evaluated_as_specified() {
-        let gave = [
-            Step::Done(Box::default()),
-            Step::Failed(HranaError::sqlite(1, "x")),
-            Step::Skipped,
+        let results = [
+            StepResult::Done(Box::default()),
+            StepResult::Failed(HranaError::sqlite(1, "x")),
+            StepResult::Skipped,
         ];
-        let ok = [0, 1, 2].map(|step| Condition::Ok(step).holds(&gave, true));
-        let error = [0, 1, 2].map(|step| Condition::Error(step).holds(&gave, true));
+        let ok = [0, 1, 2].map(|step| Condition::Ok(step).holds(&results, true));
+        let error = [0, 1, 2].map(|step| Condition::Error(step).holds(&results, true));
         assert_eq!((ok, error), ([true, false, false], [false, true, false]));
         for (condition, holds) in [
             (Condition::Not(Box::new(Condition::Ok(2))), true),
@@ -111,9 +111,9 @@ mod tests {
                 true,
             ),
         ] {
-            assert_eq!(condition.holds(&gave, false), holds, "{condition:?}");
+            assert_eq!(condition.holds(&results, false), holds, "{condition:?}");
         }
-        assert!(Condition::Not(Box::new(Condition::Ok(2))).looks_back(3));
-        assert!(!Condition::Or(vec![Condition::IsAutocommit, Condition::Error(3)]).looks_back(3));
+        assert!(Condition::Not(Box::new(Condition::Ok(2))).precedes(3));
+        assert!(!Condition::Or(vec![Condition::IsAutocommit, Condition::Error(3)]).precedes(3));
     }
 }

@@ -4,7 +4,7 @@
 //! A client that tampers with a baton affects only its own stream, because permissions are checked
 //! on every request.
 
-use crate::temp_tables::Temporary;
+use crate::temp_tables::TempTables;
 use crate::{HranaError, Limits};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,9 +15,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The state of a stream between two requests.
+///
+/// The field names here and in [`Transaction`] are part of the baton format, which nodes of
+/// different releases exchange through their clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Rest {
+pub(crate) struct BatonState {
     /// Stream id, which idempotency keys are derived from.
     pub(crate) name: (u64, u64),
     /// Number of requests so far, which makes each baton unique.
@@ -34,10 +37,10 @@ pub(crate) struct Rest {
     /// The stream's `PRAGMA foreign_keys` setting, if it differs from the cluster's.
     pub(crate) foreign_keys: Option<bool>,
     /// Stored SQL texts by `sql_id`.
-    pub(crate) texts: Texts,
+    pub(crate) texts: StoredSql,
     /// TEMP tables. Only persistent connections have them, and those don't use batons.
     #[serde(skip)]
-    pub(crate) temporary: Temporary,
+    pub(crate) temporary: TempTables,
 }
 
 /// An open transaction.
@@ -69,17 +72,17 @@ pub(crate) struct Transaction {
 /// SQL texts stored with `store_sql`. Clones share the strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<i32, String>", into = "BTreeMap<i32, String>")]
-pub(crate) struct Texts(BTreeMap<i32, Arc<str>>);
+pub(crate) struct StoredSql(BTreeMap<i32, Arc<str>>);
 
-impl From<BTreeMap<i32, String>> for Texts {
+impl From<BTreeMap<i32, String>> for StoredSql {
     fn from(texts: BTreeMap<i32, String>) -> Self {
         let texts = texts.into_iter().map(|(id, text)| (id, text.into()));
         Self(texts.collect())
     }
 }
 
-impl From<Texts> for BTreeMap<i32, String> {
-    fn from(texts: Texts) -> Self {
+impl From<StoredSql> for BTreeMap<i32, String> {
+    fn from(texts: StoredSql) -> Self {
         let texts = texts
             .0
             .into_iter()
@@ -88,7 +91,7 @@ impl From<Texts> for BTreeMap<i32, String> {
     }
 }
 
-impl Texts {
+impl StoredSql {
     pub(crate) fn get(&self, id: i32) -> Option<&str> {
         self.0.get(&id).map(|text| &**text)
     }
@@ -98,7 +101,12 @@ impl Texts {
     /// # Errors
     ///
     /// Fails if the id is in use or a limit would be exceeded.
-    pub(crate) fn keep(&mut self, id: i32, sql: String, limits: &Limits) -> Result<(), HranaError> {
+    pub(crate) fn store(
+        &mut self,
+        id: i32,
+        sql: String,
+        limits: &Limits,
+    ) -> Result<(), HranaError> {
         if self.0.contains_key(&id) {
             return Err(HranaError::protocol(
                 "SQL_ID_USED",
@@ -106,16 +114,16 @@ impl Texts {
             ));
         }
         if self.0.len() >= limits.texts_max {
-            let most = limits.texts_max;
+            let limit = limits.texts_max;
             return Err(HranaError::request(
                 "SQL_STORE_TOO_MANY",
-                format!("the limit of {most} stored SQL texts has been reached"),
+                format!("the limit of {limit} stored SQL texts has been reached"),
             ));
         }
         if self.bytes() + sql.len() > limits.texts_bytes_max {
-            let most = limits.texts_bytes_max;
+            let limit = limits.texts_bytes_max;
             let text = format!(
-                "the stored SQL texts would exceed the limit of {most} bytes; send this \
+                "the stored SQL texts would exceed the limit of {limit} bytes; send this \
                      statement in the sql field instead"
             );
             return Err(HranaError::request("SQL_STORE_TOO_LARGE", text));
@@ -133,7 +141,7 @@ impl Texts {
     }
 }
 
-impl Rest {
+impl BatonState {
     /// Encodes the state as a baton for the client.
     pub(crate) fn baton(&self) -> String {
         let json =
@@ -146,10 +154,10 @@ impl Rest {
     /// # Errors
     ///
     /// Fails if the baton is malformed.
-    pub(crate) fn of_baton(baton: &str) -> Result<Self, HranaError> {
+    pub(crate) fn from_baton(baton: &str) -> Result<Self, HranaError> {
         let json = URL_SAFE_NO_PAD.decode(baton).ok();
-        let rest = json.and_then(|json| serde_json::from_slice(&json).ok());
-        rest.ok_or_else(|| {
+        let state = json.and_then(|json| serde_json::from_slice(&json).ok());
+        state.ok_or_else(|| {
             HranaError::protocol(
                 "BATON_INVALID",
                 "invalid baton: it was not issued by this server",
@@ -186,12 +194,12 @@ mod tests {
     use proptest::prelude::*;
     use sqlrep_core::NodeId;
 
-    fn full() -> Rest {
-        let mut texts = Texts::default();
+    fn full() -> BatonState {
+        let mut texts = StoredSql::default();
         texts
-            .keep(-1, "SELECT 'é\0'".to_owned(), &Limits::default())
+            .store(-1, "SELECT 'é\0'".to_owned(), &Limits::default())
             .unwrap();
-        Rest {
+        BatonState {
             name: (u64::MAX, 1),
             turn: 7,
             transaction: Some(Transaction {
@@ -207,14 +215,14 @@ mod tests {
             seen: Some((ClusterId(u64::MAX), LogIndex(9))),
             foreign_keys: Some(false),
             texts,
-            temporary: Temporary::default(),
+            temporary: TempTables::default(),
         }
     }
 
     #[test]
     fn baton_round_trips() {
-        for rest in [Rest::default(), full()] {
-            assert_eq!(Rest::of_baton(&rest.baton()), Ok(rest));
+        for state in [BatonState::default(), full()] {
+            assert_eq!(BatonState::from_baton(&state.baton()), Ok(state));
         }
     }
 
@@ -225,17 +233,17 @@ mod tests {
             texts_bytes_max: 10,
             ..Limits::default()
         };
-        let mut texts = Texts::default();
-        let mut keep = |id, bytes| {
-            let kept = texts.keep(id, "x".repeat(bytes), &limits);
+        let mut texts = StoredSql::default();
+        let mut store = |id, bytes| {
+            let kept = texts.store(id, "x".repeat(bytes), &limits);
             kept.map_err(|error| error.code())
         };
-        assert_eq!(keep(0, 11), Err("SQL_STORE_TOO_LARGE"));
-        assert_eq!(keep(0, 10), Ok(()));
-        assert_eq!(keep(0, 0), Err("SQL_ID_USED"));
-        assert_eq!(keep(1, 1), Err("SQL_STORE_TOO_LARGE"));
-        assert_eq!(keep(1, 0), Ok(()));
-        assert_eq!(keep(2, 0), Err("SQL_STORE_TOO_MANY"));
+        assert_eq!(store(0, 11), Err("SQL_STORE_TOO_LARGE"));
+        assert_eq!(store(0, 10), Ok(()));
+        assert_eq!(store(0, 0), Err("SQL_ID_USED"));
+        assert_eq!(store(1, 1), Err("SQL_STORE_TOO_LARGE"));
+        assert_eq!(store(1, 0), Ok(()));
+        assert_eq!(store(2, 0), Err("SQL_STORE_TOO_MANY"));
         texts.close(0);
         assert_eq!((texts.get(0), texts.get(1)), (None, Some("")));
     }
@@ -245,11 +253,11 @@ mod tests {
 
         #[test]
         fn arbitrary_baton_does_not_panic(text in "\\PC{0,40}", at in 0_usize..200, with in "[A-Za-z0-9_-]") {
-            let _read = Rest::of_baton(&text);
+            let _read = BatonState::from_baton(&text);
             let mut baton = full().baton();
             let at = at % baton.len();
             baton.replace_range(at..=at, &with);
-            let _read = Rest::of_baton(&baton);
+            let _read = BatonState::from_baton(&baton);
         }
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Change {
 /// # Errors
 ///
 /// Fails if `sql` contains no statement or more than one.
-pub(crate) fn only(sql: &str) -> Result<&str, HranaError> {
+pub(crate) fn single_statement(sql: &str) -> Result<&str, HranaError> {
     // Fast path: without a semicolon there can't be a second statement.
     if !sql.contains(';') && tokens(sql).next().is_some() {
         return Ok(sql);
@@ -198,14 +198,14 @@ mod tests {
 
     #[test]
     fn sql_must_contain_exactly_one_statement() {
-        assert_eq!(only(" SELECT 1; -- x").ok(), Some(" SELECT 1;"));
+        assert_eq!(single_statement(" SELECT 1; -- x").ok(), Some(" SELECT 1;"));
         let trigger = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END;";
-        assert_eq!(only(trigger).ok(), Some(trigger));
+        assert_eq!(single_statement(trigger).ok(), Some(trigger));
         for (sql, code) in [
             ("; /* a */", "SQL_NO_STATEMENT"),
             ("SELECT 1; SELECT 2", "SQL_MANY_STATEMENTS"),
         ] {
-            assert_eq!(only(sql).unwrap_err().code(), code);
+            assert_eq!(single_statement(sql).unwrap_err().code(), code);
         }
     }
 
@@ -214,7 +214,7 @@ mod tests {
 
         #[test]
         fn arbitrary_sql_does_not_panic(sql in "(BEGIN|;|WITH|PRAGMA|ROLLBACK|TO|SAVEPOINT|=|\\(|\\)| |'|\"|\\PC){0,12}") {
-            let _one = only(&sql);
+            let _one = single_statement(&sql);
             let _kind = Kind::of(&sql);
         }
     }

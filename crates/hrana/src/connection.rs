@@ -14,16 +14,16 @@ pub struct Connection<'a> {
 
 /// The result of one statement.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Ran {
+pub struct StatementResult {
     /// Result columns. Empty if the statement doesn't return rows.
     pub columns: Vec<Column>,
     /// Result rows, each with one value per column.
     pub rows: Vec<Vec<Value>>,
     /// Change counts. `None` unless the statement is an INSERT, REPLACE, UPDATE or DELETE.
-    pub counted: Option<Counted>,
+    pub counted: Option<ChangeCounts>,
 }
 
-impl Ran {
+impl StatementResult {
     /// Returns the size of the rows in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -34,7 +34,7 @@ impl Ran {
 
 /// The change counts of a statement that modifies rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counted {
+pub struct ChangeCounts {
     /// Rowid of the last inserted row.
     pub rowid: Option<i64>,
     /// Number of rows changed.
@@ -58,7 +58,7 @@ impl Hrana {
     /// `PRAGMA foreign_keys`.
     #[must_use]
     pub fn connect(&self, foreign_keys: bool) -> Connection<'_> {
-        let mut stream = Stream::staying(self, Rights { write: true });
+        let mut stream = Stream::persistent(self, Rights { write: true });
         stream.set_foreign_keys(foreign_keys);
         Connection { stream }
     }
@@ -70,8 +70,12 @@ impl Connection<'_> {
     /// # Errors
     ///
     /// Returns the statement's error. The connection remains usable.
-    pub async fn run(&mut self, sql: &str, mut values: Vec<Value>) -> Result<Ran, HranaError> {
-        self.stream.room = self.stream.hrana.limits.rows_bytes_max;
+    pub async fn run(
+        &mut self,
+        sql: &str,
+        mut values: Vec<Value>,
+    ) -> Result<StatementResult, HranaError> {
+        self.stream.row_budget = self.stream.hrana.limits.rows_bytes_max;
         self.stream.begin_failed = false;
         values.resize(parameters(sql).max(values.len()), Value::Null);
         let kind = Kind::of(sql);
@@ -79,15 +83,15 @@ impl Connection<'_> {
             sql: sql.to_owned(),
             parameters: values.into_iter().map(Parameter::Positional).collect(),
         };
-        let done = self.stream.run(&kind, statement).await?;
-        let done = self.stream.fitting(done, None)?;
-        let counted = matches!(kind, Kind::Change(_)).then_some(Counted {
-            rowid: done.rowid,
-            rows: done.affected,
+        let output = self.stream.run(&kind, statement).await?;
+        let output = self.stream.limit_rows(output, None)?;
+        let counted = matches!(kind, Kind::Change(_)).then_some(ChangeCounts {
+            rowid: output.rowid,
+            rows: output.affected,
         });
-        Ok(Ran {
-            columns: done.columns,
-            rows: done.rows,
+        Ok(StatementResult {
+            columns: output.columns,
+            rows: output.rows,
             counted,
         })
     }
@@ -129,6 +133,6 @@ impl Connection<'_> {
             let ended = self.stream.roll_back().await;
             tracing::debug!(?ended, "connection reset; rolled back its open transaction");
         }
-        self.stream.rest.temporary = crate::temp_tables::Temporary::default();
+        self.stream.state.temporary = crate::temp_tables::TempTables::default();
     }
 }

@@ -11,10 +11,10 @@
 //! | others | no columns; EXPLAIN checks that the statement compiles |
 
 use crate::HranaError;
-use crate::classify::{Change, Kind, only};
-use crate::execute::done;
+use crate::classify::{Change, Kind, single_statement};
+use crate::execute::take_result;
 use crate::parameters::names;
-use crate::result::{Column, Description, Done};
+use crate::result::{Column, Description, StatementOutput};
 use crate::stream::Stream;
 use sqlrep_sql::{Parameter, Request, Shape, Statement, Value, tokens};
 
@@ -25,10 +25,10 @@ impl Stream<'_> {
     ///
     /// Fails if the statement doesn't compile.
     pub(crate) async fn describe(&mut self, sql: &str) -> Result<Description, HranaError> {
-        let sql = only(sql)?.trim_end_matches(';');
+        let sql = single_statement(sql)?.trim_end_matches(';');
         let kind = Kind::of(sql);
         let parameters = names(sql);
-        let asked = match &kind {
+        let query = match &kind {
             Kind::Select => Some(format!("SELECT * FROM (\n{sql}\n) LIMIT 0")),
             Kind::Explain | Kind::Pragma { sets: false } | Kind::ForeignKeys(None) => {
                 Some(sql.to_owned())
@@ -37,13 +37,13 @@ impl Stream<'_> {
             _ => None,
         };
         let nulls = vec![Parameter::Positional(Value::Null); parameters.len()];
-        let columns = match asked {
-            Some(asked) => self.look(asked, nulls).await?.columns,
+        let columns = match query {
+            Some(query) => self.probe(query, nulls).await?.columns,
             None => Vec::new(),
         };
         let columns = match &kind {
-            Kind::Select => plain(columns),
-            Kind::Change(Change { returns: true, .. }) => self.returned(sql).await?,
+            Kind::Select => restore_duplicate_names(columns),
+            Kind::Change(Change { returns: true, .. }) => self.returning_columns(sql).await?,
             Kind::Change(_) | Kind::Other => Vec::new(),
             _ => columns,
         };
@@ -57,41 +57,47 @@ impl Stream<'_> {
     }
 
     /// Runs a read-only probe query.
-    async fn look(&mut self, sql: String, parameters: Vec<Parameter>) -> Result<Done, HranaError> {
+    async fn probe(
+        &mut self,
+        sql: String,
+        parameters: Vec<Parameter>,
+    ) -> Result<StatementOutput, HranaError> {
         let statement = Statement { sql, parameters };
         if !self.is_autocommit() {
             // A `describe` has no position in its request, and so no call number.
-            return self.within_numbered(&Kind::Explain, statement, None).await;
+            return self.run_numbered(&Kind::Explain, statement, None).await;
         }
         if self.has_temporary() {
-            return self.apart(&Kind::Explain, statement).await;
+            return self
+                .run_in_implicit_transaction(&Kind::Explain, statement)
+                .await;
         }
         let request = Request {
             statements: vec![statement],
             shape: Shape::Request,
             ..Request::default()
         };
-        let answer = self
+        let response = self
             .hrana
             .database
             .query(request, self.query_options())
             .await?;
-        done(&Kind::Explain, &mut answer.reply.outcomes.into_iter())
+        take_result(&Kind::Explain, &mut response.reply.outcomes.into_iter())
     }
 
     /// Returns the columns of a RETURNING clause. The clause can refer only to the modified table,
     /// so a SELECT on that table has the same columns.
-    async fn returned(&mut self, sql: &str) -> Result<Vec<Column>, HranaError> {
-        let Some(query) = returning(sql) else {
+    async fn returning_columns(&mut self, sql: &str) -> Result<Vec<Column>, HranaError> {
+        let Some(query) = returning_query(sql) else {
             return Ok(Vec::new());
         };
         let nulls = vec![Parameter::Positional(Value::Null); names(&query).len()];
-        self.look(query, nulls).await.map(|done| done.columns)
+        self.probe(query, nulls).await.map(|output| output.columns)
     }
 }
 
 /// Restores duplicate column names. In a subquery, SQLite renames a second column `a` to `a:1`.
-fn plain(mut columns: Vec<Column>) -> Vec<Column> {
+fn restore_duplicate_names(mut columns: Vec<Column>) -> Vec<Column> {
     for at in 1..columns.len() {
         let (before, rest) = columns.split_at_mut(at);
         if let Some((name, digits)) = rest[0].name.rsplit_once(':')
@@ -105,17 +111,17 @@ fn plain(mut columns: Vec<Column>) -> Vec<Column> {
 }
 
 /// Builds a SELECT with the same columns as the statement's RETURNING clause.
-fn returning(sql: &str) -> Option<String> {
+fn returning_query(sql: &str) -> Option<String> {
     let all: Vec<&str> = tokens(sql).collect();
     let is = |token: &&str, word: &str| token.eq_ignore_ascii_case(word);
     let at = |word: &str| all.iter().position(|token| is(token, word));
-    let behind = |word: &str| at(word).map(|place| place + 1);
-    let columns = behind("RETURNING")?;
+    let after = |word: &str| at(word).map(|position| position + 1);
+    let columns = after("RETURNING")?;
     let mut table = match at("INSERT").or_else(|| at("REPLACE")) {
-        Some(_) => behind("INTO")?,
-        None => match behind("UPDATE") {
-            Some(place) => place,
-            None => behind("DELETE")? + 1,
+        Some(_) => after("INTO")?,
+        None => match after("UPDATE") {
+            Some(position) => position,
+            None => after("DELETE")? + 1,
         },
     };
     // Skip a conflict clause, as in UPDATE OR REPLACE.
@@ -161,7 +167,7 @@ mod tests {
                 "SELECT rowid\nFROM t LIMIT 0",
             ),
         ] {
-            assert_eq!(returning(sql).as_deref(), Some(query), "{sql}");
+            assert_eq!(returning_query(sql).as_deref(), Some(query), "{sql}");
         }
     }
 
@@ -171,8 +177,9 @@ mod tests {
             name: name.to_owned(),
             declared: None,
         };
-        let told = plain(["a", "a:1", "b:1", "a:2", "x:y"].map(column).to_vec());
-        let names: Vec<&str> = told.iter().map(|column| &*column.name).collect();
+        let restored =
+            restore_duplicate_names(["a", "a:1", "b:1", "a:2", "x:y"].map(column).to_vec());
+        let names: Vec<&str> = restored.iter().map(|column| &*column.name).collect();
         assert_eq!(names, ["a", "a", "b:1", "a", "x:y"]);
     }
 
@@ -181,7 +188,7 @@ mod tests {
 
         #[test]
         fn arbitrary_sql_does_not_panic(sql in "(INSERT|INTO|UPDATE|DELETE|FROM|OR|AS|\\.|RETURNING| |a|\\PC){0,16}") {
-            let _query = returning(&sql);
+            let _query = returning_query(&sql);
         }
     }
 }

@@ -104,13 +104,13 @@ impl HranaError {
         matches!(self, Self::Protocol { .. })
     }
 
-    fn known(&self) -> Code {
+    fn error_code(&self) -> Code {
         match self {
             Self::Sql(error) => Code::Sqlite(error.code),
-            Self::Write(error) => of_write(error),
+            Self::Write(error) => write_error_code(error),
             Self::Read(ReadError::OtherCluster { .. }) => Code::Word("REPLICATION_INDEX_INVALID"),
             Self::Read(_) => Code::Sqlite(BUSY),
-            Self::Session(error) => of_session(error),
+            Self::Session(error) => session_error_code(error),
             Self::Request { code, .. } | Self::Protocol { code, .. } => Code::Word(code),
         }
     }
@@ -119,7 +119,7 @@ impl HranaError {
     /// error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
-        match self.known() {
+        match self.error_code() {
             Code::Sqlite(code) => codes::primary(code),
             Code::Word(word) => word,
         }
@@ -129,14 +129,14 @@ impl HranaError {
     /// SQLite equivalent.
     #[must_use]
     pub fn extended_code(&self) -> Option<(i32, &'static str)> {
-        match self.known() {
+        match self.error_code() {
             Code::Sqlite(code) => Some((code, codes::extended(code))),
             Code::Word(_) => None,
         }
     }
 }
 
-fn of_write(error: &WriteError) -> Code {
+fn write_error_code(error: &WriteError) -> Code {
     match (error, error.retry()) {
         (WriteError::Conflict, _) => Code::Sqlite(codes::BUSY_SNAPSHOT),
         (WriteError::TooLarge { .. }, _) => Code::Sqlite(TOOBIG),
@@ -149,10 +149,10 @@ fn of_write(error: &WriteError) -> Code {
     }
 }
 
-fn of_session(error: &SessionError) -> Code {
+fn session_error_code(error: &SessionError) -> Code {
     match error {
         SessionError::Ended(End::Idle | End::Total) => Code::Word("TRANSACTION_TIMEOUT"),
-        SessionError::Ended(End::Refused(error)) => of_write(error),
+        SessionError::Ended(End::Refused(error)) => write_error_code(error),
         SessionError::Ended(End::Unknown(_)) => Code::Word("OUTCOME_UNKNOWN"),
         SessionError::Ended(End::Committed(_)) => Code::Word("TRANSACTION_COMMITTED"),
         SessionError::ReplyNotKept => Code::Word("REPLY_NOT_KEPT"),
@@ -223,8 +223,8 @@ mod tests {
                 None,
             ),
         ] {
-            let told = error.extended_code().map(|(_, name)| name);
-            assert_eq!((error.code(), told), (code, extended), "{error:?}");
+            let extended_name = error.extended_code().map(|(_, name)| name);
+            assert_eq!((error.code(), extended_name), (code, extended), "{error:?}");
         }
     }
 }

@@ -10,10 +10,10 @@
 //! The HTTP server must send the content type unchanged, without adding a charset, because clients
 //! compare the whole header.
 
-use crate::baton::Rest;
-use crate::request::{Asked, Batch, Kind, Pipeline, Single, read};
+use crate::baton::BatonState;
+use crate::request::{Batch, PipelineBody, RequestKind, SingleBody, StreamRequest, read};
 use crate::stream::Stream;
-use crate::websocket::unknown;
+use crate::websocket::auth_error;
 use crate::{Hrana, HranaError, Rights, offload, render};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -34,7 +34,7 @@ const JSON: &str = "application/json";
 
 /// A response for the HTTP server to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     /// HTTP status code. A failed statement in a pipeline or batch is a normal result, with status 200.
     pub status: u16,
     /// Value of the `Content-Type` header.
@@ -43,36 +43,36 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the 401 response for a client whose token is invalid or lacks read permission.
     #[must_use]
-    pub fn unknown() -> Self {
+    pub fn unauthorized() -> Self {
         Self {
             status: 401,
             content_type: JSON,
-            body: render::refusal(&unknown()).into(),
+            body: render::error_body(&auth_error()).into(),
         }
     }
 
     /// Returns the response for a request that was rejected before execution, for example because
     /// it is too large. Clients display `message`.
     #[must_use]
-    pub fn refused(status: u16, code: &'static str, message: &str) -> Self {
+    pub fn rejected(status: u16, code: &'static str, message: &str) -> Self {
         Self {
             status,
             content_type: JSON,
-            body: render::refusal(&HranaError::protocol(code, message)).into(),
+            body: render::error_body(&HranaError::protocol(code, message)).into(),
         }
     }
 }
 
 /// Ends the stream's current request and renders the response with the next baton.
-async fn ended(
+async fn finish_request(
     stream: Stream<'_>,
     write: impl FnOnce(Option<&str>) -> Vec<u8> + Send + 'static,
 ) -> Bytes {
     let bytes = stream.row_bytes();
-    let baton = stream.leave().map(|rest| rest.baton());
+    let baton = stream.into_state().map(|state| state.baton());
     offload(bytes, move || write(baton.as_deref())).await.into()
 }
 
@@ -85,29 +85,29 @@ fn halves(number: u128) -> (u64, u64) {
 impl Hrana {
     /// Handles a request to one of [`PATHS`]. `key` is the request's `Idempotency-Key` header, if
     /// any.
-    pub async fn answer(
+    pub async fn handle_http(
         &self,
         path: &str,
         body: &[u8],
         key: Option<&str>,
         rights: Rights,
-    ) -> Answer {
-        let answered = match path {
+    ) -> HttpResponse {
+        let result = match path {
             "/v1/execute" | "/v1/batch" => self.single(path, body, key, rights).await,
             "/v2/pipeline" | "/v3/pipeline" => self.pipeline(body, key, rights).await,
             "/v3/cursor" => self.cursor(body, key, rights).await,
             _ => Ok(Bytes::from_static(b"{\"protocol\":\"hrana\"}")),
         };
-        let (status, body) = match answered {
+        let (status, body) = match result {
             Ok(body) => (200, body),
-            Err(error) => (400, render::refusal(&error).into()),
+            Err(error) => (400, render::error_body(&error).into()),
         };
         let content_type = if path == "/v3/cursor" && status == 200 {
             "text/plain"
         } else {
             JSON
         };
-        Answer {
+        HttpResponse {
             status,
             content_type,
             body,
@@ -115,15 +115,19 @@ impl Hrana {
     }
 
     /// Restores a stream's state from its baton, or creates the state of a new stream.
-    fn rest(&self, baton: Option<&str>, key: Option<&str>) -> Result<Rest, HranaError> {
+    fn restore_state(
+        &self,
+        baton: Option<&str>,
+        key: Option<&str>,
+    ) -> Result<BatonState, HranaError> {
         let name = match (baton, key) {
-            (Some(baton), _) => return Rest::of_baton(baton),
+            (Some(baton), _) => return BatonState::from_baton(baton),
             (None, Some(key)) => halves(xxh3_128(key.as_bytes())),
             (None, None) => (self.entropy.next(), self.entropy.next()),
         };
-        Ok(Rest {
+        Ok(BatonState {
             name,
-            ..Rest::default()
+            ..BatonState::default()
         })
     }
 
@@ -135,8 +139,13 @@ impl Hrana {
         key: Option<&str>,
         rights: Rights,
     ) -> Result<Stream<'a>, HranaError> {
-        let rest = self.rest(baton, key)?;
-        Ok(Stream::new(self, rights, rest, baton.or(key).map(|_| body)))
+        let state = self.restore_state(baton, key)?;
+        Ok(Stream::new(
+            self,
+            rights,
+            state,
+            baton.or(key).map(|_| body),
+        ))
     }
 
     async fn pipeline(
@@ -145,22 +154,22 @@ impl Hrana {
         key: Option<&str>,
         rights: Rights,
     ) -> Result<Bytes, HranaError> {
-        let asked: Pipeline = read(body, self.limits.items_max)?;
-        let mut stream = self.stream(body, asked.baton.as_deref(), key, rights)?;
-        let mut results = Vec::with_capacity(asked.requests.len());
-        for request in asked.requests {
+        let parsed: PipelineBody = read(body, self.limits.items_max)?;
+        let mut stream = self.stream(body, parsed.baton.as_deref(), key, rights)?;
+        let mut results = Vec::with_capacity(parsed.requests.len());
+        for request in parsed.requests {
             let kind = request.kind.word();
-            let gave = stream.answer(request).await;
-            if let Err(error) = &gave
+            let result = stream.handle(request).await;
+            if let Err(error) = &result
                 && error.is_fatal()
             {
                 // Clients read a baton only from a 200 response, so the stream can't be resumed.
                 stream.close().await;
                 return Err(error.clone());
             }
-            results.push((kind, gave));
+            results.push((kind, result));
         }
-        Ok(ended(stream, move |baton| render::pipeline(&results, baton)).await)
+        Ok(finish_request(stream, move |baton| render::pipeline(&results, baton)).await)
     }
 
     async fn cursor(
@@ -169,9 +178,9 @@ impl Hrana {
         key: Option<&str>,
         rights: Rights,
     ) -> Result<Bytes, HranaError> {
-        let asked: Single = read(body, self.limits.items_max)?;
-        let batch = asked.batch.ok_or_else(|| lacks("batch"))?;
-        let mut stream = self.stream(body, asked.baton.as_deref(), key, rights)?;
+        let parsed: SingleBody = read(body, self.limits.items_max)?;
+        let batch = parsed.batch.ok_or_else(|| missing_field("batch"))?;
+        let mut stream = self.stream(body, parsed.baton.as_deref(), key, rights)?;
         let steps = match stream.batch(batch).await {
             Ok(steps) => steps,
             Err(error) => {
@@ -179,7 +188,7 @@ impl Hrana {
                 return Err(error);
             }
         };
-        Ok(ended(stream, move |baton| render::cursor(&steps, baton)).await)
+        Ok(finish_request(stream, move |baton| render::cursor(&steps, baton)).await)
     }
 
     /// Handles a version 1 request, which runs on a single-use stream.
@@ -190,36 +199,36 @@ impl Hrana {
         key: Option<&str>,
         rights: Rights,
     ) -> Result<Bytes, HranaError> {
-        let asked: Single = read(body, self.limits.items_max)?;
-        let request = match (path, asked.stmt, asked.batch) {
-            ("/v1/execute", Some(stmt), _) => Asked {
-                kind: Kind::Execute,
+        let parsed: SingleBody = read(body, self.limits.items_max)?;
+        let request = match (path, parsed.stmt, parsed.batch) {
+            ("/v1/execute", Some(stmt), _) => StreamRequest {
+                kind: RequestKind::Execute,
                 stmt: Some(stmt),
                 batch: None,
                 sql: None,
                 sql_id: None,
             },
-            ("/v1/execute", None, _) => return Err(lacks("stmt")),
-            (_, _, batch) => of_batch(batch.ok_or_else(|| lacks("batch"))?),
+            ("/v1/execute", None, _) => return Err(missing_field("stmt")),
+            (_, _, batch) => batch_request(batch.ok_or_else(|| missing_field("batch"))?),
         };
         let mut stream = self.stream(body, None, key, rights)?;
-        let gave = stream.answer(request).await?;
+        let result = stream.handle(request).await?;
         stream.close().await;
-        let body = offload(stream.row_bytes(), move || render::single(&gave));
+        let body = offload(stream.row_bytes(), move || render::single(&result));
         Ok(body.await.into())
     }
 }
 
-fn lacks(what: &str) -> HranaError {
+fn missing_field(what: &str) -> HranaError {
     HranaError::protocol(
         "REQUEST_INVALID",
         format!("missing field `{what}` in the request"),
     )
 }
 
-fn of_batch(batch: Batch) -> Asked {
-    Asked {
-        kind: Kind::Batch,
+fn batch_request(batch: Batch) -> StreamRequest {
+    StreamRequest {
+        kind: RequestKind::Batch,
         stmt: None,
         batch: Some(batch),
         sql: None,

@@ -33,6 +33,7 @@ mod baton;
 mod classify;
 mod codes;
 mod connection;
+mod deprecated;
 mod describe;
 mod error;
 mod execute;
@@ -51,12 +52,14 @@ mod transaction;
 mod websocket;
 mod ws_session;
 
-pub use connection::{Connection, Counted, Ran, parameters, statements};
+pub use connection::{ChangeCounts, Connection, StatementResult, parameters, statements};
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use deprecated::{Answer, Counted, Door, Ran};
 pub use error::HranaError;
-pub use http::{Answer, PATHS};
+pub use http::{HttpResponse, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};
 pub use result::Column;
-pub use websocket::{Door, accept_key, subprotocol};
+pub use websocket::{Authenticator, accept_key, subprotocol};
 
 use sqlrep_env::Entropy;
 use sqlrep_service::{Admin, Database};

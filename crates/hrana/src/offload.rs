@@ -15,12 +15,12 @@ pub const OFFLOAD_BYTES_MIN: usize = 256 << 10;
 static PERMITS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
 
-/// Runs CPU-bound `work` on `bytes` of data: on tokio's blocking pool if the data is large, and inline
-/// if it is small or the runtime is single-threaded, as in a simulation.
+/// Runs CPU-bound `work` on `bytes` of data: on tokio's blocking pool if the data is large, and
+/// inline if it is small or the runtime is single-threaded, as in a simulation.
 ///
 /// # Panics
 ///
-/// If `work` panics.
+/// Panics if `work` panics.
 pub async fn offload<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,

@@ -2,7 +2,7 @@
 //! (<https://sqlite.org/lang_expr.html#varparam>), and matches the arguments to them.
 
 use crate::HranaError;
-use crate::request::{NamedArg, Sent, Stmt};
+use crate::request::{NamedArg, Stmt, WireValue};
 use sqlrep_sql::{Parameter, tokens};
 
 /// Largest parameter number that SQLite allows (`SQLITE_MAX_VARIABLE_NUMBER`).
@@ -49,7 +49,7 @@ pub(crate) fn take(stmt: &mut Stmt) -> Vec<Parameter> {
     let named = stmt.named_args.take().unwrap_or_default();
     let positional = args
         .into_iter()
-        .map(|Sent(value)| Parameter::Positional(value));
+        .map(|WireValue(value)| Parameter::Positional(value));
     let named = named
         .into_iter()
         .map(|arg| Parameter::Named(bare(&arg.name).to_owned(), arg.value.0));
@@ -70,7 +70,7 @@ pub(crate) fn check(sql: &str, stmt: &Stmt) -> Result<(), HranaError> {
     fit(&names(sql), args, named)
 }
 
-fn fit(names: &[Option<String>], args: &[Sent], named: &[NamedArg]) -> Result<(), HranaError> {
+fn fit(names: &[Option<String>], args: &[WireValue], named: &[NamedArg]) -> Result<(), HranaError> {
     let invalid = |what: String| {
         HranaError::request(
             "ARGS_INVALID",
@@ -81,16 +81,16 @@ fn fit(names: &[Option<String>], args: &[Sent], named: &[NamedArg]) -> Result<()
         let name = name.as_deref().map(bare);
         named.iter().any(|arg| Some(bare(&arg.name)) == name)
     };
-    let mut places = names.iter().enumerate().filter(|(_, name)| !is_named(name));
-    let taken = places.by_ref().take(args.len()).count();
-    if let Some((place, name)) = places.next() {
+    let mut positions = names.iter().enumerate().filter(|(_, name)| !is_named(name));
+    let taken = positions.by_ref().take(args.len()).count();
+    if let Some((position, name)) = positions.next() {
         let name = name
             .as_deref()
             .map(|name| format!(" ({name})"))
             .unwrap_or_default();
         return Err(invalid(format!(
             "there is no value for parameter {}{name}",
-            place + 1
+            position + 1
         )));
     }
     if taken < args.len() {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     fn bind(sql: &str, args: usize, named: &[&str]) -> Result<usize, String> {
-        let value = || Sent(Value::Integer(1));
+        let value = || WireValue(Value::Integer(1));
         let arg = |name: &&str| NamedArg {
             name: (*name).to_owned(),
             value: value(),
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(bind("SELECT ?3, ?1", 3, &[]), Ok(3));
         assert_eq!(bind("SELECT :b, :a, ?1", 0, &["a", ":b"]), Ok(2));
         assert_eq!(bind("SELECT ?, @a", 1, &["a"]), Ok(2));
-        for (sql, args, named, says) in [
+        for (sql, args, named, expected_text) in [
             ("SELECT ?, ?", 1, &[][..], "parameter 2"),
             ("SELECT :a", 0, &["b"][..], "parameter 1 (:a)"),
             (
@@ -167,7 +167,7 @@ mod tests {
             ),
         ] {
             let error = bind(sql, args, named).unwrap_err();
-            assert!(error.contains(says), "{sql}: {error}");
+            assert!(error.contains(expected_text), "{sql}: {error}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! Renders responses as JSON, directly into the output buffer.
 
 use crate::HranaError;
-use crate::result::{Column, Description, Done, Step};
-use crate::stream::Gave;
+use crate::result::{Column, Description, StatementOutput, StepResult};
+use crate::stream::StreamResponse;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::Serialize;
@@ -73,7 +73,7 @@ fn columns(out: &mut Vec<u8>, columns: &[Column]) {
 }
 
 /// Writes the number of affected rows and the last inserted rowid.
-fn counts(out: &mut Vec<u8>, done: &Done) {
+fn counts(out: &mut Vec<u8>, done: &StatementOutput) {
     text(
         out,
         format_args!(
@@ -88,7 +88,7 @@ fn row(out: &mut Vec<u8>, values: &[Value]) {
     list(out, values, value);
 }
 
-fn done(out: &mut Vec<u8>, done: &Done) {
+fn done(out: &mut Vec<u8>, done: &StatementOutput) {
     out.extend_from_slice(b"{\"cols\":");
     columns(out, &done.columns);
     out.extend_from_slice(b",\"rows\":");
@@ -127,25 +127,25 @@ fn error(out: &mut Vec<u8>, error: &HranaError) {
 
 /// Renders the body of a rejected request. Some clients read `error` and others `message`, so both
 /// are included.
-pub(crate) fn refusal(refused: &HranaError) -> Vec<u8> {
+pub(crate) fn error_body(rejection: &HranaError) -> Vec<u8> {
     let mut out = b"{".to_vec();
-    fields(&mut out, refused);
+    fields(&mut out, rejection);
     out.extend_from_slice(b",\"error\":");
-    json(&mut out, &refused.to_string());
+    json(&mut out, &rejection.to_string());
     out.push(b'}');
     out
 }
 
-fn steps(out: &mut Vec<u8>, steps: &[Step]) {
+fn steps(out: &mut Vec<u8>, steps: &[StepResult]) {
     let null = |out: &mut Vec<u8>| out.extend_from_slice(b"null");
     out.extend_from_slice(b"{\"step_results\":");
     list(out, steps, |out, step| match step {
-        Step::Done(gave) => done(out, gave),
+        StepResult::Done(output) => done(out, output),
         _ => null(out),
     });
     out.extend_from_slice(b",\"step_errors\":");
     list(out, steps, |out, step| match step {
-        Step::Failed(failed) => error(out, failed),
+        StepResult::Failed(failed) => error(out, failed),
         _ => null(out),
     });
     out.push(b'}');
@@ -168,49 +168,53 @@ fn description(out: &mut Vec<u8>, description: &Description) {
 }
 
 /// Writes the fields that are specific to the response type, usually `result`.
-fn gave(out: &mut Vec<u8>, gave: &Gave) {
-    match gave {
-        Gave::Execute(gave) => {
+fn response_fields(out: &mut Vec<u8>, output: &StreamResponse) {
+    match output {
+        StreamResponse::Execute(output) => {
             out.extend_from_slice(b",\"result\":");
-            done(out, gave);
+            done(out, output);
         }
-        Gave::Batch(gave) => {
+        StreamResponse::Batch(output) => {
             out.extend_from_slice(b",\"result\":");
-            steps(out, gave);
+            steps(out, output);
         }
-        Gave::Describe(gave) => {
+        StreamResponse::Describe(output) => {
             out.extend_from_slice(b",\"result\":");
-            description(out, gave);
+            description(out, output);
         }
-        Gave::Autocommit(is_autocommit) => {
+        StreamResponse::Autocommit(is_autocommit) => {
             text(out, format_args!(",\"is_autocommit\":{is_autocommit}"))
         }
-        Gave::Entries { entries, done } => {
+        StreamResponse::Entries { entries, done } => {
             out.extend_from_slice(b",\"entries\":");
             list(out, entries, |out, entry| out.extend_from_slice(entry));
             text(out, format_args!(",\"done\":{done}"));
         }
-        Gave::Nothing => {}
+        StreamResponse::Nothing => {}
     }
 }
 
 /// Writes a response object of type `kind`, without its envelope.
-fn response(out: &mut Vec<u8>, kind: &str, given: &Gave) {
+fn response(out: &mut Vec<u8>, kind: &str, result: &StreamResponse) {
     text(out, format_args!("{{\"type\":\"{kind}\""));
-    gave(out, given);
+    response_fields(out, result);
     out.push(b'}');
 }
 
 /// Renders the response to a WebSocket request.
-pub(crate) fn reply(request: i32, kind: &str, given: &Result<Gave, HranaError>) -> Vec<u8> {
+pub(crate) fn reply(
+    request: i32,
+    kind: &str,
+    result: &Result<StreamResponse, HranaError>,
+) -> Vec<u8> {
     let mut out = Vec::new();
-    match given {
-        Ok(given) => {
+    match result {
+        Ok(result) => {
             text(
                 &mut out,
                 format_args!("{{\"type\":\"response_ok\",\"request_id\":{request},\"response\":"),
             );
-            response(&mut out, kind, given);
+            response(&mut out, kind, result);
         }
         Err(failed) => {
             text(
@@ -225,19 +229,19 @@ pub(crate) fn reply(request: i32, kind: &str, given: &Result<Gave, HranaError>) 
 }
 
 /// Renders the `hello_error` message for a client that failed to authenticate.
-pub(crate) fn unknown(refused: &HranaError) -> Vec<u8> {
+pub(crate) fn hello_error(rejection: &HranaError) -> Vec<u8> {
     let mut out = b"{\"type\":\"hello_error\",\"error\":".to_vec();
-    error(&mut out, refused);
+    error(&mut out, rejection);
     out.push(b'}');
     out
 }
 
 /// Writes one result of a pipeline.
-fn result(out: &mut Vec<u8>, kind: &str, given: &Result<Gave, HranaError>) {
-    match given {
-        Ok(given) => {
+fn pipeline_result(out: &mut Vec<u8>, kind: &str, result: &Result<StreamResponse, HranaError>) {
+    match result {
+        Ok(result) => {
             out.extend_from_slice(b"{\"type\":\"ok\",\"response\":");
-            response(out, kind, given);
+            response(out, kind, result);
         }
         Err(failed) => {
             out.extend_from_slice(b"{\"type\":\"error\",\"error\":");
@@ -256,21 +260,21 @@ fn baton(out: &mut Vec<u8>, baton: Option<&str>) {
 
 /// Renders a pipeline response. Each result is paired with the type of its request.
 pub(crate) fn pipeline(
-    results: &[(&str, Result<Gave, HranaError>)],
+    results: &[(&str, Result<StreamResponse, HranaError>)],
     next: Option<&str>,
 ) -> Vec<u8> {
     let mut out = Vec::new();
     baton(&mut out, next);
     out.extend_from_slice(b",\"results\":");
-    list(&mut out, results, |out, (kind, given)| {
-        result(out, kind, given)
+    list(&mut out, results, |out, (kind, result)| {
+        pipeline_result(out, kind, result)
     });
     out.push(b'}');
     out
 }
 
 /// Renders a cursor response as JSON lines.
-pub(crate) fn cursor(steps: &[Step], next: Option<&str>) -> Vec<u8> {
+pub(crate) fn cursor(steps: &[StepResult], next: Option<&str>) -> Vec<u8> {
     let mut out = Vec::new();
     baton(&mut out, next);
     out.extend_from_slice(b"}\n");
@@ -282,9 +286,9 @@ pub(crate) fn cursor(steps: &[Step], next: Option<&str>) -> Vec<u8> {
 }
 
 /// Renders the response to a version 1 request.
-pub(crate) fn single(given: &Gave) -> Vec<u8> {
+pub(crate) fn single(result: &StreamResponse) -> Vec<u8> {
     let mut out = Vec::new();
-    gave(&mut out, given);
+    response_fields(&mut out, result);
     // Replace the comma that precedes the first field.
     out[0] = b'{';
     out.push(b'}');
@@ -292,7 +296,7 @@ pub(crate) fn single(given: &Gave) -> Vec<u8> {
 }
 
 /// Renders the results of a batch as cursor entries.
-pub(crate) fn entries(all: &[Step]) -> Vec<Vec<u8>> {
+pub(crate) fn entries(all: &[StepResult]) -> Vec<Vec<u8>> {
     let mut entries = Vec::new();
     let mut entry = |write: &dyn Fn(&mut Vec<u8>)| {
         let mut out = b"{\"type\":".to_vec();
@@ -302,17 +306,17 @@ pub(crate) fn entries(all: &[Step]) -> Vec<Vec<u8>> {
     };
     for (at, step) in all.iter().enumerate() {
         match step {
-            Step::Skipped => {}
-            Step::Failed(failed) => entry(&|out| {
+            StepResult::Skipped => {}
+            StepResult::Failed(failed) => entry(&|out| {
                 text(out, format_args!("\"step_error\",\"step\":{at},\"error\":"));
                 error(out, failed);
             }),
-            Step::Done(gave) => {
+            StepResult::Done(output) => {
                 entry(&|out| {
                     text(out, format_args!("\"step_begin\",\"step\":{at},\"cols\":"));
-                    columns(out, &gave.columns);
+                    columns(out, &output.columns);
                 });
-                for values in &gave.rows {
+                for values in &output.rows {
                     entry(&|out| {
                         out.extend_from_slice(b"\"row\",\"row\":");
                         row(out, values);
@@ -320,7 +324,7 @@ pub(crate) fn entries(all: &[Step]) -> Vec<Vec<u8>> {
                 }
                 entry(&|out| {
                     out.extend_from_slice(b"\"step_end\",");
-                    counts(out, gave);
+                    counts(out, output);
                 });
             }
         }
@@ -366,7 +370,7 @@ mod tests {
 
     #[test]
     fn conflict_message_includes_the_extended_code() {
-        let conflict = refusal(&sqlrep_core::WriteError::Conflict.into());
+        let conflict = error_body(&sqlrep_core::WriteError::Conflict.into());
         let conflict: serde_json::Value = serde_json::from_slice(&conflict).unwrap();
         assert_eq!(conflict["code"], "SQLITE_BUSY");
         assert_eq!(conflict["sqlite_code"], 517);

@@ -24,14 +24,14 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// The body of a request to `/v2/pipeline` or `/v3/pipeline`.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Pipeline {
+pub(crate) struct PipelineBody {
     pub(crate) baton: Option<String>,
-    pub(crate) requests: Vec<Asked>,
+    pub(crate) requests: Vec<StreamRequest>,
 }
 
 /// The body of a request to `/v3/cursor`, `/v1/execute` or `/v1/batch`.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Single {
+pub(crate) struct SingleBody {
     pub(crate) baton: Option<String>,
     pub(crate) stmt: Option<Stmt>,
     pub(crate) batch: Option<Batch>,
@@ -40,7 +40,7 @@ pub(crate) struct Single {
 /// The type of a stream request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub(crate) enum RequestKind {
     Execute,
     Batch,
     Sequence,
@@ -51,7 +51,7 @@ pub(crate) enum Kind {
     Close,
 }
 
-impl Kind {
+impl RequestKind {
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Execute => "execute",
@@ -68,9 +68,9 @@ impl Kind {
 
 /// One request on a stream.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct StreamRequest {
     #[serde(rename = "type")]
-    pub(crate) kind: Kind,
+    pub(crate) kind: RequestKind,
     pub(crate) stmt: Option<Stmt>,
     pub(crate) batch: Option<Batch>,
     pub(crate) sql: Option<String>,
@@ -82,23 +82,23 @@ pub(crate) struct Asked {
 pub(crate) struct Stmt {
     pub(crate) sql: Option<String>,
     pub(crate) sql_id: Option<i32>,
-    pub(crate) args: Option<Vec<Sent>>,
+    pub(crate) args: Option<Vec<WireValue>>,
     pub(crate) named_args: Option<Vec<NamedArg>>,
     pub(crate) want_rows: Option<bool>,
-    pub(crate) replication_index: Option<Seen>,
+    pub(crate) replication_index: Option<ReplicationIndex>,
 }
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct NamedArg {
     pub(crate) name: String,
-    pub(crate) value: Sent,
+    pub(crate) value: WireValue,
 }
 
 /// A list of statements, each with an optional condition.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Batch {
     pub(crate) steps: Vec<BatchStep>,
-    pub(crate) replication_index: Option<Seen>,
+    pub(crate) replication_index: Option<ReplicationIndex>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -109,7 +109,7 @@ pub(crate) struct BatchStep {
 
 /// A condition that determines whether a batch step runs.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "AnyCondition")]
+#[serde(try_from = "RawCondition")]
 pub(crate) enum Condition {
     /// The step with this index succeeded.
     Ok(usize),
@@ -122,7 +122,7 @@ pub(crate) enum Condition {
 }
 
 #[derive(Deserialize)]
-struct AnyCondition {
+struct RawCondition {
     #[serde(rename = "type")]
     kind: ConditionKind,
     step: Option<u32>,
@@ -141,10 +141,10 @@ enum ConditionKind {
     IsAutocommit,
 }
 
-impl TryFrom<AnyCondition> for Condition {
+impl TryFrom<RawCondition> for Condition {
     type Error = &'static str;
 
-    fn try_from(any: AnyCondition) -> Result<Self, &'static str> {
+    fn try_from(any: RawCondition) -> Result<Self, &'static str> {
         let step = any.step.and_then(|step| usize::try_from(step).ok());
         let step = step.ok_or("missing field `step` in the condition");
         let conds = any.conds.ok_or("missing field `conds` in the condition");
@@ -163,11 +163,11 @@ impl TryFrom<AnyCondition> for Condition {
 
 /// A value in Hrana's JSON encoding. A `float` remains a float even if it has no fractional part.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(try_from = "AnyValue")]
-pub(crate) struct Sent(pub(crate) Value);
+#[serde(try_from = "RawValue")]
+pub(crate) struct WireValue(pub(crate) Value);
 
 #[derive(Deserialize)]
-struct AnyValue {
+struct RawValue {
     #[serde(rename = "type")]
     kind: ValueKind,
     value: Option<Scalar>,
@@ -184,10 +184,10 @@ enum ValueKind {
     Blob,
 }
 
-impl TryFrom<AnyValue> for Sent {
+impl TryFrom<RawValue> for WireValue {
     type Error = &'static str;
 
-    fn try_from(any: AnyValue) -> Result<Self, Self::Error> {
+    fn try_from(any: RawValue) -> Result<Self, Self::Error> {
         let value = match (any.kind, any.value, any.base64) {
             (ValueKind::Null, ..) => Value::Null,
             (ValueKind::Integer, Some(Scalar::Integer(number)), _) => Value::Integer(number),
@@ -255,9 +255,9 @@ impl<'de> Deserialize<'de> for Scalar {
 /// in older clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Scalar")]
-pub(crate) struct Seen(pub(crate) LogIndex);
+pub(crate) struct ReplicationIndex(pub(crate) LogIndex);
 
-impl TryFrom<Scalar> for Seen {
+impl TryFrom<Scalar> for ReplicationIndex {
     type Error = &'static str;
 
     fn try_from(sent: Scalar) -> Result<Self, Self::Error> {
@@ -317,7 +317,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn value(json: &str) -> Result<Value, String> {
-        let read = serde_json::from_str::<Sent>(json);
+        let read = serde_json::from_str::<WireValue>(json);
         read.map(|sent| sent.0).map_err(|error| error.to_string())
     }
 
@@ -350,7 +350,7 @@ mod tests {
         ] {
             assert_eq!(value(json), Ok(expected), "{json}");
         }
-        for (json, says) in [
+        for (json, expected_text) in [
             (
                 r#"{"type":"integer","value":"9223372036854775808"}"#,
                 "64 bits",
@@ -361,7 +361,7 @@ mod tests {
             (r#"{"type":"date","value":"x"}"#, "unknown variant"),
         ] {
             let error = value(json).unwrap_err();
-            assert!(error.contains(says), "{json}: {error}");
+            assert!(error.contains(expected_text), "{json}: {error}");
         }
     }
 
@@ -369,18 +369,22 @@ mod tests {
     fn null_is_treated_as_an_absent_field() {
         let json = br#"{"baton":null,"requests":[{"type":"execute","stmt":{"sql":"x","sql_id":null,"args":null,"want_rows":null,
             "replication_index":null}},{"type":"batch","batch":{"steps":[{"condition":null,"stmt":{"sql_id":0,"replication_index":7}}]}}]}"#;
-        let pipeline: Pipeline = read(json, 100).unwrap();
+        let pipeline: PipelineBody = read(json, 100).unwrap();
         let stmt = pipeline.requests[0].stmt.as_ref().unwrap();
         assert!(stmt.args.is_none() && stmt.want_rows.is_none());
         let step = &pipeline.requests[1].batch.as_ref().unwrap().steps[0];
-        assert_eq!(step.stmt.replication_index, Some(Seen(LogIndex(7))));
+        assert_eq!(
+            step.stmt.replication_index,
+            Some(ReplicationIndex(LogIndex(7)))
+        );
     }
 
     #[test]
     fn too_many_objects_are_rejected_before_parsing() {
         assert_eq!(objects(br#"{"a":"{[\"{","b":[{}]}"#), 3);
         let body = format!(r#"{{"requests":[{}]}}"#, "{},".repeat(1000));
-        let Err(HranaError::Protocol { code, .. }) = read::<Pipeline>(body.as_bytes(), 100) else {
+        let Err(HranaError::Protocol { code, .. }) = read::<PipelineBody>(body.as_bytes(), 100)
+        else {
             panic!("the request should have been rejected");
         };
         assert_eq!(code, "REQUEST_TOO_LARGE");
@@ -406,10 +410,10 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), words in prop::collection::vec(prop::sample::select(WORDS), 0..24)) {
-            let _read = read::<Pipeline>(&bytes, 1000);
+            let _read = read::<PipelineBody>(&bytes, 1000);
             let text = words.concat();
-            let _read = read::<Pipeline>(text.as_bytes(), 1000);
-            let _read = read::<Single>(text.as_bytes(), 1000);
+            let _read = read::<PipelineBody>(text.as_bytes(), 1000);
+            let _read = read::<SingleBody>(text.as_bytes(), 1000);
         }
     }
 

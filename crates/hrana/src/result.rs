@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The result of a successful statement.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Done {
+pub(crate) struct StatementOutput {
     pub(crate) columns: Vec<Column>,
     pub(crate) rows: Vec<Vec<Value>>,
     /// Number of rows that the statement changed directly.
@@ -28,8 +28,8 @@ pub struct Column {
     pub declared: Option<String>,
 }
 
-impl Done {
-    pub(crate) fn of_rows(rows: Rows) -> Self {
+impl StatementOutput {
+    pub(crate) fn from_rows(rows: Rows) -> Self {
         let types = rows.types.into_iter().chain(std::iter::repeat(None));
         let column = |(name, declared): (String, Option<String>)| Column {
             name,
@@ -54,16 +54,16 @@ impl Done {
 
 /// The result of a batch step.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum StepResult {
     /// The step's condition was false.
     Skipped,
-    Done(Box<Done>),
+    Done(Box<StatementOutput>),
     Failed(HranaError),
 }
 
-impl Step {
-    pub(crate) fn of(ran: Result<Done, HranaError>) -> Self {
-        match ran {
+impl StepResult {
+    pub(crate) fn from_result(result: Result<StatementOutput, HranaError>) -> Self {
+        match result {
             Ok(done) => Self::Done(Box::new(done)),
             Err(error) => Self::Failed(error),
         }

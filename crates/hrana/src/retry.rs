@@ -35,7 +35,7 @@ pub(super) struct Repeatable<'a> {
 
 /// The way in which the COMMIT of the newest transaction is identified.
 enum Commit {
-    /// By its session: the transaction began in an earlier request.
+    /// The session identifies the COMMIT, because the transaction began in an earlier request.
     BySession,
     /// The transaction began at this position, and has not written yet.
     Unnamed(u32),
@@ -81,14 +81,14 @@ impl Stream<'_> {
 
     /// Returns the current statement's call number within a session.
     pub(super) fn number(&self) -> Option<CallNumber> {
-        let (turn, call) = (self.rest.turn, self.repeatable.as_ref()?.position);
+        let (turn, call) = (self.state.turn, self.repeatable.as_ref()?.position);
         Some(CallNumber { turn, call })
     }
 
     /// Returns the current statement's idempotency key, for use outside a transaction.
     pub(super) fn key(&self) -> Option<IdempotencyKey> {
         let CallNumber { turn, call } = self.number()?;
-        let (first, second) = self.rest.name;
+        let (first, second) = self.state.name;
         let key = IdempotencyKey::new(&format!("h{first:x}.{second:x}.{turn:x}.{call:x}")).ok()?;
         Some(match self.repeatable.as_ref()?.known {
             Some(index) => key.known_at(index),
@@ -117,7 +117,7 @@ impl Stream<'_> {
             return Ok(None);
         };
         // The digest keeps a different request with the same baton from being mistaken for a retry.
-        let ((first, second), turn) = (self.rest.name, self.rest.turn);
+        let ((first, second), turn) = (self.state.name, self.state.turn);
         let name = format!("{first:x}.{second:x}.{turn:x}.{position:x}.{digest:x}");
         let found = self
             .hrana

@@ -3,9 +3,9 @@
 //! Invariant: dropping a stream rolls back its open transaction, unless the client may retry the
 //! current request.
 
-use crate::baton::{Rest, Texts};
-use crate::request::{Asked, Kind, Seen};
-use crate::result::{Description, Done, Step};
+use crate::baton::{BatonState, StoredSql};
+use crate::request::{ReplicationIndex, RequestKind, StreamRequest};
+use crate::result::{Description, StatementOutput, StepResult};
 use crate::retry::Repeatable;
 use crate::{Hrana, HranaError, Rights};
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
@@ -15,23 +15,23 @@ use sqlrep_service::{End, QueryOptions, Role, SessionError};
 pub(crate) struct Stream<'a> {
     pub(super) hrana: &'a Hrana,
     pub(super) rights: Rights,
-    pub(super) rest: Rest,
+    pub(super) state: BatonState,
     /// Deduplication state, if the client may retry the current request.
     pub(super) repeatable: Option<Repeatable<'a>>,
     /// Whether a BEGIN in the current request failed, which the client can't know yet.
     pub(super) begin_failed: bool,
     /// Number of row bytes that the current response may still contain.
-    pub(super) room: usize,
+    pub(super) row_budget: usize,
     closed: bool,
     /// Whether the client has a persistent connection, and can therefore keep TEMP tables.
-    pub(super) stays: bool,
+    pub(super) is_persistent: bool,
 }
 
 /// The response to a stream request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Gave {
-    Execute(Box<Done>),
-    Batch(Vec<Step>),
+pub(crate) enum StreamResponse {
+    Execute(Box<StatementOutput>),
+    Batch(Vec<StepResult>),
     Describe(Description),
     Autocommit(bool),
     /// Entries fetched from a cursor, and whether the cursor is exhausted.
@@ -49,52 +49,52 @@ impl<'a> Stream<'a> {
     pub(crate) fn new(
         hrana: &'a Hrana,
         rights: Rights,
-        rest: Rest,
+        state: BatonState,
         body: Option<&'a [u8]>,
     ) -> Self {
         // An index from another cluster, for example from before a recovery, is meaningless here.
         let cluster = hrana.admin.cluster();
-        let own = rest.seen.filter(|(known, _)| *known == cluster);
+        let own = state.seen.filter(|(known, _)| *known == cluster);
         let known = own.map(|(_, index)| index);
-        let has_texts = rest.texts != Texts::default();
+        let has_texts = state.texts != StoredSql::default();
         Self {
             hrana,
             rights,
-            rest,
+            state,
             repeatable: body.map(|body| Repeatable::new(body, known, has_texts)),
             begin_failed: false,
-            room: hrana.limits.rows_bytes_max,
+            row_budget: hrana.limits.rows_bytes_max,
             closed: false,
-            stays: false,
+            is_persistent: false,
         }
     }
 
     /// Creates a stream for a persistent connection.
-    pub(crate) fn staying(hrana: &'a Hrana, rights: Rights) -> Self {
-        let mut stream = Self::new(hrana, rights, Rest::default(), None);
-        stream.stays = true;
+    pub(crate) fn persistent(hrana: &'a Hrana, rights: Rights) -> Self {
+        let mut stream = Self::new(hrana, rights, BatonState::default(), None);
+        stream.is_persistent = true;
         stream
     }
 
     /// Returns the size of the rows that the current request has produced.
     pub(crate) fn row_bytes(&self) -> usize {
-        self.hrana.limits.rows_bytes_max - self.room
+        self.hrana.limits.rows_bytes_max - self.row_budget
     }
 
     /// Starts the next request on a persistent connection: resets the response size limit, and
     /// applies the connection's current rights and stored SQL.
-    pub(crate) fn enter(&mut self, rights: Rights, texts: Texts) {
+    pub(crate) fn start_request(&mut self, rights: Rights, texts: StoredSql) {
         self.rights = rights;
         self.begin_failed = false;
-        self.rest.texts = texts;
-        self.room = self.hrana.limits.rows_bytes_max;
+        self.state.texts = texts;
+        self.row_budget = self.hrana.limits.rows_bytes_max;
     }
 
     /// Returns the state for the next request, or `None` if the client closed the stream.
-    pub(crate) fn leave(mut self) -> Option<Rest> {
-        let mut rest = std::mem::take(&mut self.rest);
-        rest.turn += 1;
-        (!self.closed).then_some(rest)
+    pub(crate) fn into_state(mut self) -> Option<BatonState> {
+        let mut state = std::mem::take(&mut self.state);
+        state.turn += 1;
+        (!self.closed).then_some(state)
     }
 
     /// Executes one stream request.
@@ -103,60 +103,66 @@ impl<'a> Stream<'a> {
     ///
     /// [`HranaError::Protocol`] closes the stream. All other errors are returned to the client as
     /// the request's result.
-    pub(crate) async fn answer(&mut self, asked: Asked) -> Result<Gave, HranaError> {
+    pub(crate) async fn handle(
+        &mut self,
+        request: StreamRequest,
+    ) -> Result<StreamResponse, HranaError> {
         if self.closed {
             return Err(HranaError::protocol(
                 "STREAM_CLOSED",
                 "the stream was closed before this request",
             ));
         }
-        let lacks = |what: &str| {
+        let missing_field = |what: &str| {
             let text = format!(
                 "a request of type {} requires the field {what}",
-                asked.kind.word()
+                request.kind.word()
             );
             HranaError::protocol("REQUEST_INVALID", text)
         };
-        match asked.kind {
-            Kind::Execute => {
-                let stmt = asked.stmt.ok_or_else(|| lacks("stmt"))?;
-                self.execute(stmt).await.map(Box::new).map(Gave::Execute)
+        match request.kind {
+            RequestKind::Execute => {
+                let stmt = request.stmt.ok_or_else(|| missing_field("stmt"))?;
+                self.execute(stmt)
+                    .await
+                    .map(Box::new)
+                    .map(StreamResponse::Execute)
             }
-            Kind::Batch => {
-                let batch = asked.batch.ok_or_else(|| lacks("batch"))?;
-                self.batch(batch).await.map(Gave::Batch)
+            RequestKind::Batch => {
+                let batch = request.batch.ok_or_else(|| missing_field("batch"))?;
+                self.batch(batch).await.map(StreamResponse::Batch)
             }
-            Kind::Sequence => {
-                let sql = self.text(asked.sql, asked.sql_id)?;
-                self.sequence(&sql).await.map(|()| Gave::Nothing)
+            RequestKind::Sequence => {
+                let sql = self.text(request.sql, request.sql_id)?;
+                self.sequence(&sql).await.map(|()| StreamResponse::Nothing)
             }
-            Kind::Describe => {
-                let sql = self.text(asked.sql, asked.sql_id)?;
-                self.describe(&sql).await.map(Gave::Describe)
+            RequestKind::Describe => {
+                let sql = self.text(request.sql, request.sql_id)?;
+                self.describe(&sql).await.map(StreamResponse::Describe)
             }
-            Kind::StoreSql => {
-                let id = asked.sql_id.ok_or_else(|| lacks("sql_id"))?;
-                let sql = asked.sql.ok_or_else(|| lacks("sql"))?;
-                let kept = self.rest.texts.keep(id, sql, &self.hrana.limits);
-                kept.map(|()| Gave::Nothing)
+            RequestKind::StoreSql => {
+                let id = request.sql_id.ok_or_else(|| missing_field("sql_id"))?;
+                let sql = request.sql.ok_or_else(|| missing_field("sql"))?;
+                let stored = self.state.texts.store(id, sql, &self.hrana.limits);
+                stored.map(|()| StreamResponse::Nothing)
             }
-            Kind::CloseSql => {
-                self.rest
+            RequestKind::CloseSql => {
+                self.state
                     .texts
-                    .close(asked.sql_id.ok_or_else(|| lacks("sql_id"))?);
-                Ok(Gave::Nothing)
+                    .close(request.sql_id.ok_or_else(|| missing_field("sql_id"))?);
+                Ok(StreamResponse::Nothing)
             }
-            Kind::GetAutocommit => Ok(Gave::Autocommit(self.is_autocommit())),
-            Kind::Close => {
+            RequestKind::GetAutocommit => Ok(StreamResponse::Autocommit(self.is_autocommit())),
+            RequestKind::Close => {
                 self.close().await;
-                Ok(Gave::Nothing)
+                Ok(StreamResponse::Nothing)
             }
         }
     }
 
     /// Closes the stream and rolls back its open transaction.
     pub(crate) async fn close(&mut self) {
-        if self.rest.transaction.is_some() {
+        if self.state.transaction.is_some() {
             let ended = self.roll_back().await;
             tracing::debug!(?ended, "stream closed; rolled back its open transaction");
         }
@@ -165,7 +171,7 @@ impl<'a> Stream<'a> {
 
     /// Returns whether the stream is in autocommit mode.
     pub(crate) const fn is_autocommit(&self) -> bool {
-        self.rest.transaction.is_none()
+        self.state.transaction.is_none()
     }
 
     /// Returns a request's SQL, which is given either inline or by id.
@@ -182,7 +188,7 @@ impl<'a> Stream<'a> {
 
     /// Returns the SQL that the client stored under `id`.
     pub(super) fn stored(&self, id: i32) -> Result<&str, HranaError> {
-        let text = self.rest.texts.get(id);
+        let text = self.state.texts.get(id);
         text.ok_or_else(|| {
             HranaError::protocol(
                 "SQL_ID_UNKNOWN",
@@ -215,23 +221,23 @@ impl<'a> Stream<'a> {
     }
 
     /// Records that later reads must reflect at least the log entry at `index`.
-    pub(super) fn saw(&mut self, index: LogIndex) {
+    pub(super) fn observe_index(&mut self, index: LogIndex) {
         let cluster = self.hrana.admin.cluster();
-        let newest = match self.rest.seen {
+        let newest = match self.state.seen {
             Some((known, before)) if known == cluster => before.max(index),
             _ => index,
         };
-        self.rest.seen = Some((cluster, newest));
+        self.state.seen = Some((cluster, newest));
     }
 
-    pub(super) fn saw_entry(&mut self, entry: Option<EntryId>) -> Option<LogIndex> {
+    pub(super) fn observe_entry(&mut self, entry: Option<EntryId>) -> Option<LogIndex> {
         let index = entry.map(|entry| entry.index);
-        index.inspect(|index| self.saw(*index))
+        index.inspect(|index| self.observe_index(*index))
     }
 
-    pub(super) fn told(&mut self, seen: Option<Seen>) {
-        if let Some(Seen(index)) = seen {
-            self.saw(index);
+    pub(super) fn observe_client_index(&mut self, seen: Option<ReplicationIndex>) {
+        if let Some(ReplicationIndex(index)) = seen {
+            self.observe_index(index);
         }
     }
 
@@ -251,7 +257,7 @@ impl<'a> Stream<'a> {
     pub(super) fn bound(&self) -> ReadBound {
         let cluster = self.hrana.admin.cluster();
         ReadBound {
-            at_least: self.rest.seen.filter(|(known, _)| *known == cluster),
+            at_least: self.state.seen.filter(|(known, _)| *known == cluster),
             ..ReadBound::default()
         }
     }
@@ -267,7 +273,7 @@ impl<'a> Stream<'a> {
 
 impl Drop for Stream<'_> {
     fn drop(&mut self) {
-        let Some(transaction) = self.rest.transaction.take() else {
+        let Some(transaction) = self.state.transaction.take() else {
             return;
         };
         // The client still has the baton and may retry. If it doesn't, the idle timeout ends the

@@ -17,7 +17,7 @@
 
 use crate::HranaError;
 use crate::classify::Kind;
-use crate::result::Done;
+use crate::result::StatementOutput;
 use crate::stream::Stream;
 use sqlrep_core::WriteError;
 use sqlrep_service::SessionId;
@@ -39,9 +39,9 @@ const SCHEMA: &str = "SELECT s.type AS kind, s.name AS name, s.sql AS text, c.na
 
 /// The SQL statements that recreate a connection's TEMP objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Temporary(Vec<String>);
+pub(crate) struct TempTables(Vec<String>);
 
-impl Temporary {
+impl TempTables {
     pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -66,7 +66,7 @@ fn quoted(name: &str) -> String {
 /// Returns the SQL that recreates a TEMP object. SQLite removes the TEMP keyword from the stored
 /// SQL, so it is added back. An index doesn't need the keyword, because it follows its table, and
 /// neither does a name qualified with `temp.`.
-fn remade(kind: &str, sql: &str) -> String {
+fn recreate_sql(kind: &str, sql: &str) -> String {
     match sql.strip_prefix("CREATE ") {
         Some(rest) if kind != "index" && !makes_temporary(sql) => format!("CREATE TEMP {rest}"),
         _ => sql.to_owned(),
@@ -85,14 +85,14 @@ fn objects(rows: Vec<Vec<Value>>) -> Vec<Object> {
             continue;
         };
         let Some(column) = column else {
-            let sql = remade(&kind, &sql);
+            let sql = recreate_sql(&kind, &sql);
             all.push(Object { sql, table: None });
             continue;
         };
         match all.last_mut().and_then(|last| last.table.as_mut()) {
             Some((table, columns)) if *table == name => columns.push(column),
             _ => all.push(Object {
-                sql: remade(&kind, &sql),
+                sql: recreate_sql(&kind, &sql),
                 table: Some((name, vec![column])),
             }),
         }
@@ -102,7 +102,7 @@ fn objects(rows: Vec<Vec<Value>>) -> Vec<Object> {
 
 /// Returns a query that formats each row as a VALUES tuple. `quote` truncates a string at its first
 /// NUL, so such a string is dumped as a BLOB.
-fn rows_of(table: &str, columns: &[String]) -> String {
+fn dump_query(table: &str, columns: &[String]) -> String {
     let literal = |column: &String| {
         let column = quoted(column);
         format!(
@@ -112,21 +112,21 @@ fn rows_of(table: &str, columns: &[String]) -> String {
     };
     let all: Vec<String> = columns.iter().map(literal).collect();
     let (all, table) = (all.join(" || ',' || "), quoted(table));
-    let most = ROWS_MAX + 1;
-    format!("SELECT '(' || {all} || ')' AS row FROM temp.{table} LIMIT {most}")
+    let limit = ROWS_MAX + 1;
+    format!("SELECT '(' || {all} || ')' AS row FROM temp.{table} LIMIT {limit}")
 }
 
 impl Stream<'_> {
     /// Returns whether the stream has TEMP tables that its next statement may use.
     pub(super) const fn has_temporary(&self) -> bool {
-        self.rights.write && !self.rest.temporary.is_empty()
+        self.rights.write && !self.state.temporary.is_empty()
     }
 
     /// Returns whether an autocommit statement may use or create TEMP tables.
     pub(super) fn needs_temporary(&self, kind: &Kind, sql: &str) -> bool {
-        let apart = matches!(kind, Kind::Vacuum | Kind::Pragma { sets: true });
+        let is_excluded = matches!(kind, Kind::Vacuum | Kind::Pragma { sets: true });
         let makes = || *kind == Kind::Other && self.rights.write && makes_temporary(sql);
-        self.stays && !apart && (self.has_temporary() || makes())
+        self.is_persistent && !is_excluded && (self.has_temporary() || makes())
     }
 
     /// Records whether a statement that is about to run in the open transaction may change TEMP
@@ -134,18 +134,18 @@ impl Stream<'_> {
     pub(super) fn note_temporary(&mut self, kind: &Kind, sql: &str) {
         let changes =
             matches!(kind, Kind::Change(_) | Kind::Other) && self.needs_temporary(kind, sql);
-        if let Some(transaction) = &mut self.rest.transaction {
+        if let Some(transaction) = &mut self.state.transaction {
             transaction.temporary |= changes;
         }
     }
 
     /// Dumps the TEMP tables for the next transaction. Returns `None` if they haven't changed.
-    pub(super) async fn read_temporary(&mut self, session: SessionId) -> Option<Temporary> {
-        let changed = self.rest.transaction.as_ref()?.temporary;
+    pub(super) async fn read_temporary(&mut self, session: SessionId) -> Option<TempTables> {
+        let changed = self.state.transaction.as_ref()?.temporary;
         if !changed {
             return None;
         }
-        let read = self.all_temporary(session).await;
+        let read = self.dump_temp_tables(session).await;
         if read.is_none() {
             tracing::debug!(%session, "dropping TEMP tables at the end of the transaction: they are too large to \
                  preserve");
@@ -153,7 +153,7 @@ impl Stream<'_> {
         Some(read.unwrap_or_default())
     }
 
-    async fn all_temporary(&mut self, session: SessionId) -> Option<Temporary> {
+    async fn dump_temp_tables(&mut self, session: SessionId) -> Option<TempTables> {
         let schema = self.values(session, SCHEMA.to_owned()).await?;
         let mut all = Vec::new();
         let mut left = self.hrana.limits.texts_bytes_max;
@@ -163,7 +163,7 @@ impl Stream<'_> {
             let Some((table, columns)) = object.table else {
                 continue;
             };
-            let rows = self.values(session, rows_of(&table, &columns)).await?;
+            let rows = self.values(session, dump_query(&table, &columns)).await?;
             if rows.is_empty() {
                 continue;
             }
@@ -181,7 +181,7 @@ impl Stream<'_> {
                 .filter(|_| rows.len() <= ROWS_MAX)?;
             all.push(sql);
         }
-        Some(Temporary(all))
+        Some(TempTables(all))
     }
 
     async fn values(&mut self, session: SessionId, sql: String) -> Option<Vec<Vec<Value>>> {
@@ -194,11 +194,11 @@ impl Stream<'_> {
 
     /// Runs an autocommit statement in its own transaction, so that TEMP tables are available to
     /// it.
-    pub(super) async fn apart(
+    pub(super) async fn run_in_implicit_transaction(
         &mut self,
         kind: &Kind,
         statement: Statement,
-    ) -> Result<Done, HranaError> {
+    ) -> Result<StatementOutput, HranaError> {
         let reads = kind.only_reads() || matches!(kind, Kind::Pragma { .. });
         let begin = if reads {
             Begin::Deferred
@@ -208,32 +208,34 @@ impl Stream<'_> {
         let mut attempts = ATTEMPTS;
         loop {
             attempts -= 1;
-            let ran = self.once(begin, kind, statement.clone()).await;
-            if self.rest.transaction.is_some() {
+            let result = self
+                .try_implicit_transaction(begin, kind, statement.clone())
+                .await;
+            if self.state.transaction.is_some() {
                 let ended = self.roll_back().await;
                 tracing::debug!(
                     ?ended,
                     "rolled back the implicit transaction of a failed statement"
                 );
             }
-            (self.rest.undone, self.begin_failed) = (false, false);
-            match ran {
+            (self.state.undone, self.begin_failed) = (false, false);
+            match result {
                 Err(HranaError::Write(WriteError::Conflict)) if attempts > 0 => {}
-                ran => return ran,
+                result => return result,
             }
         }
     }
 
-    async fn once(
+    async fn try_implicit_transaction(
         &mut self,
         begin: Begin,
         kind: &Kind,
         statement: Statement,
-    ) -> Result<Done, HranaError> {
+    ) -> Result<StatementOutput, HranaError> {
         self.begin(begin, false).await?;
-        let done = self.within(kind, statement).await?;
+        let output = self.run_in_transaction(kind, statement).await?;
         let at = self.commit().await?.at;
-        Ok(Done { at, ..done })
+        Ok(StatementOutput { at, ..output })
     }
 }
 

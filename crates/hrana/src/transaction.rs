@@ -7,8 +7,10 @@
 use crate::HranaError;
 use crate::baton::Transaction;
 use crate::classify::Kind;
-use crate::execute::{ERROR, Sending, done, done_alone, switch};
-use crate::result::Done;
+use crate::execute::{
+    ERROR, OutgoingStatements, foreign_keys_pragma, take_result, take_single_result,
+};
+use crate::result::StatementOutput;
 use crate::stream::Stream;
 use sqlrep_core::{LogIndex, WriteError};
 use sqlrep_service::{CallNumber, End, SessionError, SessionId, SessionOptions};
@@ -44,15 +46,16 @@ impl Stream<'_> {
     /// Begins a transaction. `nested` means that a SAVEPOINT begins it, and that releasing the
     /// savepoint commits it.
     pub(super) async fn begin(&mut self, begin: Begin, nested: bool) -> Result<(), HranaError> {
-        if let Some(transaction) = &self.rest.transaction
-            && (transaction.committed.is_some() || self.ended(transaction.session).await.is_none())
+        if let Some(transaction) = &self.state.transaction
+            && (transaction.committed.is_some()
+                || self.end_reason(transaction.session).await.is_none())
         {
             return Err(HranaError::sqlite(
                 ERROR,
                 "cannot start a transaction within a transaction",
             ));
         }
-        self.rest.transaction = None;
+        self.state.transaction = None;
         let opened = self.open(begin, nested).await;
         self.begin_failed = opened.is_err();
         opened
@@ -79,7 +82,7 @@ impl Stream<'_> {
             Begin::Deferred | Begin::Read => database.open_private(options).await?,
         };
         self.note_begin();
-        self.rest.transaction = Some(Transaction {
+        self.state.transaction = Some(Transaction {
             session,
             savepoints: Vec::new(),
             nested,
@@ -94,18 +97,23 @@ impl Stream<'_> {
     /// Returns the commit index if an earlier attempt of this request committed the open
     /// transaction.
     fn committed_earlier(&self) -> Option<LogIndex> {
-        self.rest.transaction.as_ref()?.committed
+        self.state.transaction.as_ref()?.committed
     }
 
     /// Restores the connection's foreign key setting and TEMP tables in a new session. This happens
     /// before the first statement rather than at BEGIN, because in SQLite a BEGIN doesn't read the
     /// database yet.
-    async fn furnish(&mut self, session: SessionId) -> Result<(), HranaError> {
-        if !self.rest.transaction.as_ref().is_some_and(|one| one.fresh) {
+    async fn restore_connection_state(&mut self, session: SessionId) -> Result<(), HranaError> {
+        if !self.state.transaction.as_ref().is_some_and(|one| one.fresh) {
             return Ok(());
         }
-        let mut first: Vec<Statement> = self.rest.foreign_keys.map(switch).into_iter().collect();
-        first.extend(self.rest.temporary.statements());
+        let mut first: Vec<Statement> = self
+            .state
+            .foreign_keys
+            .map(foreign_keys_pragma)
+            .into_iter()
+            .collect();
+        first.extend(self.state.temporary.statements());
         if !first.is_empty() {
             let outcomes = self.call(session, first).await?;
             let failed = outcomes.into_iter().find_map(|outcome| match outcome {
@@ -113,10 +121,10 @@ impl Stream<'_> {
                 _ => None,
             });
             if let Some(error) = failed {
-                return Err(self.unfurnished(session, &error).await);
+                return Err(self.abort_restore(session, &error).await);
             }
         }
-        if let Some(transaction) = &mut self.rest.transaction {
+        if let Some(transaction) = &mut self.state.transaction {
             transaction.fresh = false;
         }
         Ok(())
@@ -124,10 +132,10 @@ impl Stream<'_> {
 
     /// Rolls back a transaction whose connection state couldn't be restored, for example because a
     /// TEMP trigger's table was dropped. The next transaction starts without TEMP tables.
-    async fn unfurnished(&mut self, session: SessionId, error: &SqlError) -> HranaError {
+    async fn abort_restore(&mut self, session: SessionId, error: &SqlError) -> HranaError {
         let ended = self.hrana.database.rollback(session).await;
         tracing::debug!(%session, ?ended, "failed to restore the connection state in a new transaction");
-        let lost = !std::mem::take(&mut self.rest.temporary).is_empty();
+        let lost = !std::mem::take(&mut self.state.temporary).is_empty();
         let what = if lost {
             "failed to recreate the connection's TEMP tables, so they were dropped"
         } else {
@@ -137,15 +145,15 @@ impl Stream<'_> {
     }
 
     /// Returns the reason why a session has ended, or `None` if it is still open.
-    async fn ended(&self, session: SessionId) -> Option<SessionError> {
-        let asked = self.hrana.database.run(session, Request::default()).await;
-        let over = |error: &SessionError| {
+    async fn end_reason(&self, session: SessionId) -> Option<SessionError> {
+        let result = self.hrana.database.run(session, Request::default()).await;
+        let has_ended = |error: &SessionError| {
             matches!(
                 error,
                 SessionError::Ended(_) | SessionError::NotFound | SessionError::Unreachable(_)
             )
         };
-        asked.err().filter(over)
+        result.err().filter(has_ended)
     }
 
     /// Runs internal statements, which are safe to run again when a request is retried.
@@ -173,60 +181,62 @@ impl Stream<'_> {
             _ => None,
         });
         if let Some(error) = failed {
-            self.look_after(session, &error).await;
+            self.handle_statement_error(session, &error).await;
         }
         Ok(reply.outcomes)
     }
 
     /// Returns to autocommit mode if a failed statement rolled back the transaction through
     /// `OR ROLLBACK`.
-    async fn look_after(&mut self, session: SessionId, error: &SqlError) {
+    async fn handle_statement_error(&mut self, session: SessionId, error: &SqlError) {
         // Any other error that ends the transaction is the server's decision, not the client's.
-        let asked = error.is_constraint_violation();
-        if asked && let Some(SessionError::Ended(End::Statement)) = self.ended(session).await {
-            self.rest.transaction = None;
+        let may_be_or_rollback = error.is_constraint_violation();
+        if may_be_or_rollback
+            && let Some(SessionError::Ended(End::Statement)) = self.end_reason(session).await
+        {
+            self.state.transaction = None;
         }
     }
 
     /// Returns the session of the open transaction.
     ///
-    /// The session stays in `rest` until its COMMIT or ROLLBACK returns. If the stream is dropped
+    /// The session stays in `state` until its COMMIT or ROLLBACK returns. If the stream is dropped
     /// before that, it rolls the session back, which has no effect after a COMMIT.
     fn session(&self) -> Option<SessionId> {
-        self.rest.transaction.as_ref().map(|open| open.session)
+        self.state.transaction.as_ref().map(|open| open.session)
     }
 
     /// Runs a statement in the open transaction.
-    pub(super) async fn within(
+    pub(super) async fn run_in_transaction(
         &mut self,
         kind: &Kind,
         statement: Statement,
-    ) -> Result<Done, HranaError> {
-        self.within_numbered(kind, statement, self.number()).await
+    ) -> Result<StatementOutput, HranaError> {
+        self.run_numbered(kind, statement, self.number()).await
     }
 
     /// Runs a statement in the open transaction. Without a `number`, a retried request runs the
     /// statement again.
-    pub(super) async fn within_numbered(
+    pub(super) async fn run_numbered(
         &mut self,
         kind: &Kind,
         statement: Statement,
         number: Option<CallNumber>,
-    ) -> Result<Done, HranaError> {
+    ) -> Result<StatementOutput, HranaError> {
         let Some(session) = self.session() else {
             return Err(HranaError::sqlite(ERROR, "no transaction is active"));
         };
         if self.rights.write
             && may_write(kind)
             && let Some(at) = self.name_commit().await?
-            && let Some(transaction) = &mut self.rest.transaction
+            && let Some(transaction) = &mut self.state.transaction
         {
             transaction.committed = Some(at);
             let ended = self.hrana.database.rollback(session).await;
             tracing::debug!(%session, ?ended, "closed the session of a retried transaction that was already committed");
         }
         if let Some(at) = self.committed_earlier() {
-            return match self.follow(kind) {
+            return match self.track_savepoints(kind) {
                 true => self.commit().await,
                 false => Err(SessionError::Ended(End::Committed(Some(at))).into()),
             };
@@ -235,20 +245,20 @@ impl Stream<'_> {
             // The session itself may accept writes: another user opened it, or this user has lost
             // the permission since. The read path rejects the statement with SQLite's reason.
             let kind = Kind::of(&statement.sql);
-            return self.alone(&kind, statement).await;
+            return self.run_autocommit(&kind, statement).await;
         }
-        self.furnish(session).await?;
-        if let Some(transaction) = &mut self.rest.transaction {
+        self.restore_connection_state(session).await?;
+        if let Some(transaction) = &mut self.state.transaction {
             transaction.wrote |= self.rights.write && may_write(kind);
         }
         self.note_temporary(kind, &statement.sql);
-        let mut sending = Sending::new(None);
-        sending.add(kind, statement);
+        let mut outgoing = OutgoingStatements::new(None);
+        outgoing.add(kind, statement);
         let outcomes = self
-            .call_numbered(session, number, sending.statements)
+            .call_numbered(session, number, outgoing.statements)
             .await?;
-        let done = done_alone(kind, outcomes.into_iter())?;
-        match self.follow(kind) {
+        let done = take_single_result(kind, outcomes.into_iter())?;
+        match self.track_savepoints(kind) {
             true => self.commit().await,
             false => Ok(done),
         }
@@ -265,18 +275,21 @@ impl Stream<'_> {
 
     /// Ends the transaction of a client that may not write. It is rolled back, never committed:
     /// for a transaction that only read, the two are the same.
-    async fn end_without_permission(&mut self, session: SessionId) -> Result<Done, HranaError> {
+    async fn end_without_permission(
+        &mut self,
+        session: SessionId,
+    ) -> Result<StatementOutput, HranaError> {
         let wrote = self
-            .rest
+            .state
             .transaction
             .as_ref()
             .is_some_and(|open| open.wrote);
-        let ended = self.ended(session).await;
+        let ended = self.end_reason(session).await;
         self.roll_back().await?;
         let error = match ended {
             // A retried COMMIT finds the transaction rolled back by its first attempt.
             None | Some(SessionError::Ended(End::RolledBack)) if !wrote => {
-                return Ok(Done::default());
+                return Ok(StatementOutput::default());
             }
             None => HranaError::sqlite(
                 READONLY,
@@ -284,15 +297,15 @@ impl Stream<'_> {
             ),
             Some(error) => error.into(),
         };
-        self.rest.undone = true;
+        self.state.undone = true;
         Err(error)
     }
 
     /// Updates the list of open savepoints. Returns whether the statement ends the transaction.
-    fn follow(&mut self, kind: &Kind) -> bool {
+    fn track_savepoints(&mut self, kind: &Kind) -> bool {
         let Some(Transaction {
             savepoints, nested, ..
-        }) = &mut self.rest.transaction
+        }) = &mut self.state.transaction
         else {
             return false;
         };
@@ -316,7 +329,7 @@ impl Stream<'_> {
     /// Releases all open savepoints. SQLite's COMMIT does that implicitly, but a session requires
     /// it before the commit.
     async fn release(&mut self) -> Result<(), HranaError> {
-        let open = self.rest.transaction.as_ref();
+        let open = self.state.transaction.as_ref();
         let Some((session, first)) =
             open.and_then(|open| Some((open.session, open.savepoints.first()?)))
         else {
@@ -326,18 +339,18 @@ impl Stream<'_> {
         let released = self
             .call_numbered(session, self.number(), vec![Statement::text(release)])
             .await?;
-        done(&Kind::Other, &mut released.into_iter()).map(drop)
+        take_result(&Kind::Other, &mut released.into_iter()).map(drop)
     }
 
     /// Commits the transaction. The stream returns to autocommit mode whatever the outcome, except
     /// after an error that also leaves the transaction open in SQLite.
-    pub(super) async fn commit(&mut self) -> Result<Done, HranaError> {
+    pub(super) async fn commit(&mut self) -> Result<StatementOutput, HranaError> {
         if let Some(at) = self.committed_earlier() {
-            self.rest.transaction = None;
-            self.saw(at);
-            return Ok(Done {
+            self.state.transaction = None;
+            self.observe_index(at);
+            return Ok(StatementOutput {
                 at: Some(at),
-                ..Done::default()
+                ..StatementOutput::default()
             });
         }
         // Ignore other errors: if the session has ended, the commit below reports why.
@@ -347,7 +360,7 @@ impl Stream<'_> {
                 ?ended,
                 "failed to release savepoints before COMMIT; rolled back the transaction"
             );
-            self.rest.undone = true;
+            self.state.undone = true;
             return Err(error);
         }
         let Some(session) = self.session() else {
@@ -367,31 +380,31 @@ impl Stream<'_> {
         if let Err(SessionError::Open(error)) = committed {
             return Err(error.into());
         }
-        self.rest.transaction = None;
+        self.state.transaction = None;
         let at = match committed {
             Ok(committed) => committed.wrote.then_some(committed.at),
             // An earlier COMMIT succeeded, but its response was lost.
             Err(SessionError::Ended(End::Committed(at))) => at,
             Err(SessionError::Write(WriteError::ReplyNotKept { at })) => Some(at.index),
             Err(error) => {
-                self.rest.undone = true;
+                self.state.undone = true;
                 return Err(error.into());
             }
         };
-        at.inspect(|index| self.saw(*index));
+        at.inspect(|index| self.observe_index(*index));
         if let Some(temporary) = temporary {
-            self.rest.temporary = temporary;
+            self.state.temporary = temporary;
         }
-        Ok(Done {
+        Ok(StatementOutput {
             at,
-            ..Done::default()
+            ..StatementOutput::default()
         })
     }
 
     /// Rolls back the transaction. This also succeeds if the session has already ended or is
     /// unreachable, unless it was or may have been committed.
     pub(super) async fn roll_back(&mut self) -> Result<(), HranaError> {
-        let undone = std::mem::take(&mut self.rest.undone);
+        let undone = std::mem::take(&mut self.state.undone);
         let Some(session) = self.session() else {
             let none = HranaError::sqlite(ERROR, "cannot rollback - no transaction is active");
             return undone.then_some(()).ok_or(none);
@@ -400,7 +413,7 @@ impl Stream<'_> {
             Some(at) => Err(SessionError::Ended(End::Committed(Some(at)))),
             None => self.hrana.database.rollback(session).await,
         };
-        self.rest.transaction = None;
+        self.state.transaction = None;
         match ended {
             Err(error @ SessionError::Ended(End::Committed(_) | End::Unknown(_))) => {
                 Err(error.into())

@@ -3,7 +3,7 @@
 //! The HTTP server completes the upgrade first, using [`accept_key`] and [`subprotocol`].
 
 use crate::request::read;
-use crate::ws_session::{Said, SaidKind, Talk};
+use crate::ws_session::{ClientMessage, MessageKind, WsSession};
 use crate::{Hrana, HranaError, Rights, render};
 use futures_util::{SinkExt, StreamExt};
 use std::time::Duration;
@@ -22,20 +22,20 @@ const SUBPROTOCOLS: [&str; 3] = ["hrana3", "hrana2", "hrana1"];
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Interval between keepalive pings.
-const PING_EVERY: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Time without any frame from the client, including pongs, after which the connection is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Timeout for the client's part of the closing handshake.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 120;
 
 /// Authenticates WebSocket clients.
 #[async_trait::async_trait]
-pub trait Door: Send + Sync {
+pub trait Authenticator: Send + Sync {
     /// Returns the rights that `token` grants, or `None` if it doesn't allow reading. Called for
     /// every request.
     async fn rights(&self, token: Option<&str>) -> Option<Rights>;
@@ -69,7 +69,7 @@ pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
 }
 
 /// Returns the authentication error, which is used for both WebSocket and HTTP.
-pub(crate) fn unknown() -> HranaError {
+pub(crate) fn auth_error() -> HranaError {
     HranaError::request(
         "AUTH_FAILED",
         "authentication failed: the token is invalid or its user lacks the query permission; a \
@@ -77,11 +77,13 @@ pub(crate) fn unknown() -> HranaError {
     )
 }
 
-fn broken(error: &Error) -> End {
+fn close_reason(error: &Error) -> CloseReason {
     match error {
-        Error::Capacity(_) => End::Close(CloseCode::Size, error.to_string()),
-        Error::Protocol(_) | Error::Utf8(_) => End::Close(CloseCode::Protocol, error.to_string()),
-        _ => End::Gone,
+        Error::Capacity(_) => CloseReason::Close(CloseCode::Size, error.to_string()),
+        Error::Protocol(_) | Error::Utf8(_) => {
+            CloseReason::Close(CloseCode::Protocol, error.to_string())
+        }
+        _ => CloseReason::Disconnected,
     }
 }
 
@@ -91,21 +93,21 @@ struct Login {
 }
 
 impl Login {
-    async fn authorize(&self, door: &dyn Door) -> Option<Rights> {
-        door.rights(self.token.as_deref()).await
+    async fn authorize(&self, authenticator: &dyn Authenticator) -> Option<Rights> {
+        authenticator.rights(self.token.as_deref()).await
     }
 }
 
 /// The reason why a connection ends.
-enum End {
+enum CloseReason {
     /// The client closed the connection or stopped responding.
-    Gone,
+    Disconnected,
     Close(CloseCode, String),
     /// Authentication failed. The client gets a `hello_error` message.
-    Refused(HranaError),
+    Unauthorized(HranaError),
 }
 
-impl From<HranaError> for End {
+impl From<HranaError> for CloseReason {
     fn from(error: HranaError) -> Self {
         Self::Close(CloseCode::Policy, error.to_string())
     }
@@ -114,10 +116,10 @@ impl From<HranaError> for End {
 impl Hrana {
     /// Serves a WebSocket until either side closes it or `stopping` completes. Open transactions
     /// are then rolled back.
-    pub async fn converse<S>(
+    pub async fn serve_websocket<S>(
         &self,
         socket: S,
-        door: &dyn Door,
+        authenticator: &dyn Authenticator,
         stopping: impl Future<Output = ()> + Send,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -129,15 +131,15 @@ impl Hrana {
             .max_frame_size(Some(self.limits.message_bytes_max));
         let mut socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
         let end = tokio::select! {
-            end = self.talk(&mut socket, door) => end,
-            () = stopping => End::Close(CloseCode::Away, "the node is shutting down".to_owned()),
+            end = self.run_session(&mut socket, authenticator) => end,
+            () = stopping => CloseReason::Close(CloseCode::Away, "the node is shutting down".to_owned()),
         };
         let (code, mut reason) = match end {
-            End::Gone => return,
-            End::Close(code, reason) => (code, reason),
-            End::Refused(error) => {
-                let told = String::from_utf8_lossy(&render::unknown(&error)).into_owned();
-                socket.send(Message::text(told)).await.ok();
+            CloseReason::Disconnected => return,
+            CloseReason::Close(code, reason) => (code, reason),
+            CloseReason::Unauthorized(error) => {
+                let message = String::from_utf8_lossy(&render::hello_error(&error)).into_owned();
+                socket.send(Message::text(message)).await.ok();
                 (CloseCode::Policy, error.to_string())
             }
         };
@@ -149,46 +151,50 @@ impl Hrana {
         };
         // The client may have disconnected already.
         if socket.close(Some(frame)).await.is_ok() {
-            let answered = async { while let Some(Ok(_)) = socket.next().await {} };
-            timeout(FAREWELL_MAX, answered).await.ok();
+            let peer_closed = async { while let Some(Ok(_)) = socket.next().await {} };
+            timeout(CLOSE_TIMEOUT, peer_closed).await.ok();
         }
     }
 
-    async fn talk<S>(&self, socket: &mut WebSocketStream<S>, door: &dyn Door) -> End
+    async fn run_session<S>(
+        &self,
+        socket: &mut WebSocketStream<S>,
+        authenticator: &dyn Authenticator,
+    ) -> CloseReason
     where
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
-        let mut talk = Talk::new(self);
+        let mut session = WsSession::new(self);
         let mut login = None;
-        let mut pings = interval(PING_EVERY);
-        let mut heard = Instant::now();
+        let mut pings = interval(PING_INTERVAL);
+        let mut last_received = Instant::now();
         loop {
-            let has_room = talk.has_room();
-            let answer = tokio::select! {
-                said = socket.next(), if has_room => {
-                    heard = Instant::now();
-                    match said {
-                        Some(Ok(message)) => self.said(&mut talk, &mut login, message, door).await,
-                        Some(Err(error)) => return broken(&error),
-                        None => return End::Gone,
+            let has_capacity = session.has_capacity();
+            let response = tokio::select! {
+                received = socket.next(), if has_capacity => {
+                    last_received = Instant::now();
+                    match received {
+                        Some(Ok(message)) => self.handle_message(&mut session, &mut login, message, authenticator).await,
+                        Some(Err(error)) => return close_reason(&error),
+                        None => return CloseReason::Disconnected,
                     }
                 }
-                answer = talk.next() => answer.map(Some).map_err(End::from),
+                response = session.next() => response.map(Some).map_err(CloseReason::from),
                 _ = pings.tick() => {
-                    if has_room && heard.elapsed() > SILENCE_MAX {
-                        return End::Gone;
+                    if has_capacity && last_received.elapsed() > IDLE_TIMEOUT {
+                        return CloseReason::Disconnected;
                     }
                     if socket.send(Message::Ping(Bytes::new())).await.is_err() {
-                        return End::Gone;
+                        return CloseReason::Disconnected;
                     }
                     Ok(None)
                 }
             };
-            let sent = match answer {
-                Ok(Some(answer)) => match String::from_utf8(answer) {
+            let sent = match response {
+                Ok(Some(response)) => match String::from_utf8(response) {
                     Ok(text) => socket.send(Message::text(text)).await,
                     Err(_) => {
-                        return End::Close(
+                        return CloseReason::Close(
                             CloseCode::Error,
                             "internal error: the response is not valid UTF-8".to_owned(),
                         );
@@ -198,42 +204,49 @@ impl Hrana {
                 Err(end) => return end,
             };
             if sent.is_err() {
-                return End::Gone;
+                return CloseReason::Disconnected;
             }
         }
     }
 
-    async fn said(
+    async fn handle_message(
         &self,
-        talk: &mut Talk<'_>,
+        session: &mut WsSession<'_>,
         login: &mut Option<Login>,
         message: Message,
-        door: &dyn Door,
-    ) -> Result<Option<Vec<u8>>, End> {
+        authenticator: &dyn Authenticator,
+    ) -> Result<Option<Vec<u8>>, CloseReason> {
         let text = match message {
             Message::Text(text) => text,
             Message::Binary(_) => {
                 let text = "binary frames are not supported; send JSON in text frames";
-                return Err(End::Close(CloseCode::Unsupported, text.to_owned()));
+                return Err(CloseReason::Close(CloseCode::Unsupported, text.to_owned()));
             }
-            Message::Close(_) => return Err(End::Gone),
+            Message::Close(_) => return Err(CloseReason::Disconnected),
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Ok(None),
         };
-        let said: Said = read(text.as_bytes(), self.limits.items_max)
-            .map_err(|error| End::Close(CloseCode::Invalid, error.to_string()))?;
-        match (said.kind, said.request_id, said.request) {
-            (SaidKind::Hello, ..) => {
-                let token = said.jwt.filter(|token| !token.is_empty());
-                let rights = login.insert(Login { token }).authorize(door).await;
-                talk.enter(rights.ok_or_else(|| End::Refused(unknown()))?);
+        let received: ClientMessage = read(text.as_bytes(), self.limits.items_max)
+            .map_err(|error| CloseReason::Close(CloseCode::Invalid, error.to_string()))?;
+        match (received.kind, received.request_id, received.request) {
+            (MessageKind::Hello, ..) => {
+                let token = received.jwt.filter(|token| !token.is_empty());
+                let rights = login.insert(Login { token }).authorize(authenticator).await;
+                session.set_rights(rights.ok_or_else(|| CloseReason::Unauthorized(auth_error()))?);
                 Ok(Some(b"{\"type\":\"hello_ok\"}".to_vec()))
             }
-            (SaidKind::Request, Some(id), Some(wanted)) => {
+            (MessageKind::Request, Some(id), Some(request)) => {
                 // Users and their permissions can change while the connection is open.
                 if let Some(login) = login {
-                    talk.enter(login.authorize(door).await.ok_or_else(unknown)?);
+                    session.set_rights(
+                        login
+                            .authorize(authenticator)
+                            .await
+                            .ok_or_else(auth_error)?,
+                    );
                 }
-                talk.take(id, wanted, text.len()).map_err(End::from)
+                session
+                    .submit(id, request, text.len())
+                    .map_err(CloseReason::from)
             }
             _ => Err(HranaError::protocol(
                 "REQUEST_INVALID",

@@ -9,9 +9,9 @@
 //! 1. The requests of one stream run in arrival order, and no stream waits for another.
 //! 2. An `sql_id` refers to the SQL text that was stored when the request arrived.
 
-use crate::baton::Texts;
-use crate::request::{Asked, Batch, Kind, Stmt};
-use crate::stream::{Gave, Stream};
+use crate::baton::StoredSql;
+use crate::request::{Batch, RequestKind, Stmt, StreamRequest};
+use crate::stream::{Stream, StreamResponse};
 use crate::{Hrana, HranaError, Rights, offload, render};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -31,28 +31,28 @@ const CURSORS_BYTES_MAX: usize = 64 << 20;
 const FETCH_BYTES_MAX: usize = 1 << 20;
 
 /// Number of entries per fetch if the client sends no `max_count`.
-const FETCH_MAX: u32 = 1000;
+const FETCH_COUNT_DEFAULT: u32 = 1000;
 
 /// A message from the client.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Said {
+pub(crate) struct ClientMessage {
     #[serde(rename = "type")]
-    pub(crate) kind: SaidKind,
+    pub(crate) kind: MessageKind,
     pub(crate) jwt: Option<String>,
     pub(crate) request_id: Option<i32>,
-    pub(crate) request: Option<Wanted>,
+    pub(crate) request: Option<WsRequest>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum SaidKind {
+pub(crate) enum MessageKind {
     Hello,
     Request,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WantedKind {
+pub(crate) enum WsRequestKind {
     OpenStream,
     CloseStream,
     Execute,
@@ -67,18 +67,18 @@ pub(crate) enum WantedKind {
     CloseCursor,
 }
 
-impl WantedKind {
+impl WsRequestKind {
     const fn word(self) -> &'static str {
         match self {
             Self::OpenStream => "open_stream",
             Self::CloseStream => "close_stream",
-            Self::Execute => Kind::Execute.word(),
-            Self::Batch => Kind::Batch.word(),
-            Self::Sequence => Kind::Sequence.word(),
-            Self::Describe => Kind::Describe.word(),
-            Self::StoreSql => Kind::StoreSql.word(),
-            Self::CloseSql => Kind::CloseSql.word(),
-            Self::GetAutocommit => Kind::GetAutocommit.word(),
+            Self::Execute => RequestKind::Execute.word(),
+            Self::Batch => RequestKind::Batch.word(),
+            Self::Sequence => RequestKind::Sequence.word(),
+            Self::Describe => RequestKind::Describe.word(),
+            Self::StoreSql => RequestKind::StoreSql.word(),
+            Self::CloseSql => RequestKind::CloseSql.word(),
+            Self::GetAutocommit => RequestKind::GetAutocommit.word(),
             Self::OpenCursor => "open_cursor",
             Self::FetchCursor => "fetch_cursor",
             Self::CloseCursor => "close_cursor",
@@ -88,9 +88,9 @@ impl WantedKind {
 
 /// The request in a client message.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct WsRequest {
     #[serde(rename = "type")]
-    kind: WantedKind,
+    kind: WsRequestKind,
     stream_id: Option<i32>,
     cursor_id: Option<i32>,
     max_count: Option<u32>,
@@ -101,8 +101,8 @@ pub(crate) struct Wanted {
 }
 
 /// An operation for a stream to perform.
-enum Work {
-    Ask(Asked),
+enum Operation {
+    Request(StreamRequest),
     OpenCursor(Batch),
     Fetch(u32),
     CloseCursor,
@@ -111,16 +111,16 @@ enum Work {
 
 struct Job {
     request: i32,
-    kind: WantedKind,
-    texts: Texts,
+    kind: WsRequestKind,
+    texts: StoredSql,
     rights: Rights,
-    work: Work,
+    work: Operation,
     /// Size of the request message.
     bytes: usize,
 }
 
 /// A stream and the unfetched entries of its cursor.
-struct Seat<'a> {
+struct StreamState<'a> {
     stream: Stream<'a>,
     entries: Option<VecDeque<Vec<u8>>>,
     /// Total size of the entries when the cursor was opened.
@@ -128,50 +128,50 @@ struct Seat<'a> {
 }
 
 /// A stream and its queued requests.
-struct Line<'a> {
+struct StreamQueue<'a> {
     /// `None` while the stream is executing a request.
-    seat: Option<Seat<'a>>,
+    state: Option<StreamState<'a>>,
     waiting: VecDeque<Job>,
 }
 
 /// A completed request.
-struct Ended<'a> {
+struct Completion<'a> {
     request: i32,
-    kind: WantedKind,
+    kind: WsRequestKind,
     /// Size of the request message.
     bytes: usize,
     stream: i32,
     /// `None` if the request closed the stream.
-    seat: Option<Seat<'a>>,
+    state: Option<StreamState<'a>>,
     reply: Result<Vec<u8>, HranaError>,
 }
 
 /// The state of one WebSocket connection.
-pub(crate) struct Talk<'a> {
+pub(crate) struct WsSession<'a> {
     hrana: &'a Hrana,
     /// `None` until the client has sent `hello`.
     rights: Option<Rights>,
-    texts: Texts,
-    lines: BTreeMap<i32, Line<'a>>,
+    texts: StoredSql,
+    queues: BTreeMap<i32, StreamQueue<'a>>,
     /// Maps each open cursor to its stream.
     cursors: BTreeMap<i32, i32>,
-    running: FuturesUnordered<BoxFuture<'a, Ended<'a>>>,
+    running: FuturesUnordered<BoxFuture<'a, Completion<'a>>>,
     /// Number of pending requests. `bytes` is the total size of their messages.
     open: usize,
     bytes: usize,
 }
 
-fn bad(code: &'static str, text: impl Into<String>) -> HranaError {
+fn protocol_error(code: &'static str, text: impl Into<String>) -> HranaError {
     HranaError::protocol(code, text)
 }
 
-impl<'a> Talk<'a> {
+impl<'a> WsSession<'a> {
     pub(crate) fn new(hrana: &'a Hrana) -> Self {
         Self {
             hrana,
             rights: None,
-            texts: Texts::default(),
-            lines: BTreeMap::new(),
+            texts: StoredSql::default(),
+            queues: BTreeMap::new(),
             cursors: BTreeMap::new(),
             running: FuturesUnordered::new(),
             open: 0,
@@ -180,12 +180,12 @@ impl<'a> Talk<'a> {
     }
 
     /// Sets the rights that apply to subsequent requests.
-    pub(crate) const fn enter(&mut self, rights: Rights) {
+    pub(crate) const fn set_rights(&mut self, rights: Rights) {
         self.rights = Some(rights);
     }
 
     /// Returns whether the connection can accept another message.
-    pub(crate) const fn has_room(&self) -> bool {
+    pub(crate) const fn has_capacity(&self) -> bool {
         self.open < REQUESTS_MAX && self.bytes < self.hrana.limits.message_bytes_max
     }
 
@@ -195,24 +195,24 @@ impl<'a> Talk<'a> {
     /// # Errors
     ///
     /// Fails on a protocol violation, which closes the connection.
-    pub(crate) fn take(
+    pub(crate) fn submit(
         &mut self,
         request: i32,
-        wanted: Wanted,
+        ws_request: WsRequest,
         bytes: usize,
     ) -> Result<Option<Vec<u8>>, HranaError> {
         let rights = self.rights.ok_or_else(|| {
-            bad(
+            protocol_error(
                 "REQUEST_INVALID",
                 "received a request before the hello message",
             )
         })?;
-        let kind = wanted.kind;
-        let at_once = match kind {
-            WantedKind::StoreSql | WantedKind::CloseSql => self.store(wanted),
-            WantedKind::OpenStream => self.open_stream(&wanted, rights),
+        let kind = ws_request.kind;
+        let immediate = match kind {
+            WsRequestKind::StoreSql | WsRequestKind::CloseSql => self.store(ws_request),
+            WsRequestKind::OpenStream => self.open_stream(&ws_request, rights),
             _ => {
-                let Some((stream, work)) = self.work(wanted)? else {
+                let Some((stream, work)) = self.work(ws_request)? else {
                     let none = HranaError::request("STREAM_NOT_OPEN", "the stream isn't open");
                     return Ok(Some(reply(request, kind, &Err(none))));
                 };
@@ -225,120 +225,142 @@ impl<'a> Talk<'a> {
                     work,
                     bytes,
                 };
-                if let Some(line) = self.lines.get_mut(&stream) {
-                    line.waiting.push_back(job);
+                if let Some(queue) = self.queues.get_mut(&stream) {
+                    queue.waiting.push_back(job);
                     self.open += 1;
                     self.bytes += bytes;
                 }
-                self.go_on(stream);
+                self.start_next(stream);
                 return Ok(None);
             }
         };
-        match at_once {
+        match immediate {
             Err(error) if error.is_fatal() => Err(error),
-            gave => Ok(Some(reply(request, kind, &gave))),
+            result => Ok(Some(reply(request, kind, &result))),
         }
     }
 
-    fn store(&mut self, wanted: Wanted) -> Result<Gave, HranaError> {
-        let id = wanted.sql_id.ok_or_else(|| lacks(wanted.kind, "sql_id"))?;
-        if wanted.kind == WantedKind::CloseSql {
+    fn store(&mut self, ws_request: WsRequest) -> Result<StreamResponse, HranaError> {
+        let id = ws_request
+            .sql_id
+            .ok_or_else(|| missing_field(ws_request.kind, "sql_id"))?;
+        if ws_request.kind == WsRequestKind::CloseSql {
             self.texts.close(id);
-            return Ok(Gave::Nothing);
+            return Ok(StreamResponse::Nothing);
         }
-        let sql = wanted.sql.ok_or_else(|| lacks(wanted.kind, "sql"))?;
+        let sql = ws_request
+            .sql
+            .ok_or_else(|| missing_field(ws_request.kind, "sql"))?;
         self.texts
-            .keep(id, sql, &self.hrana.limits)
-            .map(|()| Gave::Nothing)
+            .store(id, sql, &self.hrana.limits)
+            .map(|()| StreamResponse::Nothing)
     }
 
-    fn open_stream(&mut self, wanted: &Wanted, rights: Rights) -> Result<Gave, HranaError> {
-        let id = wanted
+    fn open_stream(
+        &mut self,
+        ws_request: &WsRequest,
+        rights: Rights,
+    ) -> Result<StreamResponse, HranaError> {
+        let id = ws_request
             .stream_id
-            .ok_or_else(|| lacks(wanted.kind, "stream_id"))?;
-        if self.lines.contains_key(&id) {
-            return Err(bad(
+            .ok_or_else(|| missing_field(ws_request.kind, "stream_id"))?;
+        if self.queues.contains_key(&id) {
+            return Err(protocol_error(
                 "STREAM_ID_USED",
                 format!("stream {id} is already open"),
             ));
         }
-        if self.lines.len() >= STREAMS_MAX {
+        if self.queues.len() >= STREAMS_MAX {
             let text =
                 format!("this connection has reached its limit of {STREAMS_MAX} open streams");
             return Err(HranaError::request("STREAM_TOO_MANY", text));
         }
-        let stream = Stream::staying(self.hrana, rights);
-        let seat = Some(Seat {
+        let stream = Stream::persistent(self.hrana, rights);
+        let state = Some(StreamState {
             stream,
             entries: None,
             bytes: 0,
         });
         let waiting = VecDeque::new();
-        self.lines.insert(id, Line { seat, waiting });
-        Ok(Gave::Nothing)
+        self.queues.insert(id, StreamQueue { state, waiting });
+        Ok(StreamResponse::Nothing)
     }
 
     /// Returns the stream that a request is for and the operation to perform, or `None` if the
     /// stream isn't open.
-    fn work(&mut self, wanted: Wanted) -> Result<Option<(i32, Work)>, HranaError> {
-        let Wanted { kind, .. } = wanted;
-        let cursor = || wanted.cursor_id.ok_or_else(|| lacks(kind, "cursor_id"));
-        let stream = match kind {
-            WantedKind::FetchCursor => self.cursors.get(&cursor()?).copied(),
-            WantedKind::CloseCursor => self.cursors.remove(&cursor()?),
-            _ => Some(wanted.stream_id.ok_or_else(|| lacks(kind, "stream_id"))?),
+    fn work(&mut self, ws_request: WsRequest) -> Result<Option<(i32, Operation)>, HranaError> {
+        let WsRequest { kind, .. } = ws_request;
+        let cursor = || {
+            ws_request
+                .cursor_id
+                .ok_or_else(|| missing_field(kind, "cursor_id"))
         };
-        let Some(stream) = stream.filter(|stream| self.lines.contains_key(stream)) else {
+        let stream = match kind {
+            WsRequestKind::FetchCursor => self.cursors.get(&cursor()?).copied(),
+            WsRequestKind::CloseCursor => self.cursors.remove(&cursor()?),
+            _ => Some(
+                ws_request
+                    .stream_id
+                    .ok_or_else(|| missing_field(kind, "stream_id"))?,
+            ),
+        };
+        let Some(stream) = stream.filter(|stream| self.queues.contains_key(stream)) else {
             return Ok(None);
         };
-        let ask = |kind, wanted: Wanted| {
-            Work::Ask(Asked {
+        let stream_request = |kind, ws_request: WsRequest| {
+            Operation::Request(StreamRequest {
                 kind,
-                stmt: wanted.stmt,
-                batch: wanted.batch,
-                sql: wanted.sql,
-                sql_id: wanted.sql_id,
+                stmt: ws_request.stmt,
+                batch: ws_request.batch,
+                sql: ws_request.sql,
+                sql_id: ws_request.sql_id,
             })
         };
         let work = match kind {
-            WantedKind::Execute => ask(Kind::Execute, wanted),
-            WantedKind::Batch => ask(Kind::Batch, wanted),
-            WantedKind::Sequence => ask(Kind::Sequence, wanted),
-            WantedKind::Describe => ask(Kind::Describe, wanted),
-            WantedKind::GetAutocommit => ask(Kind::GetAutocommit, wanted),
-            WantedKind::FetchCursor => Work::Fetch(wanted.max_count.unwrap_or(FETCH_MAX)),
-            WantedKind::CloseCursor => Work::CloseCursor,
-            WantedKind::OpenCursor => {
+            WsRequestKind::Execute => stream_request(RequestKind::Execute, ws_request),
+            WsRequestKind::Batch => stream_request(RequestKind::Batch, ws_request),
+            WsRequestKind::Sequence => stream_request(RequestKind::Sequence, ws_request),
+            WsRequestKind::Describe => stream_request(RequestKind::Describe, ws_request),
+            WsRequestKind::GetAutocommit => stream_request(RequestKind::GetAutocommit, ws_request),
+            WsRequestKind::FetchCursor => {
+                Operation::Fetch(ws_request.max_count.unwrap_or(FETCH_COUNT_DEFAULT))
+            }
+            WsRequestKind::CloseCursor => Operation::CloseCursor,
+            WsRequestKind::OpenCursor => {
                 let id = cursor()?;
                 if self.cursors.insert(id, stream).is_some() {
-                    return Err(bad(
+                    return Err(protocol_error(
                         "CURSOR_ID_USED",
                         format!("cursor {id} is already open"),
                     ));
                 }
-                Work::OpenCursor(wanted.batch.ok_or_else(|| lacks(kind, "batch"))?)
+                Operation::OpenCursor(
+                    ws_request
+                        .batch
+                        .ok_or_else(|| missing_field(kind, "batch"))?,
+                )
             }
-            WantedKind::CloseStream
-            | WantedKind::OpenStream
-            | WantedKind::StoreSql
-            | WantedKind::CloseSql => Work::Close,
+            WsRequestKind::CloseStream
+            | WsRequestKind::OpenStream
+            | WsRequestKind::StoreSql
+            | WsRequestKind::CloseSql => Operation::Close,
         };
         Ok(Some((stream, work)))
     }
 
     /// Starts a stream's next queued request, unless the stream is busy.
-    fn go_on(&mut self, id: i32) {
-        let Some(line) = self.lines.get_mut(&id) else {
+    fn start_next(&mut self, id: i32) {
+        let Some(queue) = self.queues.get_mut(&id) else {
             return;
         };
-        if line.waiting.is_empty() {
+        if queue.waiting.is_empty() {
             return;
         }
-        let Some(seat) = line.seat.take() else {
+        let Some(state) = queue.state.take() else {
             return;
         };
-        if let Some(job) = line.waiting.pop_front() {
-            self.running.push(Box::pin(run(id, seat, job)));
+        if let Some(job) = queue.waiting.pop_front() {
+            self.running.push(Box::pin(run(id, state, job)));
         }
     }
 
@@ -348,50 +370,54 @@ impl<'a> Talk<'a> {
     ///
     /// Fails on a protocol violation, which closes the connection.
     pub(crate) async fn next(&mut self) -> Result<Vec<u8>, HranaError> {
-        let Some(mut ended) = self.running.next().await else {
+        let Some(mut completion) = self.running.next().await else {
             return std::future::pending().await;
         };
-        self.answered(ended.bytes);
-        if ended.kind == WantedKind::OpenCursor
-            && let Some(seat) = &mut ended.seat
-            && seat.bytes + self.told_by_cursors() > CURSORS_BYTES_MAX
+        self.release_request(completion.bytes);
+        if completion.kind == WsRequestKind::OpenCursor
+            && let Some(state) = &mut completion.state
+            && state.bytes + self.cursor_bytes() > CURSORS_BYTES_MAX
         {
-            seat.entries = None;
-            seat.bytes = 0;
+            state.entries = None;
+            state.bytes = 0;
             let text = format!(
                 "the cursors of this connection exceed the limit of {CURSORS_BYTES_MAX} buffered \
                  bytes; fetch their entries, or request fewer rows"
             );
             let full = HranaError::request("RESPONSE_TOO_LARGE", text);
-            ended.reply = Ok(reply(ended.request, ended.kind, &Err(full)));
+            completion.reply = Ok(reply(completion.request, completion.kind, &Err(full)));
         }
-        match (ended.seat, self.lines.get_mut(&ended.stream)) {
-            (Some(seat), Some(line)) => line.seat = Some(seat),
+        match (completion.state, self.queues.get_mut(&completion.stream)) {
+            (Some(state), Some(queue)) => queue.state = Some(state),
             _ => {
-                let closed = self.lines.remove(&ended.stream);
-                for job in closed.into_iter().flat_map(|line| line.waiting) {
-                    self.answered(job.bytes);
+                let closed = self.queues.remove(&completion.stream);
+                for job in closed.into_iter().flat_map(|queue| queue.waiting) {
+                    self.release_request(job.bytes);
                 }
-                self.cursors.retain(|_, stream| *stream != ended.stream);
+                self.cursors
+                    .retain(|_, stream| *stream != completion.stream);
             }
         }
-        self.go_on(ended.stream);
-        ended.reply
+        self.start_next(completion.stream);
+        completion.reply
     }
 
-    const fn answered(&mut self, bytes: usize) {
+    const fn release_request(&mut self, bytes: usize) {
         self.open -= 1;
         self.bytes -= bytes;
     }
 
-    fn told_by_cursors(&self) -> usize {
-        let seats = self.lines.values().filter_map(|line| line.seat.as_ref());
-        seats.map(|seat| seat.bytes).sum()
+    fn cursor_bytes(&self) -> usize {
+        let states = self
+            .queues
+            .values()
+            .filter_map(|queue| queue.state.as_ref());
+        states.map(|state| state.bytes).sum()
     }
 }
 
-fn lacks(kind: WantedKind, what: &str) -> HranaError {
-    bad(
+fn missing_field(kind: WsRequestKind, what: &str) -> HranaError {
+    protocol_error(
         "REQUEST_INVALID",
         format!(
             "a request of type {} requires the field {what}",
@@ -400,76 +426,83 @@ fn lacks(kind: WantedKind, what: &str) -> HranaError {
     )
 }
 
-fn reply(request: i32, kind: WantedKind, gave: &Result<Gave, HranaError>) -> Vec<u8> {
-    render::reply(request, kind.word(), gave)
+fn reply(
+    request: i32,
+    kind: WsRequestKind,
+    result: &Result<StreamResponse, HranaError>,
+) -> Vec<u8> {
+    render::reply(request, kind.word(), result)
 }
 
-async fn run(id: i32, mut seat: Seat<'_>, job: Job) -> Ended<'_> {
+async fn run(id: i32, mut state: StreamState<'_>, job: Job) -> Completion<'_> {
     let Job {
         request,
         kind,
         bytes,
         ..
     } = job;
-    seat.stream.enter(job.rights, job.texts);
-    let (gave, closed) = match job.work {
-        Work::Close => {
-            seat.stream.close().await;
-            (Ok(Gave::Nothing), true)
+    state.stream.start_request(job.rights, job.texts);
+    let (result, closed) = match job.work {
+        Operation::Close => {
+            state.stream.close().await;
+            (Ok(StreamResponse::Nothing), true)
         }
-        work => (seat.work(work).await, false),
+        work => (state.work(work).await, false),
     };
-    let reply = match gave {
+    let reply = match result {
         Err(error) if error.is_fatal() => Err(error),
-        gave => Ok(offload(seat.stream.row_bytes(), move || reply(request, kind, &gave)).await),
+        result => Ok(offload(state.stream.row_bytes(), move || {
+            reply(request, kind, &result)
+        })
+        .await),
     };
-    Ended {
+    Completion {
         request,
         kind,
         bytes,
         stream: id,
-        seat: (!closed).then_some(seat),
+        state: (!closed).then_some(state),
         reply,
     }
 }
 
-impl Seat<'_> {
-    async fn work(&mut self, work: Work) -> Result<Gave, HranaError> {
+impl StreamState<'_> {
+    async fn work(&mut self, work: Operation) -> Result<StreamResponse, HranaError> {
         match work {
-            Work::Ask(asked) => return self.stream.answer(asked).await,
-            Work::OpenCursor(batch) => {
+            Operation::Request(request) => return self.stream.handle(request).await,
+            Operation::OpenCursor(batch) => {
                 let steps = self.stream.batch(batch).await?;
                 let entries =
                     offload(self.stream.row_bytes(), move || render::entries(&steps)).await;
                 self.bytes = entries.iter().map(Vec::len).sum();
                 self.entries = Some(entries.into());
             }
-            Work::Fetch(most) => {
+            Operation::Fetch(limit) => {
                 let entries = self.entries.as_mut();
                 let entries = entries.ok_or_else(|| {
                     HranaError::request("CURSOR_NOT_OPEN", "the cursor isn't open")
                 })?;
-                return Ok(fetched(entries, most));
+                return Ok(fetch_entries(entries, limit));
             }
-            Work::CloseCursor | Work::Close => {
+            Operation::CloseCursor | Operation::Close => {
                 self.entries = None;
                 self.bytes = 0;
             }
         }
-        Ok(Gave::Nothing)
+        Ok(StreamResponse::Nothing)
     }
 }
 
-fn fetched(entries: &mut VecDeque<Vec<u8>>, most: u32) -> Gave {
+fn fetch_entries(entries: &mut VecDeque<Vec<u8>>, limit: u32) -> StreamResponse {
     let (mut taken, mut bytes) = (Vec::new(), 0);
-    while taken.len() < usize::try_from(most).unwrap_or(usize::MAX) && bytes < FETCH_BYTES_MAX {
+    while taken.len() < usize::try_from(limit).unwrap_or(usize::MAX) && bytes < FETCH_BYTES_MAX {
         let Some(entry) = entries.pop_front() else {
             break;
         };
         bytes += entry.len();
         taken.push(entry);
     }
-    Gave::Entries {
+    StreamResponse::Entries {
         entries: taken,
         done: entries.is_empty(),
     }

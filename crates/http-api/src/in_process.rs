@@ -3,7 +3,7 @@
 //! A request takes the same path as one that hyper has parsed from a loopback connection.
 
 use crate::Api;
-use crate::router::Front;
+use crate::router::Router;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
@@ -12,16 +12,16 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 /// Serves requests that are passed by function call.
-pub struct InProcess(Front);
+pub struct InProcess(Router);
 
 impl InProcess {
     /// Creates the service. `seed` replaces the random part of the write queue's idempotency keys,
     /// so it must be different for every instance that writes to one cluster.
     #[must_use]
     pub fn new(api: Api, seed: u64) -> Self {
-        let mut front = Front::new(api, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        front.queue.name = seed;
-        Self(front)
+        let mut router = Router::new(api, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        router.queue.name = seed;
+        Self(router)
     }
 
     /// Sends a POST request to `target`, a path with its query, and returns the whole response.
@@ -41,9 +41,9 @@ impl InProcess {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(body)).map_err(io::Error::other)?;
-        let visit = self.0.callers.enter(Ipv4Addr::LOCALHOST.into());
-        let visit = visit.ok_or_else(|| io::Error::other("too many requests are in flight"))?;
-        let (head, body) = Box::pin(self.0.answer(request, &visit)).await.into_parts();
+        let permit = self.0.limiter.admit(Ipv4Addr::LOCALHOST.into());
+        let permit = permit.ok_or_else(|| io::Error::other("too many requests are in flight"))?;
+        let (head, body) = Box::pin(self.0.handle(request, &permit)).await.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?;
         Ok(Response::from_parts(head, body.to_bytes()))
     }

@@ -36,6 +36,7 @@
 
 mod access;
 mod admin;
+mod deprecated;
 mod format;
 mod in_process;
 mod monitoring;

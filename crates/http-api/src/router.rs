@@ -3,13 +3,13 @@
 //! response gets the common headers.
 
 use crate::Api;
-use crate::access::auth::Admission;
+use crate::access::auth::Authorizer;
 use crate::access::browser::BrowserPolicy;
-use crate::access::client_limits::{Callers, Visit};
+use crate::access::client_limits::{ClientLimiter, ConnectionPermit};
 use crate::monitoring::metrics;
 use crate::options::{API_VERSION, RELEASE};
 use crate::request::params::Params;
-use crate::response::{Refusal, Response, empty, refused};
+use crate::response::{ApiError, Response, empty, error_response};
 use crate::routes::Route;
 use crate::sql::hrana;
 use crate::sql::queue::Queue;
@@ -40,7 +40,7 @@ const ALLOWED_HEADERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index"
 const ALLOWED_WITH_USERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index, Authorization";
 
 /// Value of `WWW-Authenticate`. The realm is rqlite's, because browsers store passwords by realm.
-const ASKS: &str = "Basic realm=\"rqlite\"";
+const BASIC_CHALLENGE: &str = "Basic realm=\"rqlite\"";
 
 /// An HTTP request without its body.
 pub(crate) struct Call<'a> {
@@ -64,24 +64,24 @@ impl Call<'_> {
 }
 
 /// Dispatches requests to their handlers, and holds the state that the handlers share.
-pub(crate) struct Front {
+pub(crate) struct Router {
     pub(crate) api: Api,
     pub(crate) local_addr: SocketAddr,
-    pub(crate) admission: Admission,
+    pub(crate) authorizer: Authorizer,
     pub(crate) browsers: BrowserPolicy,
     pub(crate) queue: Queue,
-    pub(crate) callers: Arc<Callers>,
+    pub(crate) limiter: Arc<ClientLimiter>,
     pub(crate) hrana: Hrana,
     /// Memory budget for request bodies.
     pub(crate) bodies: Arc<Room>,
     /// Memory budget for large responses that are being sent.
-    pub(crate) answers: Arc<Room>,
+    pub(crate) responses: Arc<Room>,
     /// This node's advertised HTTP address.
     served_by: Option<HeaderValue>,
     allow_origin: Option<HeaderValue>,
 }
 
-impl Front {
+impl Router {
     pub(crate) fn new(api: Api, local_addr: SocketAddr) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).ok();
         let status = api.admin.status();
@@ -91,22 +91,22 @@ impl Front {
             served_by: header(&status.http_address),
             queue: Queue::new(database, queued, status.started_unix_ms),
             allow_origin: api.options.allow_origin.as_deref().and_then(header),
-            callers: Callers::new(
+            limiter: ClientLimiter::new(
                 api.options.caller.clone(),
                 api.options.connections_max,
                 api.options.bodies_bytes_max,
             ),
-            admission: Admission::new(api.options.users.clone()),
+            authorizer: Authorizer::new(api.options.users.clone()),
             browsers: BrowserPolicy::new(&api.options, local_addr, &[]),
             hrana: hrana::new(&api),
             bodies: Room::inside(&traffic, api.options.bodies_bytes_max),
-            answers: Room::inside(&traffic, api.options.answers_bytes_max),
+            responses: Room::inside(&traffic, api.options.answers_bytes_max),
             api,
             local_addr,
         }
     }
 
-    pub(crate) async fn answer<B>(&self, request: Request<B>, visit: &Visit) -> Response
+    pub(crate) async fn handle<B>(&self, request: Request<B>, permit: &ConnectionPermit) -> Response
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -119,7 +119,7 @@ impl Front {
             empty(StatusCode::OK)
         } else {
             match Params::parse(raw_query.unwrap_or_default()) {
-                Err(text) => refused(&Refusal::BadRequest(text), false),
+                Err(text) => error_response(&ApiError::BadRequest(text), false),
                 Ok(params) => {
                     let call = Call {
                         method: &head.method,
@@ -128,9 +128,9 @@ impl Front {
                         headers: &head.headers,
                         params,
                     };
-                    match self.dispatch(&call, body, visit).await {
+                    match self.dispatch(&call, body, permit).await {
                         Ok(response) => response,
-                        Err(refusal) => refused(&refusal, call.pretty()),
+                        Err(api_error) => error_response(&api_error, call.pretty()),
                     }
                 }
             }
@@ -143,29 +143,32 @@ impl Front {
         &self,
         call: &Call<'_>,
         body: B,
-        visit: &Visit,
-    ) -> Result<Response, Refusal>
+        permit: &ConnectionPermit,
+    ) -> Result<Response, ApiError>
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        if !visit.may_ask() {
-            return Err(Refusal::TooMany);
+        if !permit.check_rate_limit() {
+            return Err(ApiError::RateLimited);
         }
-        let route = Route::find(call.path).ok_or(Refusal::NoSuchPath)?;
+        let route = Route::find(call.path).ok_or(ApiError::NoSuchPath)?;
         if let Some(needs) = route.permissions(call.method)
-            && !self.admission.admits(call, needs, &visit.admitted).await
+            && !self
+                .authorizer
+                .authorize(call, needs, &permit.auth_cache)
+                .await
         {
-            return Err(Refusal::Unauthorized);
+            return Err(ApiError::Unauthorized);
         }
         if !route.accepts(call.method) {
-            return Err(Refusal::MethodNotAllowed);
+            return Err(ApiError::MethodNotAllowed);
         }
-        route.handle(self, call, body, visit).await
+        route.handle(self, call, body, permit).await
     }
 
-    pub(crate) fn measured(&self) -> Vec<Metric> {
-        metrics::measured(&self.api.admin.status(), self.queue.counts())
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
+        metrics::collect(&self.api.admin.status(), self.queue.counts())
     }
 
     fn add_headers(&self, headers: &mut HeaderMap) {
@@ -173,8 +176,8 @@ impl Front {
         headers.insert(VERSION, fixed(API_VERSION));
         headers.insert(OWN_VERSION, fixed(RELEASE));
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, fixed("OPTIONS, GET, POST"));
-        if self.admission.asks() {
-            headers.insert(WWW_AUTHENTICATE, fixed(ASKS));
+        if self.authorizer.is_enabled() {
+            headers.insert(WWW_AUTHENTICATE, fixed(BASIC_CHALLENGE));
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_WITH_USERS));
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, fixed("true"));
         } else {
@@ -206,15 +209,15 @@ impl Front {
 
     /// Fails with a redirect to the leader if the request has the `redirect` parameter and this
     /// node is not the leader.
-    pub(crate) async fn redirect(&self, call: &Call<'_>) -> Result<(), Refusal> {
+    pub(crate) async fn redirect(&self, call: &Call<'_>) -> Result<(), ApiError> {
         if !call.params.has("redirect") || self.api.admin.role() == Role::Leader {
             return Ok(());
         }
         let leader = self.api.admin.leader(self.members_timeout(call)).await;
-        let address = leader.ok_or(Refusal::NoLeader)?.http_address;
-        let address = address.ok_or(Refusal::LeaderUnreachable)?;
+        let address = leader.ok_or(ApiError::NoLeader)?.http_address;
+        let address = address.ok_or(ApiError::LeaderUnreachable)?;
         let (mark, query) = call.raw_query.map_or(("", ""), |query| ("?", query));
-        Err(Refusal::Elsewhere(format!(
+        Err(ApiError::Redirect(format!(
             "{}{address}{}{mark}{query}",
             self.scheme(),
             call.path
@@ -232,14 +235,14 @@ impl Front {
 }
 
 /// Sets `X-Sqlrep-Index`, which a client can pass as `min_index` in a later read.
-pub(crate) fn tell_index(response: &mut Response, index: u64) {
+pub(crate) fn set_index_header(response: &mut Response, index: u64) {
     response
         .headers_mut()
         .insert(INDEX, HeaderValue::from(index));
 }
 
 /// Sets `X-Sqlrep-Cluster`, which identifies the cluster that the log index belongs to.
-pub(crate) fn tell_cluster(response: &mut Response, cluster: sqlrep_core::ClusterId) {
+pub(crate) fn set_cluster_header(response: &mut Response, cluster: sqlrep_core::ClusterId) {
     if let Ok(value) = HeaderValue::from_str(&cluster.to_string()) {
         response.headers_mut().insert(CLUSTER, value);
     }

@@ -3,12 +3,12 @@
 //! The table is a macro invocation so that the handlers become the arms of a `match`. Function
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
-use crate::access::client_limits::Visit;
+use crate::access::client_limits::ConnectionPermit;
 use crate::admin::{backup, checkpoint, members, settings};
 use crate::monitoring::{check, console, metrics, status, vars};
 use crate::request::body;
-use crate::response::{Refusal, Response, plain};
-use crate::router::{Call, Front};
+use crate::response::{ApiError, Response, plain};
+use crate::router::{Call, Router};
 use crate::sql::{hrana, queue, rewrite, sessions, statements};
 use Access::{CheckedByHandler, Needs, NeedsByMethod};
 use PathPattern::{Exact, OneOf, Prefix};
@@ -77,7 +77,7 @@ enum Handler {
 /// handler receives the unread body.
 macro_rules! routes {
     (
-        |$front:ident, $call:ident, $body:ident, $visit:ident, $reservation:ident|
+        |$router:ident, $call:ident, $body:ident, $permit:ident, $reservation:ident|
         buffered {
             $($name:ident($path:expr, $methods:expr, $access:expr) => $handler:expr,)*
         }
@@ -110,11 +110,11 @@ macro_rules! routes {
             /// Runs the route's handler. The caller has checked the permissions and the method.
             pub(crate) async fn handle<B>(
                 &self,
-                $front: &Front,
+                $router: &Router,
                 $call: &Call<'_>,
                 $body: B,
-                $visit: &Visit,
-            ) -> Result<Response, Refusal>
+                $permit: &ConnectionPermit,
+            ) -> Result<Response, ApiError>
             where
                 B: Body<Data = Bytes> + Send + 'static,
                 B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -123,12 +123,12 @@ macro_rules! routes {
                     $(Handler::Streaming(Streaming::$s_name) => return $s_handler,)*
                     Handler::Buffered(handler) => handler,
                 };
-                let mut $reservation = $front.bodies.share_within(&$visit.bodies);
+                let mut $reservation = $router.bodies.share_within(&$permit.bodies);
                 let $body = if $call.method == Method::GET {
                     Bytes::new()
                 } else {
                     let expects_continue = $call.headers.contains_key(EXPECT);
-                    let options = &$front.api.options;
+                    let options = &$router.api.options;
                     body::read($body, options, &mut $reservation, expects_continue).await?
                 };
                 match handler {
@@ -141,78 +141,78 @@ macro_rules! routes {
 
 // No path matches two routes, so the order only affects speed: the busiest routes come first.
 routes! {
-    |front, call, body, visit, reservation|
+    |router, call, body, permit, reservation|
 
     buffered {
         Execute(Prefix("/db/execute"), POST, Needs(&[Execute])) =>
             match call.params.has("queue") {
-                true => queue::accept(front, call, &body, reservation).await,
-                false => statements::execute(front, call, &body).await,
+                true => queue::accept(router, call, &body, reservation).await,
+                false => statements::execute(router, call, &body).await,
             },
         Query(Prefix("/db/query"), GET_POST, Needs(&[Query])) =>
-            statements::query(front, call, &body).await,
+            statements::query(router, call, &body).await,
         Request(Prefix("/db/request"), POST, Needs(&[Query, Execute])) =>
-            statements::request(front, call, &body).await,
+            statements::request(router, call, &body).await,
         Sessions(Prefix(sessions::PATH), POST_DELETE, Needs(&[Query, Execute])) =>
-            sessions::answer(front, call, &body).await,
+            sessions::handle(router, call, &body).await,
         Sql(Prefix("/db/sql"), GET_POST, Needs(&[Query])) =>
-            rewrite::answer(front, call, &body).await,
+            rewrite::handle(router, call, &body).await,
         Backup(Prefix("/db/backup"), GET, Needs(&[Backup])) =>
-            backup::backup(front, call).await,
+            backup::backup(router, call).await,
 
         Ready(Prefix("/readyz"), GET, Needs(&[Ready])) =>
-            members::ready(front, call).await,
+            members::ready(router, call).await,
         Status(Prefix("/status"), GET, Needs(&[Status])) =>
-            Ok(status::answer(front, call)),
+            Ok(status::handle(router, call)),
         Metrics(Exact("/metrics"), GET, Needs(&[Status])) =>
-            Ok(metrics::answer(&front.measured())),
+            Ok(metrics::handle(&router.metrics())),
         Vars(Exact("/debug/vars"), ANY, Needs(&[Status])) =>
-            Ok(vars::answer(front, call)),
+            Ok(vars::handle(router, call)),
         Check(Exact("/v1/check"), GET, Needs(&[Status])) =>
-            check::answer(front, call).await,
+            check::handle(router, call).await,
         Licenses(Exact("/licenses"), GET, Needs(&[Status])) =>
             Ok(plain(StatusCode::OK, LICENSES.to_owned())),
 
         Nodes(Prefix("/nodes"), GET, Needs(&[Status])) =>
-            members::nodes(front, call).await,
+            members::nodes(router, call).await,
         Leader(Exact("/leader"), GET_POST, Needs(&[LeaderOps])) =>
             match call.method == Method::GET {
-                true => members::leader(front, call).await,
-                false => members::step_down(front, call, &body).await,
+                true => members::leader(router, call).await,
+                false => members::step_down(router, call, &body).await,
             },
         Remove(Prefix("/remove"), DELETE, Needs(&[Remove])) =>
-            members::remove(front, call, &body).await,
+            members::remove(router, call, &body).await,
         Promote(Exact("/promote"), POST, Needs(&[LeaderOps])) =>
-            members::vote(front, call, &body, true).await,
+            members::set_vote(router, call, &body, true).await,
         Demote(Exact("/demote"), POST, Needs(&[LeaderOps])) =>
-            members::vote(front, call, &body, false).await,
+            members::set_vote(router, call, &body, false).await,
         Settings(
             Exact("/settings"), GET_POST, NeedsByMethod { post: &[LeaderOps], other: &[Status] }
-        ) => settings::answer(front, call, &body).await,
+        ) => settings::handle(router, call, &body).await,
         Snapshot(Exact("/snapshot"), POST, Needs(&[Snapshot])) =>
-            checkpoint::snapshot(front).await,
+            checkpoint::snapshot(router).await,
         Reap(Exact("/reap"), POST, Needs(&[Snapshot])) =>
-            checkpoint::reap(front, call).await,
+            checkpoint::reap(router, call).await,
 
         Console(Prefix("/console/"), GET_HEAD, Needs(&[Ui])) =>
-            console::answer(call),
+            console::handle(call),
         ConsoleRedirect(Exact("/console"), ANY, Needs(&[])) =>
-            Ok(console::way(StatusCode::MOVED_PERMANENTLY)),
+            Ok(console::redirect(StatusCode::MOVED_PERMANENTLY)),
         Root(Exact("/"), ANY, Needs(&[])) =>
-            Ok(console::way(StatusCode::FOUND)),
+            Ok(console::redirect(StatusCode::FOUND)),
     }
 
     streaming {
         // libSQL clients use bearer tokens and need JSON errors, so the handler checks both the
         // permissions and the method.
         Hrana(OneOf(&sqlrep_hrana::PATHS), ANY, CheckedByHandler) =>
-            Ok(Box::pin(hrana::answer(front, call, body, visit)).await),
+            Ok(Box::pin(hrana::handle(router, call, body, permit)).await),
         Load(Prefix("/db/load"), POST, Needs(&[Load])) =>
-            backup::load(front, call, body, false).await,
+            backup::load(router, call, body, false).await,
         Boot(Exact("/boot"), POST, Needs(&[Load])) =>
-            backup::load(front, call, body, true).await,
+            backup::load(router, call, body, true).await,
         Pprof(Prefix("/debug/pprof"), ANY, Needs(&[Status])) =>
-            Err(Refusal::NotBuilt("/debug/pprof")),
+            Err(ApiError::NotImplemented("/debug/pprof")),
     }
 }
 

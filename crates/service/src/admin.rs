@@ -1,7 +1,8 @@
 //! The administrative interface of a node: status, health, membership, settings and backups.
 
 use crate::{
-    AutoBackupStatus, Backup, BackupOptions, BackupStatus, FileError, LoadOptions, Loaded, Pieces,
+    AutoBackupStatus, Backup, BackupOptions, BackupStatus, ByteStream, FileError, LoadOptions,
+    Loaded,
 };
 use async_trait::async_trait;
 use serde::Serialize;
@@ -391,7 +392,11 @@ pub trait Admin: Send + Sync {
     ///
     /// See [`FileError`]. The database is unchanged after any error other than
     /// [`FileError::Unknown`].
-    async fn load(&self, file: Box<dyn Pieces>, options: LoadOptions) -> Result<Loaded, FileError> {
+    async fn load(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<Loaded, FileError> {
         let _ = (file, options);
         Err(FileError::Failed(
             "this node does not support loading a database".to_owned(),

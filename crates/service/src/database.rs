@@ -42,7 +42,7 @@ impl QueryOptions {
 
 /// The response to a query or a write: the SQL results and their position in the log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct Response {
     /// One outcome per statement.
     pub reply: Reply,
     /// Log entry that contains the write, or the barrier entry of a strong read. `None` for a local
@@ -60,7 +60,7 @@ pub struct Answer {
 #[non_exhaustive]
 pub struct Executed {
     /// The response.
-    pub answer: Answer,
+    pub answer: Response,
     /// Whether the request failed without changing anything. Errors in the reply don't imply this:
     /// `INSERT OR FAIL` keeps the rows before the error.
     pub failed: bool,
@@ -69,7 +69,7 @@ pub struct Executed {
 impl Executed {
     /// Derives the effect from a reply. `transaction` is [`Request::is_transaction`].
     #[must_use]
-    pub fn new(mut answer: Answer, transaction: bool) -> Self {
+    pub fn new(mut answer: Response, transaction: bool) -> Self {
         let reply = &mut answer.reply;
         let partly_applied = reply.take_partly_applied();
         let is_error = |outcome| matches!(outcome, &Outcome::Failed(_));
@@ -91,7 +91,11 @@ pub trait Database: Sessions {
     ///
     /// Returns a [`WriteError`], whose `retry` method indicates whether the write may have taken
     /// effect. SQL errors are not returned here; they are outcomes in the response.
-    async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError>;
+    async fn execute(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError>;
 
     /// Like [`execute`](Self::execute), and also reports whether the request failed without effect.
     ///
@@ -132,7 +136,7 @@ pub trait Database: Sessions {
     ///
     /// # Errors
     ///
-    /// The limit that the request exceeds.
+    /// Fails with the limit that the request exceeds.
     fn check_limits(&self, _request: &Request) -> Result<(), WriteError> {
         Ok(())
     }
@@ -142,7 +146,7 @@ pub trait Database: Sessions {
     /// # Errors
     ///
     /// Returns a [`ReadError`] if the node can't serve the read.
-    async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError>;
+    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError>;
 
     /// Returns whether every statement is read-only. A statement that fails to prepare counts as
     /// read-only, because it fails with the same error on the read path and the write path.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A file that is transferred as a stream of chunks.
 #[async_trait]
-pub trait Pieces: Send {
+pub trait ByteStream: Send {
     /// Returns the next chunk, or `None` at the end of the file.
     ///
     /// # Errors
@@ -53,7 +53,7 @@ pub struct Backup {
     /// Size of the file in bytes, if it is known in advance.
     pub bytes: Option<u64>,
     /// Contents of the file.
-    pub pieces: Box<dyn Pieces>,
+    pub pieces: Box<dyn ByteStream>,
 }
 
 /// Restrictions on loading a database.

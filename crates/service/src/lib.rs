@@ -19,6 +19,7 @@
 mod admin;
 mod backup;
 mod database;
+mod deprecated;
 mod files;
 mod listener;
 mod metrics;
@@ -31,12 +32,14 @@ pub use admin::{
     SqliteStatus, Status, TWO_VOTERS,
 };
 pub use backup::{AutoBackupStatus, BackupStatus};
-pub use database::{Answer, Database, Executed, QueryOptions, WriteOptions};
-pub use files::{Backup, BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
+pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
+#[allow(deprecated, reason = "re-exports the deprecated names")]
+pub use deprecated::{Answer, Measured, NoSessionId, Pieces};
+pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
-pub use metrics::{METRICS, Measured, Metric, RENAMED_METRICS, metric_help};
+pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, metric_help};
 pub use session::{
-    CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, NoSessionId,
+    CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, InvalidSessionId,
     SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,
     Sessions, WRITER_WAIT_MAX,
 };

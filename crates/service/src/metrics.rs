@@ -11,7 +11,7 @@ pub struct Metric {
     /// Label key and value that distinguish this series from others with the same name.
     pub label: Option<(&'static str, &'static str)>,
     /// Current value.
-    pub value: Measured,
+    pub value: MetricValue,
 }
 
 impl Metric {
@@ -24,7 +24,7 @@ impl Metric {
 
 /// The value of a metric.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Measured {
+pub enum MetricValue {
     /// A gauge: a value that can go up and down.
     Gauge(f64),
     /// A counter, which starts at zero when the node starts.
@@ -131,14 +131,14 @@ pub const RENAMED_METRICS: [(&str, &str); 5] = [
 /// Returns the help text that `/metrics` shows for a metric, or `None` if the name is unknown.
 #[must_use]
 pub fn metric_help(name: &str) -> Option<String> {
-    if let Some((_, now)) = RENAMED_METRICS.iter().find(|(old, _)| *old == name) {
-        return Some(format!("Deprecated: the same as sqlrep_{now}"));
+    if let Some((_, current)) = RENAMED_METRICS.iter().find(|(old, _)| *old == name) {
+        return Some(format!("Deprecated: the same as sqlrep_{current}"));
     }
-    let is_it = |known: &str| match known.split_once('*') {
+    let matches_name = |known: &str| match known.split_once('*') {
         Some((start, end)) => name.starts_with(start) && name.ends_with(end),
         None => name == known,
     };
-    let known = METRICS.iter().find(|(known, _)| is_it(known));
+    let known = METRICS.iter().find(|(known, _)| matches_name(known));
     known.map(|(_, help)| (*help).to_owned())
 }
 
@@ -162,7 +162,7 @@ mod tests {
     fn alerts_and_dashboard_use_existing_metrics() {
         let alerts = include_str!("../../../deploy/alerts.yaml");
         let dashboard = include_str!("../../../deploy/grafana.json");
-        for (file, least) in [(alerts, 8), (dashboard, 12)] {
+        for (file, minimum) in [(alerts, 8), (dashboard, 12)] {
             let parts = file.split("sqlrep_").skip(1);
             let mut seen = 0;
             for part in parts {
@@ -178,7 +178,7 @@ mod tests {
                 );
                 seen += 1;
             }
-            assert!(seen >= least, "found only {seen} metric references");
+            assert!(seen >= minimum, "found only {seen} metric references");
         }
     }
 }

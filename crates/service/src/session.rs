@@ -68,26 +68,26 @@ impl fmt::Debug for SessionId {
 /// The error returned when a string is not a valid session id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid session id: expected a node id, a hyphen and 32 hexadecimal digits")]
-pub struct NoSessionId;
+pub struct InvalidSessionId;
 
 impl FromStr for SessionId {
-    type Err = NoSessionId;
+    type Err = InvalidSessionId;
 
-    fn from_str(text: &str) -> Result<Self, NoSessionId> {
-        let (owner, digits) = text.split_once('-').ok_or(NoSessionId)?;
+    fn from_str(text: &str) -> Result<Self, InvalidSessionId> {
+        let (owner, digits) = text.split_once('-').ok_or(InvalidSessionId)?;
         let digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         if digits.len() != 32 || !digits.bytes().all(digit) {
-            return Err(NoSessionId);
+            return Err(InvalidSessionId);
         }
         let owner = owner
             .parse()
             .ok()
             .and_then(NodeId::new)
-            .ok_or(NoSessionId)?;
-        let secret = u128::from_str_radix(digits, 16).map_err(|_| NoSessionId)?;
+            .ok_or(InvalidSessionId)?;
+        let secret = u128::from_str_radix(digits, 16).map_err(|_| InvalidSessionId)?;
         let id = Self { owner, secret };
         // Accept only the canonical form, without leading zeros or a sign.
-        (id.token() == text).then_some(id).ok_or(NoSessionId)
+        (id.token() == text).then_some(id).ok_or(InvalidSessionId)
     }
 }
 
@@ -317,7 +317,7 @@ pub struct Committed {
 /// response to the request that contained the whole transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitName {
-    /// The same for every repetition of the transaction.
+    /// An identifier that is the same for every attempt of the transaction.
     pub name: u128,
     /// The number of earlier COMMITs under this name that failed.
     pub attempt: u32,
@@ -328,7 +328,7 @@ pub struct CommitName {
 pub enum FoundCommit {
     /// The transaction was committed at this index.
     Committed(LogIndex),
-    /// It has not been committed; pass this to [`Sessions::commit_named`].
+    /// The transaction has not been committed. Pass this name to [`Sessions::commit_named`].
     Absent(CommitName),
 }
 
@@ -485,7 +485,7 @@ mod tests {
             &format!("{good}0"),
             &good[..good.len() - 1],
         ] {
-            assert_eq!(bad.parse::<SessionId>(), Err(NoSessionId), "{bad}");
+            assert_eq!(bad.parse::<SessionId>(), Err(InvalidSessionId), "{bad}");
         }
     }
 

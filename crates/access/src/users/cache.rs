@@ -4,25 +4,25 @@
 //! Invariant: a cached decision is reused only for the same header, the same permissions and the
 //! same version of the users file. Rejections aren't cached.
 
-use super::file::Book;
+use super::file::UserTable;
 use super::{Credentials, Permission, Users};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use subtle::ConstantTimeEq;
 
 /// The last successful authorization on one connection.
 #[derive(Default)]
-pub struct Admitted(Mutex<Option<Verdict>>);
+pub struct AuthCache(Mutex<Option<CachedGrant>>);
 
-struct Verdict {
+struct CachedGrant {
     /// The version of the users file. The weak reference keeps a later version from reusing its
     /// address.
-    book: Weak<Book>,
+    table: Weak<UserTable>,
     header: Box<[u8]>,
     needs: &'static [Permission],
 }
 
-impl Admitted {
-    fn last(&self) -> MutexGuard<'_, Option<Verdict>> {
+impl AuthCache {
+    fn last(&self) -> MutexGuard<'_, Option<CachedGrant>> {
         // Poisoning is harmless: the value is replaced in a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -30,20 +30,20 @@ impl Admitted {
     /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
     /// cached form of [`Users::allow`].
     pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
-        let book = Arc::downgrade(&users.book.get());
-        let is_same = |last: &Verdict| {
+        let table = Arc::downgrade(&users.table.get());
+        let is_same = |last: &CachedGrant| {
             // Compare in constant time, because a proxy sends the requests of many users over one
             // connection.
             let is_same_header: bool = last.header.ct_eq(header).into();
-            is_same_header && last.needs == needs && last.book.ptr_eq(&book)
+            is_same_header && last.needs == needs && last.table.ptr_eq(&table)
         };
         if self.last().as_ref().is_some_and(is_same) {
             return true;
         }
-        let who = Credentials::of_header(header);
-        let allowed = users.allow(who.as_ref(), needs).await;
-        *self.last() = allowed.then(|| Verdict {
-            book,
+        let credentials = Credentials::from_basic_header(header);
+        let allowed = users.allow(credentials.as_ref(), needs).await;
+        *self.last() = allowed.then(|| CachedGrant {
+            table,
             header: header.into(),
             needs,
         });

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The user name whose permissions apply to all clients, including anonymous ones.
-const EVERYBODY: &str = "*";
+const WILDCARD_USER: &str = "*";
 
 /// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl Permission {
         ("ui", Self::Ui),
     ];
 
-    fn of(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         let found = Self::NAMES.iter().find(|(known, _)| *known == name);
         found.map(|(_, permission)| *permission)
     }
@@ -80,10 +80,10 @@ struct Entry {
 pub(super) struct User {
     /// An Argon2 hash or a plaintext password.
     pub(super) password: String,
-    may: BTreeSet<Permission>,
+    permissions: BTreeSet<Permission>,
 }
 
-pub(super) struct Book {
+pub(super) struct UserTable {
     users: BTreeMap<String, User>,
     /// Derived from all names, passwords and permissions, but not from the file's layout.
     pub(super) key: hmac::Key,
@@ -93,7 +93,7 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
     let fields = |(name, user): (&String, &User)| {
         let granted = Permission::NAMES
             .iter()
-            .filter(|(_, one)| user.may.contains(one));
+            .filter(|(_, one)| user.permissions.contains(one));
         let granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
         serde_json::json!([name, user.password, granted])
     };
@@ -101,27 +101,27 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, canonical.to_string().as_bytes())
 }
 
-impl Book {
+impl UserTable {
     pub(super) fn read(path: &Path) -> Result<Self, AccessError> {
-        let book = Self::parse(&text::read(path)?).map_err(|what| AccessError::Content {
+        let table = Self::parse(&text::read(path)?).map_err(|what| AccessError::Content {
             path: path.to_owned(),
             what,
         })?;
         // rqlite accepts such a user, so the file stays valid.
-        for user in book.users_without_password() {
+        for user in table.users_without_password() {
             tracing::warn!(
                 user,
                 file = %path.display(),
                 "user has no password: anyone who knows the name can log in"
             );
         }
-        Ok(book)
+        Ok(table)
     }
 
     fn users_without_password(&self) -> impl Iterator<Item = &str> {
         let users = self.users.iter();
         users
-            .filter(|(name, user)| *name != EVERYBODY && user.password.is_empty())
+            .filter(|(name, user)| *name != WILDCARD_USER && user.password.is_empty())
             .map(|(name, _)| name.as_str())
     }
 
@@ -145,8 +145,8 @@ impl Book {
                      `sqlrep password`"
                 ));
             }
-            let may = entry.perms.iter().map(|word| {
-                Permission::of(word).ok_or_else(|| {
+            let permissions = entry.perms.iter().map(|word| {
+                Permission::from_name(word).ok_or_else(|| {
                     let all = Permission::NAMES.map(|(known, _)| known).join(", ");
                     format!(
                         "user {name:?} has the unknown permission {word:?}; valid permissions \
@@ -154,9 +154,18 @@ impl Book {
                     )
                 })
             });
-            let may = may.collect::<Result<_, String>>()?;
+            let permissions = permissions.collect::<Result<_, String>>()?;
             let password = entry.password;
-            if users.insert(name.clone(), User { password, may }).is_some() {
+            if users
+                .insert(
+                    name.clone(),
+                    User {
+                        password,
+                        permissions,
+                    },
+                )
+                .is_some()
+            {
                 return Err(format!("user {name:?} is listed twice"));
             }
         }
@@ -165,21 +174,23 @@ impl Book {
     }
 
     /// Returns whether all clients have this permission.
-    pub(super) fn gives_all(&self, need: Permission) -> bool {
-        self.gives(EVERYBODY, need)
+    pub(super) fn allows_anyone(&self, need: Permission) -> bool {
+        self.allows(WILDCARD_USER, need)
     }
 
     /// Returns whether the authenticated `user` has this permission.
-    pub(super) fn gives(&self, user: &str, need: Permission) -> bool {
+    pub(super) fn allows(&self, user: &str, need: Permission) -> bool {
         let has = |name: &str| {
             let user = self.users.get(name);
-            user.is_some_and(|user| user.may.contains(&need) || user.may.contains(&Permission::All))
+            user.is_some_and(|user| {
+                user.permissions.contains(&need) || user.permissions.contains(&Permission::All)
+            })
         };
-        has(user) || has(EVERYBODY)
+        has(user) || has(WILDCARD_USER)
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name).filter(|_| name != EVERYBODY)
+        self.users.get(name).filter(|_| name != WILDCARD_USER)
     }
 
     /// Returns an arbitrary password hash. An unknown user's password is checked against it, so
@@ -215,7 +226,7 @@ mod tests {
                 "sqlrep password",
             ),
         ] {
-            let Err(error) = Book::parse(text) else {
+            let Err(error) = UserTable::parse(text) else {
                 panic!("{text} should have been rejected");
             };
             assert!(error.contains(says), "{text}: {error}");
@@ -229,7 +240,7 @@ mod tests {
     #[test]
     fn the_key_depends_on_the_users_and_not_on_the_layout() {
         let tag = |text: &str| {
-            hmac::sign(&Book::parse(text).unwrap().key, b"")
+            hmac::sign(&UserTable::parse(text).unwrap().key, b"")
                 .as_ref()
                 .to_vec()
         };
@@ -250,21 +261,23 @@ mod tests {
     fn named_users_without_a_password_are_found() {
         let text = r#"[{"username":"ann"}, {"username":"bob","password":""},
             {"username":"root","password":"x"}, {"username":"*"}]"#;
-        let book = Book::parse(text).unwrap();
-        assert!(book.users_without_password().eq(["ann", "bob"]));
+        let table = UserTable::parse(text).unwrap();
+        assert!(table.users_without_password().eq(["ann", "bob"]));
     }
 
     #[test]
     fn user_has_own_and_wildcard_permissions() {
         let text = r#"[{"username":"root","password":"x","perms":["all"]},
             {"username":"ann","password":"x","perms":["query"]}, {"username":"*","perms":["ready"]}]"#;
-        let book = Book::parse(text).unwrap();
-        assert!(book.gives("root", Permission::Remove));
-        assert!(book.gives("ann", Permission::Query) && book.gives("ann", Permission::Ready));
-        assert!(!book.gives("ann", Permission::Execute) && !book.gives("bob", Permission::Query));
-        assert!(book.gives_all(Permission::Ready) && !book.gives_all(Permission::Status));
+        let table = UserTable::parse(text).unwrap();
+        assert!(table.allows("root", Permission::Remove));
+        assert!(table.allows("ann", Permission::Query) && table.allows("ann", Permission::Ready));
         assert!(
-            book.user("*").is_none(),
+            !table.allows("ann", Permission::Execute) && !table.allows("bob", Permission::Query)
+        );
+        assert!(table.allows_anyone(Permission::Ready) && !table.allows_anyone(Permission::Status));
+        assert!(
+            table.user("*").is_none(),
             "the wildcard is not a user that can log in"
         );
     }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The permissions of `*` apply to all clients, including anonymous ones. A password is stored
-//! either in plain text or as a hash from [`hashed`].
+//! either in plain text or as a hash from [`hash_password`].
 //!
 //! Verifying a hash takes tens of milliseconds and 19 MiB. Concurrent verifications are therefore
 //! limited, and a verified password is cached as an HMAC whose key exists only in this process.
@@ -15,9 +15,9 @@ mod cache;
 mod file;
 mod password;
 
-pub use cache::Admitted;
+pub use cache::AuthCache;
 pub use file::Permission;
-pub use password::hashed;
+pub use password::hash_password;
 
 use crate::AccessError;
 use crate::watched::Watched;
@@ -25,8 +25,8 @@ use base64::Engine;
 use base64::alphabet;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use file::Book;
-use password::Checked;
+use file::UserTable;
+use password::PasswordChecker;
 use ring::hmac;
 use sqlrep_env::Entropy;
 use std::collections::BTreeSet;
@@ -45,7 +45,7 @@ const TOKENS: [GeneralPurpose; 2] = {
 };
 
 /// Minimum time to reject credentials, whatever the reason for the rejection.
-const REFUSAL: Duration = Duration::from_millis(200);
+const REJECTION_DELAY: Duration = Duration::from_millis(200);
 
 /// A user name and a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -63,18 +63,18 @@ impl std::fmt::Debug for Credentials {
 impl Credentials {
     /// Parses the value of an `Authorization: Basic …` header (RFC 7617).
     #[must_use]
-    pub fn of_header(value: &[u8]) -> Option<Self> {
+    pub fn from_basic_header(value: &[u8]) -> Option<Self> {
         let (scheme, encoded) = std::str::from_utf8(value).ok()?.split_once(' ')?;
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;
         }
         let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-        Self::of_pair(&text)
+        Self::from_pair(&text)
     }
 
     /// Parses `user:password`.
     #[must_use]
-    pub fn of_pair(text: &str) -> Option<Self> {
+    pub fn from_pair(text: &str) -> Option<Self> {
         let (user, password) = text.split_once(':')?;
         Some(Self {
             user: user.to_owned(),
@@ -85,18 +85,18 @@ impl Credentials {
     /// Parses the value of an `Authorization: Bearer …` header (RFC 6750) that contains a
     /// [token](Self::of_token).
     #[must_use]
-    pub fn of_bearer(value: &[u8]) -> Option<Self> {
+    pub fn from_bearer_header(value: &[u8]) -> Option<Self> {
         let (scheme, token) = std::str::from_utf8(value).ok()?.split_once(' ')?;
         let is_bearer = scheme.eq_ignore_ascii_case("bearer");
-        is_bearer.then(|| Self::of_token(token.trim()))?
+        is_bearer.then(|| Self::from_token(token.trim()))?
     }
 
     /// Parses a token from a client that supports only tokens. The token is `user:password`, in
     /// plain text or base64.
     #[must_use]
-    pub fn of_token(token: &str) -> Option<Self> {
+    pub fn from_token(token: &str) -> Option<Self> {
         let decoded = || TOKENS.iter().find_map(|form| form.decode(token).ok());
-        Self::of_pair(token).or_else(|| Self::of_pair(std::str::from_utf8(&decoded()?).ok()?))
+        Self::from_pair(token).or_else(|| Self::from_pair(std::str::from_utf8(&decoded()?).ok()?))
     }
 
     /// Returns the credentials as `user:password`.
@@ -114,8 +114,8 @@ impl Credentials {
 
 /// The users and permissions defined in a file.
 pub struct Users {
-    book: Watched<Book>,
-    checked: Checked,
+    table: Watched<UserTable>,
+    checker: PasswordChecker,
 }
 
 impl std::fmt::Debug for Users {
@@ -133,16 +133,16 @@ impl Users {
     pub fn read(path: &Path, entropy: &dyn Entropy) -> Result<Self, AccessError> {
         let file = path.to_owned();
         Ok(Self {
-            book: Watched::new([path], move || Book::read(&file))?,
-            checked: Checked::new(entropy),
+            table: Watched::new([path], move || UserTable::read(&file))?,
+            checker: PasswordChecker::new(entropy),
         })
     }
 
     /// Returns the credentials that a node presents to join a cluster as user `name`. The password
     /// is the value stored in the file, even if that is a hash.
     #[must_use]
-    pub fn pass(&self, name: &str) -> Option<Credentials> {
-        let password = self.book.get().user(name)?.password.clone();
+    pub fn join_credentials(&self, name: &str) -> Option<Credentials> {
+        let password = self.table.get().user(name)?.password.clone();
         Some(Credentials {
             user: name.to_owned(),
             password,
@@ -153,19 +153,21 @@ impl Users {
     /// is valid only for `audience`, so its receiver can't present it elsewhere.
     #[must_use]
     pub fn prove(&self, audience: &[u8]) -> Vec<u8> {
-        hmac::sign(&self.book.get().key, audience).as_ref().to_vec()
+        hmac::sign(&self.table.get().key, audience)
+            .as_ref()
+            .to_vec()
     }
 
     /// Whether `proof` was [made](Self::prove) for `audience` by a node with the same users.
     #[must_use]
     pub fn verify(&self, audience: &[u8], proof: &[u8]) -> bool {
-        hmac::verify(&self.book.get().key, audience, proof).is_ok()
+        hmac::verify(&self.table.get().key, audience, proof).is_ok()
     }
 
     /// Returns whether a node with these credentials may join as a voter or as a read replica. The
     /// password may be the stored hash itself, which the joining node has in its own users file.
-    pub async fn admit(&self, who: Option<&Credentials>, voter: bool) -> bool {
-        let book = self.book.get();
+    pub async fn admit(&self, credentials: Option<&Credentials>, voter: bool) -> bool {
+        let table = self.table.get();
         // Any one of these permissions is sufficient.
         let needs: &[Permission] = match voter {
             true => &[Permission::Join],
@@ -175,57 +177,72 @@ impl Users {
                 Permission::JoinReadReplica,
             ],
         };
-        if needs.iter().any(|need| book.gives_all(*need)) {
+        if needs.iter().any(|need| table.allows_anyone(*need)) {
             return true;
         }
-        let Some(who) = who else { return false };
-        let began = Instant::now();
-        let is_known = self.checked.is_shown(&book, &who.user, &who.password)
-            || self.checked.is_right(&book, &who.user, &who.password).await;
-        let admitted = is_known && needs.iter().any(|need| book.gives(&who.user, *need));
+        let Some(credentials) = credentials else {
+            return false;
+        };
+        let started = Instant::now();
+        let is_known =
+            self.checker
+                .matches_stored(&table, &credentials.user, &credentials.password)
+                || self
+                    .checker
+                    .verify(&table, &credentials.user, &credentials.password)
+                    .await;
+        let admitted = is_known
+            && needs
+                .iter()
+                .any(|need| table.allows(&credentials.user, *need));
         if !admitted {
-            tokio::time::sleep_until(began + REFUSAL).await;
+            tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }
         admitted
     }
 
     /// Returns whether the client has all permissions in `needs`. An empty list is always allowed.
-    pub async fn allow(&self, who: Option<&Credentials>, needs: &[Permission]) -> bool {
-        self.allowed(who, needs, &[]).await.is_some()
+    pub async fn allow(&self, credentials: Option<&Credentials>, needs: &[Permission]) -> bool {
+        self.allowed(credentials, needs, &[]).await.is_some()
     }
 
     /// Returns the subset of the optional permissions `more` that the client has, or `None` if the
     /// client lacks any permission in `needs`.
     pub async fn allowed(
         &self,
-        who: Option<&Credentials>,
+        credentials: Option<&Credentials>,
         needs: &[Permission],
         more: &[Permission],
     ) -> Option<BTreeSet<Permission>> {
-        let book = self.book.get();
-        let given = |gives: &dyn Fn(Permission) -> bool| {
-            let all = needs.iter().all(|need| gives(*need));
+        let table = self.table.get();
+        let granted = |allows: &dyn Fn(Permission) -> bool| {
+            let all = needs.iter().all(|need| allows(*need));
             all.then(|| {
                 more.iter()
                     .copied()
-                    .filter(|one| gives(*one))
+                    .filter(|one| allows(*one))
                     .collect::<BTreeSet<_>>()
             })
         };
-        let to_all = given(&|need| book.gives_all(need));
-        if to_all
+        let granted_to_anyone = granted(&|need| table.allows_anyone(need));
+        if granted_to_anyone
             .as_ref()
-            .is_some_and(|given| given.len() == more.len())
+            .is_some_and(|granted| granted.len() == more.len())
         {
-            return to_all;
+            return granted_to_anyone;
         }
-        let Some(who) = who else { return to_all };
-        let began = Instant::now();
-        let is_known = self.checked.is_right(&book, &who.user, &who.password).await;
-        let given = given(&|need| is_known && book.gives(&who.user, need));
-        if given.is_none() {
-            tokio::time::sleep_until(began + REFUSAL).await;
+        let Some(credentials) = credentials else {
+            return granted_to_anyone;
+        };
+        let started = Instant::now();
+        let is_known = self
+            .checker
+            .verify(&table, &credentials.user, &credentials.password)
+            .await;
+        let granted = granted(&|need| is_known && table.allows(&credentials.user, need));
+        if granted.is_none() {
+            tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }
-        given
+        granted
     }
 }

@@ -62,23 +62,23 @@ fn trusting(authorities: &Path) -> Trust {
 }
 
 /// Performs a handshake and exchanges one byte in each direction.
-async fn talk(acceptor: &Acceptor, connector: &Connector, host: &str) -> Result<(), String> {
+async fn exchange(acceptor: &Acceptor, connector: &Connector, host: &str) -> Result<(), String> {
     let (near, far) = duplex(1 << 16);
-    let called = async {
+    let server = async {
         let mut tls = acceptor.accept(far).await?;
         let byte = tls.read_u8().await?;
         tls.write_u8(byte + 1).await?;
         tls.flush().await
     };
-    let calling = async {
+    let client = async {
         let mut tls = connector.connect(host, near).await?;
         tls.write_u8(1).await?;
         tls.flush().await?;
         tls.read_u8().await
     };
-    let (called, answer) = tokio::join!(called, calling);
-    called.map_err(|error| error.to_string())?;
-    match answer {
+    let (server, reply) = tokio::join!(server, client);
+    server.map_err(|error| error.to_string())?;
+    match reply {
         Ok(2) => Ok(()),
         other => Err(format!("{other:?}")),
     }
@@ -92,22 +92,22 @@ async fn ca_signed_certificate_is_accepted_only_for_its_name() {
     let acceptor = Acceptor::new(server, None).unwrap();
     let connector = |trust| Connector::new(trust, None).unwrap();
     let right = connector(trusting(&root));
-    talk(&acceptor, &right, "db.test").await.unwrap();
-    talk(&acceptor, &right, "other.test").await.unwrap_err();
+    exchange(&acceptor, &right, "db.test").await.unwrap();
+    exchange(&acceptor, &right, "other.test").await.unwrap_err();
     let named = connector(Trust {
         server_name: Some("db.test".to_owned()),
         ..trusting(&root)
     });
-    talk(&acceptor, &named, "10.0.0.1").await.unwrap();
+    exchange(&acceptor, &named, "10.0.0.1").await.unwrap();
     let other = files.write("other.pem", &authority().pem());
-    talk(&acceptor, &connector(trusting(&other)), "db.test")
+    exchange(&acceptor, &connector(trusting(&other)), "db.test")
         .await
         .unwrap_err();
     let any = Trust {
         any: true,
         ..Trust::default()
     };
-    talk(&acceptor, &connector(any), "[::1]").await.unwrap();
+    exchange(&acceptor, &connector(any), "[::1]").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,15 +123,19 @@ async fn mutual_tls_requires_a_trusted_client_certificate() {
     };
     let connector = |own| Connector::new(trusting(&root), own).unwrap();
     let friend = connector(Some(files.signed("friend", &issuer)));
-    let nobody = connector(None);
+    let anonymous = connector(None);
     let stranger = connector(Some(files.signed("stranger", &authority())));
-    talk(&acceptor(None), &friend, "db.test").await.unwrap();
-    talk(&acceptor(Some("friend")), &friend, "db.test")
+    exchange(&acceptor(None), &friend, "db.test").await.unwrap();
+    exchange(&acceptor(Some("friend")), &friend, "db.test")
         .await
         .unwrap();
-    for (common_name, caller) in [(None, &nobody), (None, &stranger), (Some("ann"), &friend)] {
-        let refused = talk(&acceptor(common_name), caller, "db.test").await;
-        refused.unwrap_err();
+    for (common_name, caller) in [
+        (None, &anonymous),
+        (None, &stranger),
+        (Some("ann"), &friend),
+    ] {
+        let result = exchange(&acceptor(common_name), caller, "db.test").await;
+        result.unwrap_err();
     }
 }
 
@@ -143,9 +147,9 @@ async fn one_self_signed_certificate_serves_all_nodes() {
     let trust = trusting(&files.0.path().join("node.pem"));
     let acceptor = Acceptor::new(own.clone(), Some(trust.clone())).unwrap();
     let node = Connector::new(trust.clone(), Some(own)).unwrap();
-    talk(&acceptor, &node, "10.0.0.1").await.unwrap();
+    exchange(&acceptor, &node, "10.0.0.1").await.unwrap();
     let client = Connector::new(trust, None).unwrap();
-    talk(&acceptor, &client, "db.test").await.unwrap_err();
+    exchange(&acceptor, &client, "db.test").await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,12 +159,12 @@ async fn renewed_certificate_is_reloaded_and_invalid_files_are_reported() {
     let own = files.signed("server", &issuer);
     let acceptor = Acceptor::new(own.clone(), None).unwrap();
     let connector = Connector::new(trusting(&root), None).unwrap();
-    talk(&acceptor, &connector, "db.test").await.unwrap();
+    exchange(&acceptor, &connector, "db.test").await.unwrap();
     let next = authority();
     files.write("root.pem", &next.pem());
     files.signed("server", &next);
     tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
-    talk(&acceptor, &connector, "db.test").await.unwrap();
+    exchange(&acceptor, &connector, "db.test").await.unwrap();
 
     let wrong = |certificate: &str, key: &str| {
         let identity = Identity::Files {
@@ -209,9 +213,9 @@ async fn nodes_authenticate_each_other_during_secret_rotation() {
         (&both, &stranger, false),
         (&after, &stranger, false),
     ] {
-        for (called, caller) in [(one, other), (other, one)] {
-            let talked = talk(&called.0, &caller.1, "10.0.0.1").await;
-            assert_eq!(talked.is_ok(), know, "{talked:?}");
+        for (server, caller) in [(one, other), (other, one)] {
+            let result = exchange(&server.0, &caller.1, "10.0.0.1").await;
+            assert_eq!(result.is_ok(), know, "{result:?}");
         }
     }
 }
@@ -228,21 +232,21 @@ async fn shared_secret_replaces_certificates() {
     };
     let one = sides("one", "correct horse battery\n");
     let same = sides("same", "\u{feff}correct horse battery\r\n");
-    talk(&one.0, &same.1, "10.0.0.1").await.unwrap();
-    talk(&same.0, &one.1, "node.test").await.unwrap();
+    exchange(&one.0, &same.1, "10.0.0.1").await.unwrap();
+    exchange(&same.0, &one.1, "node.test").await.unwrap();
     let other = sides("other", "correct horse batteries");
-    talk(&one.0, &other.1, "10.0.0.1").await.unwrap_err();
-    talk(&other.0, &one.1, "10.0.0.1").await.unwrap_err();
-    for (text, says) in [
+    exchange(&one.0, &other.1, "10.0.0.1").await.unwrap_err();
+    exchange(&other.0, &one.1, "10.0.0.1").await.unwrap_err();
+    for (text, expected) in [
         ("too short", "16 characters"),
         ("correct horse battery\ntoo short", "16 characters"),
         ("\n", "16 characters"),
         (&"correct horse battery\n".repeat(3), "3 lines"),
     ] {
-        let unfit = Identity::Secret(files.write("unfit", text));
-        let error = Acceptor::new(unfit, None).unwrap_err().to_string();
+        let invalid = Identity::Secret(files.write("unfit", text));
+        let error = Acceptor::new(invalid, None).unwrap_err().to_string();
         assert!(
-            error.contains(says) && !error.contains("short") && !error.contains("horse"),
+            error.contains(expected) && !error.contains("short") && !error.contains("horse"),
             "{error}"
         );
     }

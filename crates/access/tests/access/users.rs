@@ -1,16 +1,16 @@
 //! Authentication and authorization with hashed and plaintext passwords.
 
-use sqlrep_access::{Credentials, Permission, Users, hashed};
+use sqlrep_access::{Credentials, Permission, Users, hash_password};
 use sqlrep_env::Env;
 use std::time::Duration;
 use tokio::time::Instant;
 
-fn who(pair: &str) -> Option<Credentials> {
-    Credentials::of_pair(pair)
+fn credentials(pair: &str) -> Option<Credentials> {
+    Credentials::from_pair(pair)
 }
 
-async fn may(users: &Users, pair: &str, permission: Permission) -> bool {
-    users.allow(who(pair).as_ref(), &[permission]).await
+async fn is_permitted(users: &Users, pair: &str, permission: Permission) -> bool {
+    users.allow(credentials(pair).as_ref(), &[permission]).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -18,7 +18,7 @@ async fn hashed_and_plaintext_passwords_are_verified() {
     let env = Env::real();
     let file = tempfile::NamedTempFile::new().unwrap();
     let write = |password: &str| {
-        let hash = hashed(password, &*env.entropy);
+        let hash = hash_password(password, &*env.entropy);
         let text = format!(
             r#"[{{"username":"ann","password":"{hash}","perms":["query"]}},
                 {{"username":"bob","password":"a:b","perms":["all"]}},
@@ -31,15 +31,15 @@ async fn hashed_and_plaintext_passwords_are_verified() {
     assert!(users.allow(None, &[Permission::Ready]).await);
     assert!(!users.allow(None, &[Permission::Query]).await);
     for _ in 0..2 {
-        assert!(may(&users, "ann:first", Permission::Query).await);
-        assert!(may(&users, "bob:a:b", Permission::Execute).await);
-        assert!(!may(&users, "ann:second", Permission::Query).await);
-        assert!(!may(&users, "*:", Permission::Query).await);
+        assert!(is_permitted(&users, "ann:first", Permission::Query).await);
+        assert!(is_permitted(&users, "bob:a:b", Permission::Execute).await);
+        assert!(!is_permitted(&users, "ann:second", Permission::Query).await);
+        assert!(!is_permitted(&users, "*:", Permission::Query).await);
     }
     write("second");
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    assert!(may(&users, "ann:second", Permission::Query).await);
-    assert!(!may(&users, "ann:first", Permission::Query).await);
+    assert!(is_permitted(&users, "ann:second", Permission::Query).await);
+    assert!(!is_permitted(&users, "ann:first", Permission::Query).await);
 }
 
 /// The response time doesn't reveal whether the user, the password or the permission was wrong.
@@ -47,24 +47,24 @@ async fn hashed_and_plaintext_passwords_are_verified() {
 async fn every_rejection_takes_the_minimum_time() {
     let env = Env::real();
     let file = tempfile::NamedTempFile::new().unwrap();
-    let hash = hashed("right", &*env.entropy);
+    let hash = hash_password("right", &*env.entropy);
     let text = format!(r#"[{{"username":"ann","password":"{hash}","perms":["query"]}}]"#);
     std::fs::write(&file, text).unwrap();
     let users = Users::read(file.path(), &*env.entropy).unwrap();
-    assert!(may(&users, "ann:right", Permission::Query).await);
+    assert!(is_permitted(&users, "ann:right", Permission::Query).await);
     for pair in ["ann:right", "ann:wrong", "eve:right"] {
-        let began = Instant::now();
-        assert!(!may(&users, pair, Permission::Load).await);
-        assert!(began.elapsed() >= Duration::from_millis(200), "{pair}");
+        let started = Instant::now();
+        assert!(!is_permitted(&users, pair, Permission::Load).await);
+        assert!(started.elapsed() >= Duration::from_millis(200), "{pair}");
     }
 }
 
 #[test]
 fn credentials_are_read_from_a_header_and_never_shown() {
-    let ann = who("ann:a:b").unwrap();
+    let ann = credentials("ann:a:b").unwrap();
     assert_eq!(
-        Credentials::of_header(ann.header().as_bytes()),
-        who("ann:a:b")
+        Credentials::from_basic_header(ann.header().as_bytes()),
+        credentials("ann:a:b")
     );
     assert_eq!(ann.header(), "Basic YW5uOmE6Yg==");
     for wrong in [
@@ -74,7 +74,7 @@ fn credentials_are_read_from_a_header_and_never_shown() {
         "Basic %%%",
         "Basic YQ==",
     ] {
-        assert_eq!(Credentials::of_header(wrong.as_bytes()), None);
+        assert_eq!(Credentials::from_basic_header(wrong.as_bytes()), None);
     }
     assert_eq!(format!("{ann:?}"), "Credentials");
 }
@@ -82,11 +82,15 @@ fn credentials_are_read_from_a_header_and_never_shown() {
 #[test]
 fn token_is_plain_text_or_any_base64() {
     for token in ["é?:>a", "w6k/Oj5h", "w6k_Oj5h"] {
-        assert_eq!(Credentials::of_token(token), who("é?:>a"), "{token}");
+        assert_eq!(
+            Credentials::from_token(token),
+            credentials("é?:>a"),
+            "{token}"
+        );
     }
-    let header = |text: &str| Credentials::of_bearer(text.as_bytes());
-    assert_eq!(header("bearer ann:a"), who("ann:a"));
-    assert_eq!(header("Bearer YW5uOmE="), who("ann:a"));
+    let header = |text: &str| Credentials::from_bearer_header(text.as_bytes());
+    assert_eq!(header("bearer ann:a"), credentials("ann:a"));
+    assert_eq!(header("Bearer YW5uOmE="), credentials("ann:a"));
     for wrong in ["", "Bearer", "Bearer None", "Bearer YQ==", "Basic YW5uOmE="] {
         assert_eq!(header(wrong), None, "{wrong}");
     }
@@ -103,15 +107,17 @@ async fn optional_permissions_are_reported() {
     let users = Users::read(file.path(), &*env.entropy).unwrap();
     let (needs, more) = ([Permission::Query], [Permission::Execute]);
     let given = async |pair: &str| {
-        let given = users.allowed(who(pair).as_ref(), &needs, &more).await;
+        let given = users
+            .allowed(credentials(pair).as_ref(), &needs, &more)
+            .await;
         given.map(|given| given.len())
     };
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(
         (given("ann:a").await, given("bob:b").await),
         (Some(0), Some(1))
     );
-    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert_eq!(started.elapsed(), Duration::ZERO);
     assert_eq!((given("ann:b").await, given("").await), (None, None));
     let ready = [Permission::Ready];
     assert_eq!(
@@ -129,18 +135,19 @@ async fn cached_authorization_does_not_apply_to_other_requests() {
     let text = r#"[{"username":"ann","password":"pw","perms":["query"]}]"#;
     std::fs::write(&file, text).unwrap();
     let users = Users::read(file.path(), &*Env::real().entropy).unwrap();
-    let connection = sqlrep_access::Admitted::default();
-    let asks = async |pair: &str, needs| {
-        let header = Credentials::of_pair(pair).map_or_else(String::new, |who| who.header());
+    let connection = sqlrep_access::AuthCache::default();
+    let is_allowed = async |pair: &str, needs| {
+        let header = Credentials::from_pair(pair)
+            .map_or_else(String::new, |credentials| credentials.header());
         connection.allows(&users, header.as_bytes(), needs).await
     };
     let (query, execute): (&[_], &[_]) = (&[Permission::Query], &[Permission::Execute]);
     for (pair, needs) in [("ann:px", query), ("", query), ("ann:pw", execute)] {
-        assert!(asks("ann:pw", query).await && asks("ann:pw", query).await);
-        assert!(!asks(pair, needs).await && !asks(pair, needs).await);
+        assert!(is_allowed("ann:pw", query).await && is_allowed("ann:pw", query).await);
+        assert!(!is_allowed(pair, needs).await && !is_allowed(pair, needs).await);
     }
-    assert!(asks("ann:pw", query).await);
+    assert!(is_allowed("ann:pw", query).await);
     std::fs::write(&file, text.replace("pw", "another")).unwrap();
     tokio::time::advance(Duration::from_secs(1)).await;
-    assert!(!asks("ann:pw", query).await);
+    assert!(!is_allowed("ann:pw", query).await);
 }

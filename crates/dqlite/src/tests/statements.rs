@@ -1,6 +1,6 @@
 //! Autocommit statements, protocol errors and leader discovery.
 
-use super::client::{Client, mock_leader, mock_with_addresses, served, told, word};
+use super::client::{Client, mock_leader, mock_with_addresses, serve, summarize, word};
 use crate::Options;
 use tokio::io::AsyncReadExt;
 
@@ -11,10 +11,10 @@ fn failure(code: u64, text: &str) -> (u8, u64, String) {
 #[tokio::test]
 async fn statements_return_counts_or_rows() {
     let mut client = Client::open(&mock_leader()).await;
-    let made = client
+    let created = client
         .exec("CREATE TABLE t (a INTEGER PRIMARY KEY, b BOOLEAN)")
         .await;
-    assert_eq!(made, (6, 0, String::new()));
+    assert_eq!(created, (6, 0, String::new()));
     let several = "INSERT INTO t VALUES (7, 1); INSERT INTO t VALUES (8, NULL); -- no more";
     assert_eq!(client.exec(several).await.1, 8);
     let rows = client.query("SELECT b, a FROM t ORDER BY a").await;
@@ -28,7 +28,7 @@ async fn statements_return_counts_or_rows() {
         .await;
     assert_eq!((word(&returned, 0), word(&returned, 3)), (1, 9));
     assert_eq!(word(&client.query("DELETE FROM t").await, 0), 0);
-    assert_eq!(told(&client.query("SELECT * FROM t").await).0, 7);
+    assert_eq!(summarize(&client.query("SELECT * FROM t").await).0, 7);
 }
 
 #[tokio::test]
@@ -56,17 +56,20 @@ async fn errors_use_dqlite_codes_and_messages() {
         (" -- nothing", 0, "empty statement"),
         ("SELECT 1; SELECT 2", 1, "nonempty statement tail"),
     ] {
-        assert_eq!(told(&client.query(sql).await), failure(code, text));
+        assert_eq!(summarize(&client.query(sql).await), failure(code, text));
     }
     let again = client
-        .ask(3, |body| (0..3).for_each(|_| body.text("")))
+        .request(3, |body| (0..3).for_each(|_| body.text("")))
         .await;
-    assert_eq!(told(&again).1, 5);
-    let heartbeat = client.ask(2, |body| body.word(0)).await;
-    assert_eq!(told(&heartbeat), failure(1005, "unrecognized request type"));
-    let cut = client.ask(8, |body| body.word(0)).await;
+    assert_eq!(summarize(&again).1, 5);
+    let heartbeat = client.request(2, |body| body.word(0)).await;
     assert_eq!(
-        told(&cut),
+        summarize(&heartbeat),
+        failure(1005, "unrecognized request type")
+    );
+    let cut = client.request(8, |body| body.word(0)).await;
+    assert_eq!(
+        summarize(&cut),
         failure(1005, "the message is truncated in its SQL field")
     );
 }
@@ -75,7 +78,7 @@ async fn errors_use_dqlite_codes_and_messages() {
 async fn a_prepared_statement_runs_with_values_and_is_finalized() {
     let mut client = Client::open(&mock_leader()).await;
     client.exec("CREATE TABLE t (a, b)").await;
-    let prepared = client.ask(4, |body| {
+    let prepared = client.request(4, |body| {
         body.word(0);
         body.text("INSERT INTO t VALUES (?, ?)");
     });
@@ -85,27 +88,30 @@ async fn a_prepared_statement_runs_with_values_and_is_finalized() {
         (5, 0, 2)
     );
     for values in [0, 1, 2] {
-        let ran = client.ask(5, |body| {
+        let response = client.request(5, |body| {
             body.pair(0, 0);
             body.raw(&[values, 1, 1, 0, 0, 0, 0, 0]);
             (0..values).for_each(|value| body.word(value.into()));
         });
-        assert_eq!(ran.await[0], 6);
+        assert_eq!(response.await[0], 6);
     }
     let filled = client
         .query("SELECT count(*), count(a), count(b) FROM t")
         .await;
     let counts: Vec<u64> = (0..filled.len() / 8).map(|at| word(&filled, at)).collect();
     assert_eq!(counts[counts.len() - 4..counts.len() - 1], [3, 2, 1]);
-    let many = client.ask(5, |body| {
+    let many = client.request(5, |body| {
         body.pair(0, 0);
         body.raw(&[3, 5, 5, 5, 0, 0, 0, 0]);
         (0..3).for_each(|_| body.word(0));
     });
-    assert_eq!(told(&many.await), failure(1, "bind parameters"));
-    assert_eq!(client.ask(7, |body| body.pair(0, 0)).await[0], 8);
-    let gone = client.ask(5, |body| body.pair(0, 0)).await;
-    assert_eq!(told(&gone), failure(12, "no statement with the given id"));
+    assert_eq!(summarize(&many.await), failure(1, "bind parameters"));
+    assert_eq!(client.request(7, |body| body.pair(0, 0)).await[0], 8);
+    let gone = client.request(5, |body| body.pair(0, 0)).await;
+    assert_eq!(
+        summarize(&gone),
+        failure(12, "no statement with the given id")
+    );
 }
 
 #[tokio::test]
@@ -115,14 +121,14 @@ async fn interrupt_stops_a_long_result() {
     let first = client.query(many).await;
     assert_eq!(first.last(), Some(&0xee));
     let mut parts = 1;
-    let mut answer = client.ask(10, |body| body.word(0)).await;
-    while answer[0] == 7 {
+    let mut response = client.request(10, |body| body.word(0)).await;
+    while response[0] == 7 {
         parts += 1;
-        answer = client.receive().await;
+        response = client.receive().await;
     }
-    assert_eq!(answer[0], 8);
+    assert_eq!(response[0], 8);
     assert!(parts < 5, "received {parts} messages despite the interrupt");
-    assert_eq!(client.ask(10, |body| body.word(0)).await[0], 8);
+    assert_eq!(client.request(10, |body| body.word(0)).await[0], 8);
     assert_eq!(client.query("SELECT 1").await[0], 7);
 }
 
@@ -132,41 +138,49 @@ async fn oversized_message_is_rejected_before_its_body_arrives() {
         message_bytes_max: 1 << 10,
         ..Options::default()
     };
-    let mut client = Client::new(&served(&mock_leader(), options)).await;
+    let mut client = Client::new(&serve(&mock_leader(), options)).await;
     client.send(&[0xff, 0xff, 0xff, 0xff, 8, 0, 0, 0]).await;
-    let refused = told(&client.receive().await);
-    assert_eq!(refused.1, 18);
-    assert!(refused.2.contains("the limit is 1024"), "{refused:?}");
+    let failure = summarize(&client.receive().await);
+    assert_eq!(failure.1, 18);
+    assert!(failure.2.contains("the limit is 1024"), "{failure:?}");
     assert_eq!(client.0.read(&mut [0]).await.unwrap(), 0);
 }
 
 #[tokio::test]
 async fn unknown_protocol_is_rejected_with_a_message() {
-    let served = served(&mock_leader(), Options::default());
-    let told = told(&Client::saying(&served, *b"GET / HT").await.receive().await);
-    assert_eq!(told.1, 1005);
-    assert!(told.2.contains("unsupported protocol version"), "{told:?}");
+    let dqlite = serve(&mock_leader(), Options::default());
+    let failure = summarize(
+        &Client::with_version(&dqlite, *b"GET / HT")
+            .await
+            .receive()
+            .await,
+    );
+    assert_eq!(failure.1, 1005);
+    assert!(
+        failure.2.contains("unsupported protocol version"),
+        "{failure:?}"
+    );
 }
 
 #[tokio::test]
 async fn a_follower_names_the_leader_and_serves_no_statement() {
     let mock = mock_leader();
-    let served = served(&mock, Options::default());
-    let mut client = Client::new(&served).await;
+    let dqlite = serve(&mock, Options::default());
+    let mut client = Client::new(&dqlite).await;
     assert_eq!(
-        told(&client.ask(0, |body| body.word(0)).await),
+        summarize(&client.request(0, |body| body.word(0)).await),
         (1, 1, "a:1".to_owned())
     );
-    assert_eq!(client.ask(17, |body| body.word(2)).await[0], 8);
+    assert_eq!(client.request(17, |body| body.word(2)).await[0], 8);
     assert_eq!(
-        told(&client.ask(0, |body| body.word(0)).await),
+        summarize(&client.request(0, |body| body.word(0)).await),
         (1, 2, "b:2".to_owned())
     );
     let opened = client
-        .ask(3, |body| (0..3).for_each(|_| body.text("")))
+        .request(3, |body| (0..3).for_each(|_| body.text("")))
         .await;
-    assert_eq!(told(&opened), failure(10_250, "not leader"));
-    let members = client.ask(16, |body| body.word(1)).await;
+    assert_eq!(summarize(&opened), failure(10_250, "not leader"));
+    let members = client.request(16, |body| body.word(1)).await;
     let words: Vec<u64> = (0..7).map(|at| word(&members, at)).collect();
     assert_eq!(
         [words[0], words[1], words[3], words[4], words[6]],
@@ -174,7 +188,7 @@ async fn a_follower_names_the_leader_and_serves_no_statement() {
     );
     mock.set_leader(None);
     assert_eq!(
-        told(&client.ask(0, |body| body.word(0)).await),
+        summarize(&client.request(0, |body| body.word(0)).await),
         (1, 0, String::new())
     );
 }
@@ -185,7 +199,7 @@ async fn follower_serves_clients_if_the_leader_has_no_dqlite_port() {
     mock.set_leader(Some(2));
     let mut client = Client::open(&mock).await;
     assert_eq!(
-        told(&client.ask(0, |body| body.word(0)).await),
+        summarize(&client.request(0, |body| body.word(0)).await),
         (1, 1, "a:1".to_owned())
     );
     assert_eq!(client.exec("CREATE TABLE t (a)").await.0, 6);

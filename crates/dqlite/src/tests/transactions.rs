@@ -29,8 +29,8 @@ async fn statements_fail_after_a_timeout_until_the_client_rolls_back() {
     client.exec("BEGIN").await;
     mock.sqlite().abort(End::Idle);
     for _ in 0..2 {
-        let refused = client.exec("INSERT INTO t VALUES (1)").await;
-        assert_eq!((refused.0, refused.1), (0, 516));
+        let failure = client.exec("INSERT INTO t VALUES (1)").await;
+        assert_eq!((failure.0, failure.1), (0, 516));
     }
     assert_eq!(client.exec("ROLLBACK").await.0, 6);
     assert_eq!(count(&mut client).await, 0);
@@ -66,8 +66,8 @@ async fn losing_leadership_rolls_back_and_closes_the_database() {
     assert_eq!(client.exec("INSERT INTO t VALUES (1)").await.1, 10_250);
     assert!(!mock.sqlite().in_transaction());
     mock.set_leader(Some(1));
-    let slipped = client.exec("INSERT INTO t VALUES (1)").await;
-    assert_eq!(slipped, (0, 12, "no database opened".to_owned()));
+    let after_failover = client.exec("INSERT INTO t VALUES (1)").await;
+    assert_eq!(after_failover, (0, 12, "no database opened".to_owned()));
 }
 
 #[tokio::test]

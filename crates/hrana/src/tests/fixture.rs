@@ -26,16 +26,16 @@ pub(super) async fn post(hrana: &Hrana, path: &str, body: &Json) -> (u16, Json) 
 }
 
 pub(super) async fn post_as(hrana: &Hrana, path: &str, body: &Json, rights: Rights) -> (u16, Json) {
-    let answer = hrana
-        .answer(path, body.to_string().as_bytes(), None, rights)
+    let response = hrana
+        .handle_http(path, body.to_string().as_bytes(), None, rights)
         .await;
-    let text = std::str::from_utf8(&answer.body).unwrap();
+    let text = std::str::from_utf8(&response.body).unwrap();
     let json = match path {
-        "/v3/cursor" if answer.status == 200 => text
+        "/v3/cursor" if response.status == 200 => text
             .lines()
             .map(|line| serde_json::from_str::<Json>(line).unwrap())
             .collect(),
         _ => serde_json::from_str(text).unwrap(),
     };
-    (answer.status, json)
+    (response.status, json)
 }

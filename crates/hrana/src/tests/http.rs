@@ -14,20 +14,24 @@ fn execute(sql: &str, args: &Value) -> Value {
 /// Runs `requests` in one pipeline that closes its stream, and returns the results.
 async fn once(mock: &std::sync::Arc<Mock>, mut requests: Vec<Value>) -> Value {
     requests.push(json!({"type": "close"}));
-    let (status, answer) = post(
+    let (status, response) = post(
         &serve(mock),
         "/v2/pipeline",
         &json!({ "requests": requests }),
     )
     .await;
-    assert_eq!((status, &answer["baton"]), (200, &Value::Null), "{answer}");
-    answer["results"].clone()
+    assert_eq!(
+        (status, &response["baton"]),
+        (200, &Value::Null),
+        "{response}"
+    );
+    response["results"].clone()
 }
 
 #[tokio::test]
 async fn statement_returns_columns_rows_and_counts() {
     let mock = mock_node(Role::Leader);
-    let made = execute(
+    let create = execute(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, x Varchar(9), y REAL, z BLOB)",
         &json!([]),
     );
@@ -35,7 +39,7 @@ async fn statement_returns_columns_rows_and_counts() {
     let results = once(
         &mock,
         vec![
-            made,
+            create,
             execute("INSERT INTO t (x, y, z) VALUES (?, ?, ?)", &args),
             execute("SELECT *, typeof(y) FROM t", &json!([])),
             execute(
@@ -161,17 +165,17 @@ async fn protocol_errors_close_the_stream_with_a_message() {
             "SQLITE_ERROR",
         ),
     ] {
-        let (status, answer) = post(&hrana, path, &body).await;
-        assert_eq!((status, &answer["code"]), (400, &json!(code)), "{body}");
+        let (status, response) = post(&hrana, path, &body).await;
+        assert_eq!((status, &response["code"]), (400, &json!(code)), "{body}");
         assert!(
-            answer["message"].is_string() && answer["error"].is_string(),
-            "{answer}"
+            response["message"].is_string() && response["error"].is_string(),
+            "{response}"
         );
     }
 }
 
 /// Builds the batch that `client.batch()` sends in the JavaScript driver.
-pub(super) fn whole(statements: &[&str]) -> Value {
+pub(super) fn atomic_batch(statements: &[&str]) -> Value {
     let step = |sql: &str, condition: Value| json!({"stmt": {"sql": sql}, "condition": condition});
     let ok = |step: usize| json!({"type": "ok", "step": step});
     let mut steps = vec![step("BEGIN IMMEDIATE", Value::Null)];
@@ -186,7 +190,7 @@ pub(super) fn whole(statements: &[&str]) -> Value {
 #[tokio::test]
 async fn a_whole_transaction_is_one_request() {
     let mock = mock_node(Role::Leader);
-    let batch = whole(&[
+    let batch = atomic_batch(&[
         "CREATE TABLE t (x UNIQUE)",
         "INSERT INTO t VALUES (1) RETURNING x",
         "SELECT * FROM t",
@@ -209,13 +213,13 @@ async fn a_whole_transaction_is_one_request() {
         ),
         (true, &Value::Null)
     );
-    let asked = mock.take_calls();
-    let [Call::Write(request, WriteOptions { key: None, .. })] = &asked[..] else {
-        panic!("{asked:?}");
+    let calls = mock.take_calls();
+    let [Call::Write(request, WriteOptions { key: None, .. })] = &calls[..] else {
+        panic!("{calls:?}");
     };
     assert!(request.transaction && request.statements.len() == 4);
 
-    let batch = whole(&[
+    let batch = atomic_batch(&[
         "INSERT INTO t VALUES (2)",
         "INSERT INTO t VALUES (1)",
         "SELECT 1",
@@ -342,9 +346,9 @@ async fn a_read_sees_what_its_client_wrote() {
             ],
         )
         .await;
-        let asked = mock.take_calls();
-        let Call::Read(_, options) = &asked[1] else {
-            panic!("{asked:?}");
+        let calls = mock.take_calls();
+        let Call::Read(_, options) = &calls[1] else {
+            panic!("{calls:?}");
         };
         assert_eq!(
             (options.level, options.bound.at_least),
@@ -365,10 +369,10 @@ async fn read_only_client_always_takes_the_read_path() {
     )
     .await;
     assert_eq!(status, 200);
-    let asked = mock.take_calls();
-    assert!(matches!(asked[0], Call::Read(..)), "{asked:?}");
+    let calls = mock.take_calls();
+    assert!(matches!(calls[0], Call::Read(..)), "{calls:?}");
     assert!(
-        matches!(&asked[1], Call::OpenPrivate(options) if options.begin == sqlrep_sql::Begin::Read),
-        "{asked:?}"
+        matches!(&calls[1], Call::OpenPrivate(options) if options.begin == sqlrep_sql::Begin::Read),
+        "{calls:?}"
     );
 }

@@ -1,7 +1,7 @@
 //! Transactions that span several requests, including retries and aborts.
 
 use super::fixture::{mock_node, post, post_as, serve};
-use super::http::whole;
+use super::http::atomic_batch;
 use crate::{Hrana, Rights};
 use serde_json::{Value, json};
 use sqlrep_core::WriteError;
@@ -31,10 +31,10 @@ impl Client {
 
     async fn send(&mut self, request: Value) -> Value {
         let body = json!({"baton": self.baton, "requests": [request]});
-        let (status, answer) = post_as(&self.hrana, "/v3/pipeline", &body, self.rights).await;
-        assert_eq!(status, 200, "{answer}");
-        self.baton = answer["baton"].clone();
-        answer["results"][0].clone()
+        let (status, response) = post_as(&self.hrana, "/v3/pipeline", &body, self.rights).await;
+        assert_eq!(status, 200, "{response}");
+        self.baton = response["baton"].clone();
+        response["results"][0].clone()
     }
 
     /// Runs `sql` and returns its error code, or an empty string on success.
@@ -174,9 +174,9 @@ async fn commit_releases_open_savepoints() {
     }
     assert!(client.is_autocommit().await);
     assert_eq!(client.count().await, "1");
-    let asked = client.mock.take_calls();
-    let released = |asked: &Call| matches!(asked, Call::Run(_, request) if request.statements[0].sql == "RELEASE \"a b\"");
-    assert!(asked.iter().any(released), "{asked:?}");
+    let calls = client.mock.take_calls();
+    let released = |call: &Call| matches!(call, Call::Run(_, request) if request.statements[0].sql == "RELEASE \"a b\"");
+    assert!(calls.iter().any(released), "{calls:?}");
 }
 
 #[tokio::test]
@@ -190,16 +190,12 @@ async fn foreign_keys_setting_persists_in_the_stream() {
     client.run("ROLLBACK").await;
     client.run("PRAGMA foreign_keys=OFF").await;
     client.run("CREATE TABLE u (x)").await;
-    let texts = client
-        .mock
-        .take_calls()
-        .into_iter()
-        .map(|asked| match asked {
-            Call::Write(request, _) | Call::Run(_, request) => {
-                request.statements.into_iter().map(|one| one.sql).collect()
-            }
-            _ => Vec::new(),
-        });
+    let texts = client.mock.take_calls().into_iter().map(|call| match call {
+        Call::Write(request, _) | Call::Run(_, request) => {
+            request.statements.into_iter().map(|one| one.sql).collect()
+        }
+        _ => Vec::new(),
+    });
     let texts: Vec<Vec<String>> = texts.collect();
     let on = "PRAGMA foreign_keys=ON";
     assert_eq!(texts[0], [on, "DROP TABLE t"]);
@@ -227,23 +223,17 @@ async fn stored_texts_travel_in_the_baton() {
 #[tokio::test]
 async fn retried_request_uses_the_same_idempotency_keys() {
     let client = client().await;
-    let batch = json!({"type": "batch", "batch": whole(&["INSERT INTO t VALUES (1)"])});
+    let batch = json!({"type": "batch", "batch": atomic_batch(&["INSERT INTO t VALUES (1)"])});
     let insert = json!({"type": "execute", "stmt": {"sql": "INSERT INTO t VALUES (2)"}});
     let body = json!({"baton": client.baton, "requests": [batch, insert]});
     client.mock.take_calls();
     let mut names = Vec::new();
     for _ in 0..2 {
         post(&serve(&client.mock), "/v2/pipeline", &body).await;
-        names.extend(
-            client
-                .mock
-                .take_calls()
-                .into_iter()
-                .map(|asked| match asked {
-                    Call::Write(_, options) => options.key.unwrap(),
-                    other => panic!("{other:?}"),
-                }),
-        );
+        names.extend(client.mock.take_calls().into_iter().map(|call| match call {
+            Call::Write(_, options) => options.key.unwrap(),
+            other => panic!("{other:?}"),
+        }));
     }
     assert_eq!((&names[0], &names[1]), (&names[2], &names[3]));
     assert_ne!(names[0], names[1]);
@@ -263,8 +253,8 @@ async fn retried_request_in_a_transaction_gets_the_same_response() {
     assert_eq!(client.count().await, "1");
     let body = json!({"baton": client.baton, "requests": [{"type": "execute", "stmt": {"sql": "COMMIT"}}]});
     for hrana in [&client.hrana, &other] {
-        let (_, answer) = post(hrana, "/v2/pipeline", &body).await;
-        assert_eq!(answer["results"][0]["type"], "ok", "{answer}");
+        let (_, response) = post(hrana, "/v2/pipeline", &body).await;
+        assert_eq!(response["results"][0]["type"], "ok", "{response}");
     }
 }
 
@@ -303,8 +293,8 @@ async fn a_baton_does_not_let_a_reader_write_or_commit() {
             "PRAGMA user_version = 1",
         ] {
             client.run(sql).await;
-            let asked = client.mock.take_calls();
-            assert!(matches!(asked[..], [Call::Read(..)]), "{sql}: {asked:?}");
+            let calls = client.mock.take_calls();
+            assert!(matches!(calls[..], [Call::Read(..)]), "{sql}: {calls:?}");
         }
         assert_eq!(client.run(end).await, "SQLITE_READONLY");
         assert!(!client.mock.take_calls().contains(&Call::Commit(session())));
@@ -326,8 +316,8 @@ async fn a_reader_still_reads_in_a_transaction_and_commits_it() {
     ] {
         assert_eq!(client.run(sql).await, "", "{sql}");
     }
-    let asked = client.mock.take_calls();
-    assert!(!asked.iter().any(|asked| matches!(asked, Call::Read(..))));
+    let calls = client.mock.take_calls();
+    assert!(!calls.iter().any(|call| matches!(call, Call::Read(..))));
     assert!(client.is_autocommit().await);
 }
 
@@ -338,14 +328,14 @@ fn execute(sql: &str) -> Value {
 /// Sends `requests` with the client's baton, which it keeps, and returns their error codes.
 async fn error_codes(client: &Client, requests: &[Value]) -> Vec<String> {
     let body = json!({"baton": client.baton, "requests": requests});
-    let (_, answer) = post(&serve(&client.mock), "/v2/pipeline", &body).await;
+    let (_, response) = post(&serve(&client.mock), "/v2/pipeline", &body).await;
     let code = |result: &Value| {
         result["error"]["code"]
             .as_str()
             .unwrap_or_default()
             .to_owned()
     };
-    answer["results"]
+    response["results"]
         .as_array()
         .unwrap()
         .iter()
@@ -407,7 +397,9 @@ async fn a_repetition_that_takes_another_path_uses_the_same_keys() {
 async fn nothing_runs_in_autocommit_after_the_server_rejects_the_largest_rowid() {
     let mut client = client().await;
     let sql = "INSERT INTO t (rowid) VALUES (9223372036854775807)";
-    let message = "rowid 9223372036854775807 isn't allowed";
+    // This is the exact text of the `sql` crate's error, which is recognized by its message.
+    let message =
+        "rowid 9223372036854775807 isn't allowed: behind it SQLite would choose rowids at random";
     let error = SqlError {
         code: 2579,
         message: message.to_owned(),

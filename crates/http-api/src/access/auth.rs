@@ -5,41 +5,41 @@
 
 use crate::router::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use sqlrep_access::{Admitted, Credentials, Permission, Users};
+use sqlrep_access::{AuthCache, Credentials, Permission, Users};
 use sqlrep_hrana::Rights;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Checks requests against the node's users.
-pub(crate) struct Admission {
+pub(crate) struct Authorizer {
     /// `None` if authentication is disabled, in which case all requests are allowed.
     users: Option<Arc<Users>>,
     /// Whether the warning about credentials sent without `--auth` has been logged.
-    told: AtomicBool,
+    has_warned: AtomicBool,
 }
 
-impl Admission {
+impl Authorizer {
     pub(crate) fn new(users: Option<Arc<Users>>) -> Self {
         Self {
             users,
-            told: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
         }
     }
 
     /// Returns whether authentication is enabled.
-    pub(crate) fn asks(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.users.is_some()
     }
 
-    pub(crate) async fn admits(
+    pub(crate) async fn authorize(
         &self,
         call: &Call<'_>,
         needs: &'static [Permission],
-        before: &Admitted,
+        cache: &AuthCache,
     ) -> bool {
         let header = call.headers.get(AUTHORIZATION);
         let Some(users) = &self.users else {
-            if header.is_some() && !self.told.swap(true, Ordering::Relaxed) {
+            if header.is_some() && !self.has_warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     "a client sent credentials, but this node has no --auth: authentication is \
                      disabled and all requests are allowed"
@@ -48,17 +48,19 @@ impl Admission {
             return true;
         };
         let header = header.map(HeaderValue::as_bytes).unwrap_or_default();
-        before.allows(users, header, needs).await
+        cache.allows(users, header, needs).await
     }
 
     /// Returns a user's rights for the libSQL protocol, or `None` if the user may not read.
-    pub(crate) async fn rights(&self, who: Option<&Credentials>) -> Option<Rights> {
+    pub(crate) async fn rights(&self, credentials: Option<&Credentials>) -> Option<Rights> {
         let Some(users) = &self.users else {
             return Some(Rights { write: true });
         };
         let more = [Permission::Execute];
-        let given = users.allowed(who, &[Permission::Query], &more).await?;
-        let write = given.contains(&Permission::Execute);
+        let granted = users
+            .allowed(credentials, &[Permission::Query], &more)
+            .await?;
+        let write = granted.contains(&Permission::Execute);
         Some(Rights { write })
     }
 }

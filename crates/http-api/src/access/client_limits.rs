@@ -4,7 +4,7 @@
 //! IPv6 addresses are grouped by their /64 prefix, because one client usually controls a whole
 //! network. Clients behind the same NAT or proxy share their limits.
 
-use sqlrep_access::Admitted;
+use sqlrep_access::AuthCache;
 use sqlrep_env::Room;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -31,31 +31,31 @@ pub struct CallerLimits {
     pub bodies_bytes_max: Option<usize>,
 }
 
-struct Caller {
+struct AddressState {
     connections: usize,
     bodies: Arc<Room>,
     /// Token bucket: the number of available requests, and the time of its last update.
-    allowance: (f64, Instant),
+    bucket: (f64, Instant),
 }
 
 /// Tracks the resource usage of each client address.
-pub(crate) struct Callers {
+pub(crate) struct ClientLimiter {
     limits: CallerLimits,
     /// Connection limits for a loopback address and for any other address.
     connections_max: [usize; 2],
     bodies_bytes_max: usize,
-    known: Mutex<BTreeMap<IpAddr, Caller>>,
+    addresses: Mutex<BTreeMap<IpAddr, AddressState>>,
 }
 
 /// The state of one connection. It holds one of its address's connection slots until it is dropped.
-pub(crate) struct Visit {
-    callers: Arc<Callers>,
+pub(crate) struct ConnectionPermit {
+    limiter: Arc<ClientLimiter>,
     address: IpAddr,
     pub(crate) bodies: Arc<Room>,
-    pub(crate) admitted: Admitted,
+    pub(crate) auth_cache: AuthCache,
 }
 
-fn counted(address: IpAddr) -> IpAddr {
+fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let network = address.to_bits() & !u128::from(u64::MAX);
@@ -65,81 +65,83 @@ fn counted(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Callers {
+impl ClientLimiter {
     pub(crate) fn new(
         limits: CallerLimits,
         connections_max: usize,
         bodies_bytes_max: usize,
     ) -> Arc<Self> {
-        let share = (connections_max / 4 * 3).max(1);
+        let remote_default = (connections_max / 4 * 3).max(1);
         Arc::new(Self {
-            connections_max: [connections_max, share]
-                .map(|most| limits.connections_max.unwrap_or(most)),
+            connections_max: [connections_max, remote_default]
+                .map(|limit| limits.connections_max.unwrap_or(limit)),
             bodies_bytes_max: limits.bodies_bytes_max.unwrap_or(bodies_bytes_max),
             limits,
-            known: Mutex::default(),
+            addresses: Mutex::default(),
         })
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<IpAddr, Caller>> {
+    fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, AddressState>> {
         // Poisoning is harmless: no update under this lock can panic halfway.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Admits a connection, or returns `None` if its address has reached the connection limit.
-    pub(crate) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Visit> {
-        let address = counted(address);
-        let mut known = self.known();
-        if known.len() > IDLE_MAX {
-            known.retain(|_, caller| caller.connections > 0);
+    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+        let address = limit_key(address);
+        let mut addresses = self.addresses();
+        if addresses.len() > IDLE_MAX {
+            addresses.retain(|_, caller| caller.connections > 0);
         }
-        let caller = known.entry(address).or_insert_with(|| Caller {
+        let caller = addresses.entry(address).or_insert_with(|| AddressState {
             connections: 0,
             bodies: Room::new(self.bodies_bytes_max),
-            allowance: (f64::INFINITY, Instant::now()),
+            bucket: (f64::INFINITY, Instant::now()),
         });
-        let [from_here, from_others] = self.connections_max;
-        let most = match address.is_loopback() {
-            true => from_here,
-            false => from_others,
+        let [loopback, remote] = self.connections_max;
+        let limit = match address.is_loopback() {
+            true => loopback,
+            false => remote,
         };
-        if caller.connections >= most {
+        if caller.connections >= limit {
             return None;
         }
         caller.connections += 1;
-        Some(Visit {
-            callers: self.clone(),
+        Some(ConnectionPermit {
+            limiter: self.clone(),
             address,
             bodies: caller.bodies.clone(),
-            admitted: Admitted::default(),
+            auth_cache: AuthCache::default(),
         })
     }
 }
 
-impl Visit {
+impl ConnectionPermit {
     /// Counts one request against the address's rate limit. Returns `false` if the limit is
     /// exceeded.
-    pub(crate) fn may_ask(&self) -> bool {
-        let Some(rate) = self.callers.limits.requests_per_second else {
+    pub(crate) fn check_rate_limit(&self) -> bool {
+        let Some(rate) = self.limiter.limits.requests_per_second else {
             return true;
         };
         let (rate, now) = (f64::from(rate), Instant::now());
-        let mut known = self.callers.known();
-        let Some(caller) = known.get_mut(&self.address) else {
+        let mut addresses = self.limiter.addresses();
+        let Some(caller) = addresses.get_mut(&self.address) else {
             return true;
         };
-        let (left, at) = caller.allowance;
-        let most = rate * BURST.as_secs_f64();
-        let left = (left + (now - at).as_secs_f64() * rate).min(most);
-        let may = left >= 1.0;
-        caller.allowance = (if may { left - 1.0 } else { left }, now);
-        may
+        let (tokens, at) = caller.bucket;
+        let limit = rate * BURST.as_secs_f64();
+        let tokens = (tokens + (now - at).as_secs_f64() * rate).min(limit);
+        let is_allowed = tokens >= 1.0;
+        caller.bucket = (if is_allowed { tokens - 1.0 } else { tokens }, now);
+        is_allowed
     }
 }
 
-impl Drop for Visit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        if let Some(caller) = self.callers.known().get_mut(&self.address) {
+        if let Some(caller) = self.limiter.addresses().get_mut(&self.address) {
             caller.connections -= 1;
         }
     }
@@ -155,12 +157,12 @@ mod tests {
 
     #[test]
     fn one_address_cannot_use_all_connections() {
-        let callers = Callers::new(CallerLimits::default(), 8, 100);
-        let first: Vec<Visit> = std::iter::from_fn(|| callers.enter(ONE)).collect();
+        let limiter = ClientLimiter::new(CallerLimits::default(), 8, 100);
+        let first: Vec<ConnectionPermit> = std::iter::from_fn(|| limiter.admit(ONE)).collect();
         assert_eq!(first.len(), 6);
-        assert!(callers.enter(OTHER).is_some());
+        assert!(limiter.admit(OTHER).is_some());
         drop(first);
-        assert!(callers.enter(ONE).is_some());
+        assert!(limiter.admit(ONE).is_some());
     }
 
     #[tokio::test(start_paused = true)]
@@ -169,11 +171,12 @@ mod tests {
             requests_per_second: Some(10),
             ..CallerLimits::default()
         };
-        let callers = Callers::new(limits, 8, 100);
-        let (one, again) = (callers.enter(ONE).unwrap(), callers.enter(ONE).unwrap());
-        let sent = |visit: &Visit| (0..100).filter(|_| visit.may_ask()).count();
+        let limiter = ClientLimiter::new(limits, 8, 100);
+        let (one, again) = (limiter.admit(ONE).unwrap(), limiter.admit(ONE).unwrap());
+        let sent =
+            |permit: &ConnectionPermit| (0..100).filter(|_| permit.check_rate_limit()).count();
         assert_eq!((sent(&one), sent(&again)), (10, 0));
-        assert_eq!(sent(&callers.enter(OTHER).unwrap()), 10);
+        assert_eq!(sent(&limiter.admit(OTHER).unwrap()), 10);
         tokio::time::advance(BURST / 2).await;
         assert_eq!(sent(&again), 5);
         tokio::time::advance(BURST * 100).await;
@@ -182,7 +185,7 @@ mod tests {
 
     #[test]
     fn ipv6_addresses_in_one_network_share_limits() {
-        let address = |text: &str| counted(text.parse().unwrap());
+        let address = |text: &str| limit_key(text.parse().unwrap());
         assert_eq!(address("2001:db8::1"), address("2001:db8::ffff:0:0:2"));
         assert_ne!(address("2001:db8::1"), address("2001:db8:1::1"));
         assert_eq!(address("::ffff:10.0.0.1"), ONE);

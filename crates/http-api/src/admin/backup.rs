@@ -4,8 +4,8 @@
 //! mistake a truncated backup for a complete one. An upload isn't buffered in memory, so only the
 //! node's disk space limits its size.
 
-use crate::response::{Answered, OUTCOME, Refusal, Response, empty, json};
-use crate::router::{Call, Front, tell_cluster, tell_index};
+use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
+use crate::router::{Call, Router, set_cluster_header, set_index_header};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
@@ -13,21 +13,21 @@ use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
-use sqlrep_service::{BackupFormat, BackupOptions, FileError, LoadOptions, Pieces};
+use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions};
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// Adapts a request body to a stream of chunks.
-struct Sent<B> {
+struct UploadStream<B> {
     body: Pin<Box<B>>,
     /// Maximum time to wait for the next chunk.
     idle_max: Duration,
 }
 
 #[async_trait]
-impl<B> Pieces for Sent<B>
+impl<B> ByteStream for UploadStream<B>
 where
     B: Body<Data = Bytes> + Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -39,17 +39,17 @@ where
             let Some(frame) = frame else {
                 return Ok(None);
             };
-            let broken =
+            let read_error =
                 |error: B::Error| format!("failed to read the request body: {}", error.into());
-            if let Ok(piece) = frame.map_err(broken)?.into_data() {
-                return Ok(Some(piece));
+            if let Ok(chunk) = frame.map_err(read_error)?.into_data() {
+                return Ok(Some(chunk));
             }
         }
     }
 }
 
-pub(crate) async fn backup(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
-    front.redirect(call).await?;
+pub(crate) async fn backup(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
+    router.redirect(call).await?;
     let is_sql = call
         .params
         .get("fmt")
@@ -66,14 +66,14 @@ pub(crate) async fn backup(front: &Front, call: &Call<'_>) -> Result<Response, R
         vacuum: call.params.has("vacuum"),
         compress: call.params.has("compress"),
         local: call.params.has("noleader"),
-        wait_max: front.members_timeout(call),
+        wait_max: router.members_timeout(call),
     };
-    let backup = front.api.admin.backup(options).await?;
+    let backup = router.api.admin.backup(options).await?;
     let pieces = stream::try_unfold(backup.pieces, |mut pieces| async move {
-        let piece = pieces.next().await.map_err(io::Error::other)?;
-        Ok::<_, io::Error>(piece.map(|piece| (Frame::data(piece), pieces)))
+        let chunk = pieces.next().await.map_err(io::Error::other)?;
+        Ok::<_, io::Error>(chunk.map(|chunk| (Frame::data(chunk), pieces)))
     });
-    let body: Answered = Either::Right(BodyExt::boxed_unsync(StreamBody::new(pieces)));
+    let body: ResponseBody = Either::Right(BodyExt::boxed_unsync(StreamBody::new(pieces)));
     let mut response = Response::new(body);
     let content_type = match is_sql {
         true => "application/sql",
@@ -84,34 +84,34 @@ pub(crate) async fn backup(front: &Front, call: &Call<'_>) -> Result<Response, R
     if let Some(bytes) = backup.bytes {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
-    tell_index(&mut response, backup.index.into());
-    tell_cluster(&mut response, front.api.admin.cluster());
-    front.served_by(&mut response, None);
+    set_index_header(&mut response, backup.index.into());
+    set_cluster_header(&mut response, router.api.admin.cluster());
+    router.served_by(&mut response, None);
     Ok(response)
 }
 
 /// Loads the request body into the database. `only_file` is set for `/boot`, which accepts only
 /// SQLite files and returns an empty body.
 pub(crate) async fn load<B>(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: B,
     only_file: bool,
-) -> Result<Response, Refusal>
+) -> Result<Response, ApiError>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    front.redirect(call).await?;
-    let file = Box::new(Sent {
+    router.redirect(call).await?;
+    let file = Box::new(UploadStream {
         body: Box::pin(body),
-        idle_max: front.api.options.body_timeout,
+        idle_max: router.api.options.body_timeout,
     });
     let options = LoadOptions {
         only_file,
         ..LoadOptions::default()
     };
-    let (results, outcome, index) = match front.api.admin.load(file, options).await {
+    let (results, outcome, index) = match router.api.admin.load(file, options).await {
         Ok(loaded) => {
             let results = match loaded.statements {
                 None => serde_json::json!([]),
@@ -127,15 +127,15 @@ where
     let mut response = if only_file {
         empty(StatusCode::OK)
     } else {
-        let answer = serde_json::json!({ "results": results });
-        json(answer.to_string().into_bytes(), call.pretty())
+        let body = serde_json::json!({ "results": results });
+        json(body.to_string().into_bytes(), call.pretty())
     };
     let headers = response.headers_mut();
     headers.insert(OUTCOME, HeaderValue::from_static(outcome));
     if let Some(index) = index {
-        tell_index(&mut response, index.into());
-        tell_cluster(&mut response, front.api.admin.cluster());
+        set_index_header(&mut response, index.into());
+        set_cluster_header(&mut response, router.api.admin.cluster());
     }
-    front.served_by(&mut response, None);
+    router.served_by(&mut response, None);
     Ok(response)
 }

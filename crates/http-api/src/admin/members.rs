@@ -2,8 +2,8 @@
 //! `/readyz`.
 
 use crate::format::{duration, json as text};
-use crate::response::{Refusal, Response, empty, json, plain};
-use crate::router::{Call, Front, tell_cluster, tell_index};
+use crate::response::{ApiError, Response, empty, json, plain};
+use crate::router::{Call, Router, set_cluster_header, set_index_header};
 use hyper::StatusCode;
 use sqlrep_core::NodeId;
 use sqlrep_service::{AdminError, Health, NodeStatus};
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 /// Lists the members as an object keyed by id, or as an array with `ver=2`. Read replicas are
 /// included only with `nonvoters`.
-pub(crate) async fn nodes(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
-    let all = front.api.admin.nodes(front.members_timeout(call)).await;
+pub(crate) async fn nodes(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
+    let all = router.api.admin.nodes(router.members_timeout(call)).await;
     let nodes: BTreeMap<String, NodeStatus> = all
         .into_iter()
         .filter(|node| node.voter || call.params.has("nonvoters"))
@@ -32,7 +32,7 @@ pub(crate) async fn nodes(front: &Front, call: &Call<'_>) -> Result<Response, Re
             text::string(&mut out, id);
             out.push(b':');
         }
-        self::node(&mut out, node, front.scheme());
+        self::node(&mut out, node, router.scheme());
     }
     out.extend_from_slice(if listed { &b"]}"[..] } else { &b"}"[..] });
     Ok(json(out, call.pretty()))
@@ -73,119 +73,123 @@ fn node(out: &mut Vec<u8>, node: &NodeStatus, scheme: &str) {
 }
 
 /// Handles `GET /leader`, which describes the current leader.
-pub(crate) async fn leader(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
-    let leader = front.api.admin.leader(front.members_timeout(call)).await;
+pub(crate) async fn leader(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
+    let leader = router.api.admin.leader(router.members_timeout(call)).await;
     let mut out = Vec::new();
-    node(&mut out, &leader.ok_or(Refusal::NoLeader)?, front.scheme());
+    node(
+        &mut out,
+        &leader.ok_or(ApiError::NoLeader)?,
+        router.scheme(),
+    );
     Ok(json(out, call.pretty()))
 }
 
 /// Transfers leadership. The response always reports the outcome, with or without rqlite's `wait`
 /// parameter.
 pub(crate) async fn step_down(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-) -> Result<Response, Refusal> {
-    front.redirect(call).await?;
+) -> Result<Response, ApiError> {
+    router.redirect(call).await?;
     // As in rqlite, any other body lets the leader choose its successor.
     let named = match call.content_type() {
-        b"application/json" => node_named(body).ok(),
+        b"application/json" => parse_node_id(body).ok(),
         _ => None,
     };
     let to = named.map(|text| NodeId::called(&text).ok_or(text));
     let done = match to.transpose() {
         Ok(to) => {
-            front
+            router
                 .api
                 .admin
-                .step_down(to, front.members_timeout(call))
+                .step_down(to, router.members_timeout(call))
                 .await
         }
         Err(text) => Err(AdminError::UnknownNode(text)),
     };
-    done.map_err(|source| Refusal::Admin {
+    done.map_err(|source| ApiError::Admin {
         call: "stepdown",
         source,
     })?;
-    Ok(done_here(front))
+    Ok(success(router))
 }
 
 /// Removes a member. An invalid node id is treated like a node that is already absent.
 pub(crate) async fn remove(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-) -> Result<Response, Refusal> {
-    let text = node_named(body)?;
-    front.redirect(call).await?;
+) -> Result<Response, ApiError> {
+    let text = parse_node_id(body)?;
+    router.redirect(call).await?;
     if let Some(node) = NodeId::called(&text) {
-        let removed = front
+        let removed = router
             .api
             .admin
-            .remove(node, front.members_timeout(call))
+            .remove(node, router.members_timeout(call))
             .await;
-        removed.map_err(|source| Refusal::Admin {
+        removed.map_err(|source| ApiError::Admin {
             call: "remove",
             source,
         })?;
     }
-    Ok(done_here(front))
+    Ok(success(router))
 }
 
 /// Promotes a member to voter, or demotes it to read replica.
-pub(crate) async fn vote(
-    front: &Front,
+pub(crate) async fn set_vote(
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
     votes: bool,
-) -> Result<Response, Refusal> {
-    let text = node_named(body)?;
-    front.redirect(call).await?;
+) -> Result<Response, ApiError> {
+    let text = parse_node_id(body)?;
+    router.redirect(call).await?;
     let done = match NodeId::called(&text) {
         Some(node) => {
-            let wait_max = front.members_timeout(call);
-            front.api.admin.set_vote(node, votes, wait_max).await
+            let wait_max = router.members_timeout(call);
+            router.api.admin.set_vote(node, votes, wait_max).await
         }
         None => Err(AdminError::UnknownNode(text)),
     };
-    done.map_err(|source| Refusal::Admin {
+    done.map_err(|source| ApiError::Admin {
         call: if votes { "promote" } else { "demote" },
         source,
     })?;
-    Ok(done_here(front))
+    Ok(success(router))
 }
 
-fn done_here(front: &Front) -> Response {
+fn success(router: &Router) -> Response {
     let mut response = empty(StatusCode::OK);
-    front.served_by(&mut response, None);
+    router.served_by(&mut response, None);
     response
 }
 
 /// Parses a body of the form `{"id":"…"}`. Additional fields are rejected.
-fn node_named(body: &[u8]) -> Result<String, Refusal> {
+fn parse_node_id(body: &[u8]) -> Result<String, ApiError> {
     let mut fields: BTreeMap<String, String> =
-        serde_json::from_slice(body).map_err(|_| Refusal::BadRequestSilent)?;
+        serde_json::from_slice(body).map_err(|_| ApiError::BadRequestSilent)?;
     match (fields.len(), fields.remove("id")) {
         (1, Some(id)) => Ok(id),
-        _ => Err(Refusal::BadRequestSilent),
+        _ => Err(ApiError::BadRequestSilent),
     }
 }
 
 /// Handles `/readyz`, which reports each readiness check on its own line. The applied index, for
 /// use as `min_index`, goes in a header because clients compare the body with rqlite's.
-pub(crate) async fn ready(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
+pub(crate) async fn ready(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
     let mut lines = vec!["[+]node ok".to_owned()];
     let ready = if call.params.has("noleader") {
         true
     } else {
         let sync = call.params.has("sync");
-        let health = front
+        let health = router
             .api
             .admin
-            .health(sync, front.members_timeout(call))
+            .health(sync, router.members_timeout(call))
             .await;
-        match points(&health, &mut lines) {
+        match append_checks(&health, &mut lines) {
             Ok(()) => true,
             Err(line) => {
                 lines.push(line);
@@ -199,22 +203,22 @@ pub(crate) async fn ready(front: &Front, call: &Call<'_>) -> Result<Response, Re
         StatusCode::SERVICE_UNAVAILABLE
     };
     let mut response = plain(status, lines.join("\n"));
-    let node = front.api.admin.status();
+    let node = router.api.admin.status();
     if let Some(applied) = node.log.applied {
-        tell_index(&mut response, applied.index.into());
+        set_index_header(&mut response, applied.index.into());
     }
-    tell_cluster(&mut response, node.cluster);
+    set_cluster_header(&mut response, node.cluster);
     Ok(response)
 }
 
 /// Appends a line for each check that passes. Stops at the first failed check and returns its line
 /// as the error.
-fn points(health: &Health, lines: &mut Vec<String>) -> Result<(), String> {
+fn append_checks(health: &Health, lines: &mut Vec<String>) -> Result<(), String> {
     if !health.leader {
         return Err("[+]leader does not exist".to_owned());
     }
-    if let Err(why) = &health.leader_contact {
-        return Err(format!("[+]leader not contactable: {why}"));
+    if let Err(cause) = &health.leader_contact {
+        return Err(format!("[+]leader not contactable: {cause}"));
     }
     lines.push("[+]leader ok".to_owned());
     if !health.store {
@@ -222,12 +226,12 @@ fn points(health: &Health, lines: &mut Vec<String>) -> Result<(), String> {
     }
     lines.push("[+]store ok".to_owned());
     match &health.sync {
-        Some(Err(why)) => return Err(format!("[+]sync {why}")),
+        Some(Err(cause)) => return Err(format!("[+]sync {cause}")),
         Some(Ok(())) => lines.push("[+]sync ok".to_owned()),
         None => {}
     }
-    if let Err(why) = &health.database {
-        return Err(format!("[+]db not ok: ({why})"));
+    if let Err(cause) = &health.database {
+        return Err(format!("[+]db not ok: ({cause})"));
     }
     lines.push("[+]db ok".to_owned());
     Ok(())

@@ -1,24 +1,24 @@
 //! `/settings`: reads the replicated cluster settings and changes their limits.
 
-use crate::response::{Refusal, Response, json};
-use crate::router::{Call, Front};
+use crate::response::{ApiError, Response, json};
+use crate::router::{Call, Router};
 use hyper::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Returns all settings by name. A POST first applies the changes in its body.
-pub(crate) async fn answer(
-    front: &Front,
+pub(crate) async fn handle(
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let settings = if call.method == Method::GET {
-        front.api.admin.status().settings
+        router.api.admin.status().settings
     } else {
-        front.redirect(call).await?;
-        let wait_max = front.members_timeout(call);
-        let changed = front.api.admin.change_settings(values(body)?, wait_max);
-        changed.await.map_err(|source| Refusal::Admin {
+        router.redirect(call).await?;
+        let wait_max = router.members_timeout(call);
+        let changed = router.api.admin.change_settings(values(body)?, wait_max);
+        changed.await.map_err(|source| ApiError::Admin {
             call: "settings",
             source,
         })?
@@ -28,11 +28,11 @@ pub(crate) async fn answer(
 }
 
 /// Parses a JSON object whose values are numbers, strings or booleans.
-fn values(body: &[u8]) -> Result<BTreeMap<String, String>, Refusal> {
+fn values(body: &[u8]) -> Result<BTreeMap<String, String>, ApiError> {
     let wrong = || {
         let text =
             "invalid body: expected an object of settings, such as {\"sql_bytes_max\": 1000000}";
-        Refusal::BadRequest(text.to_owned())
+        ApiError::BadRequest(text.to_owned())
     };
     let fields: BTreeMap<String, Value> = serde_json::from_slice(body).map_err(|_| wrong())?;
     let text = |(name, value)| match value {

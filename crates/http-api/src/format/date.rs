@@ -90,8 +90,8 @@ fn write(out: &mut Vec<u8>, at: DateTime, offset: i32) {
 
 /// Consumes a number with exactly `digits` digits.
 fn fixed<T: FromStr>(rest: &mut &str, digits: usize) -> Option<T> {
-    let (number, behind) = rest.split_at_checked(digits)?;
-    *rest = behind;
+    let (number, tail) = rest.split_at_checked(digits)?;
+    *rest = tail;
     let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| number.parse().ok())?
 }
@@ -105,15 +105,15 @@ fn punctuated<T: FromStr>(rest: &mut &str, separator: char) -> Option<T> {
 /// Consumes an optional fraction of a second and returns it in nanoseconds, truncated to nine
 /// digits.
 fn fraction(rest: &mut &str) -> i32 {
-    let Some(behind) = rest.strip_prefix(['.', ',']) else {
+    let Some(tail) = rest.strip_prefix(['.', ',']) else {
         return 0;
     };
-    let count = behind.bytes().take_while(u8::is_ascii_digit).count();
+    let count = tail.bytes().take_while(u8::is_ascii_digit).count();
     if count == 0 {
         return 0;
     }
-    let (digits, behind) = behind.split_at(count);
-    *rest = behind;
+    let (digits, tail) = tail.split_at(count);
+    *rest = tail;
     let digits = format!("{digits:0<9}");
     digits[..9].parse().expect("nine digits fit in an i32")
 }
@@ -122,7 +122,7 @@ fn fraction(rest: &mut &str) -> i32 {
 mod tests {
     use super::*;
 
-    fn shown(write: impl FnOnce(&mut Vec<u8>)) -> String {
+    fn rendered(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();
         write(&mut out);
         String::from_utf8(out).unwrap()
@@ -157,7 +157,11 @@ mod tests {
             ("2004-2-14", "0001-01-01T00:00:00Z"),
             ("20\u{e4}4-02-14", "0001-01-01T00:00:00Z"),
         ] {
-            assert_eq!(shown(|out| text(out, from)), format!("\"{to}\""), "{from}");
+            assert_eq!(
+                rendered(|out| text(out, from)),
+                format!("\"{to}\""),
+                "{from}"
+            );
         }
     }
 
@@ -174,15 +178,15 @@ mod tests {
             (i64::MAX, "9223372036854775807"),
             (i64::MIN, "-9223372036854775808"),
         ] {
-            assert_eq!(shown(|out| integer(out, number)), to);
+            assert_eq!(rendered(|out| integer(out, number)), to);
         }
     }
 
     proptest::proptest! {
         #[test]
         fn any_string_or_integer_can_be_rendered(from in ".*", number in proptest::num::i64::ANY) {
-            proptest::prop_assert!(shown(|out| text(out, &from)).ends_with('"'));
-            proptest::prop_assert!(!shown(|out| integer(out, number)).is_empty());
+            proptest::prop_assert!(rendered(|out| text(out, &from)).ends_with('"'));
+            proptest::prop_assert!(!rendered(|out| integer(out, number)).is_empty());
         }
     }
 }

@@ -8,19 +8,19 @@
 //! checksum for that index, and `in_service` is null if it didn't respond. `equal` is null if the
 //! known checksums match but at least one is unknown.
 
-use crate::response::{Refusal, Response, json};
-use crate::router::{Call, Front};
+use crate::response::{ApiError, Response, json};
+use crate::router::{Call, Router};
 use serde_json::{Value, json as object};
 use sqlrep_core::{ComparedMember, Comparison};
 
-pub(crate) async fn answer(front: &Front, call: &Call<'_>) -> Result<Response, Refusal> {
-    let found = front.api.admin.compare(front.members_timeout(call)).await;
-    let mut response = json(shown(&found).to_string().into_bytes(), call.pretty());
-    front.served_by(&mut response, None);
+pub(crate) async fn handle(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
+    let found = router.api.admin.compare(router.members_timeout(call)).await;
+    let mut response = json(to_json(&found).to_string().into_bytes(), call.pretty());
+    router.served_by(&mut response, None);
     Ok(response)
 }
 
-fn shown(found: &Comparison) -> Value {
+fn to_json(found: &Comparison) -> Value {
     let node = |member: &ComparedMember| {
         object!({
             "id": member.node.to_string(),

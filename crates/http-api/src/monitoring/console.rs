@@ -1,7 +1,7 @@
 //! `/console/`: the web console, which is embedded in the binary. It contacts no other host and
 //! never interprets user data as HTML.
 
-use crate::response::{Refusal, Response, empty, file};
+use crate::response::{ApiError, Response, empty, file};
 use crate::router::Call;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION};
@@ -34,11 +34,11 @@ const FILES: [(&str, &str, &str); 8] = [
     ("charts.js", SCRIPT, include_str!("../../console/charts.js")),
 ];
 
-pub(crate) fn answer(call: &Call<'_>) -> Result<Response, Refusal> {
+pub(crate) fn handle(call: &Call<'_>) -> Result<Response, ApiError> {
     let path = call.path.strip_prefix("/console/").unwrap_or_default();
     let path = if path == "index.html" { "" } else { path };
     let found = FILES.iter().find(|(name, ..)| *name == path);
-    let (_, kind, text) = found.ok_or(Refusal::NoSuchPath)?;
+    let (_, kind, text) = found.ok_or(ApiError::NoSuchPath)?;
     let mut response = file(text, kind);
     let policy = HeaderValue::from_static(POLICY);
     response
@@ -48,9 +48,9 @@ pub(crate) fn answer(call: &Call<'_>) -> Result<Response, Refusal> {
 }
 
 /// Returns a redirect to the console, for users who enter only the node's address.
-pub(crate) fn way(status: StatusCode) -> Response {
+pub(crate) fn redirect(status: StatusCode) -> Response {
     let mut response = empty(status);
-    let place = HeaderValue::from_static("/console/");
-    response.headers_mut().insert(LOCATION, place);
+    let location = HeaderValue::from_static("/console/");
+    response.headers_mut().insert(LOCATION, location);
     response
 }

@@ -8,7 +8,7 @@ use crate::response::{Response, plain};
 use hyper::StatusCode;
 use sqlrep_core::EntryId;
 use sqlrep_env::memory;
-use sqlrep_service::{Histogram, Measured, Metric, Role, Status};
+use sqlrep_service::{Histogram, Metric, MetricValue, Role, Status};
 use std::fmt::Write;
 
 const ROLES: [(Role, &str); 5] = [
@@ -20,13 +20,13 @@ const ROLES: [(Role, &str); 5] = [
 ];
 
 /// Collects all metrics of a node. `queued` holds the write queue's length and its failure count.
-pub(crate) fn measured(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
-    let mut all = All(Vec::with_capacity(128));
+pub(crate) fn collect(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
+    let mut all = MetricList(Vec::with_capacity(128));
     for (role, name) in ROLES {
         all.0.push(Metric {
             name: "raft_state".to_owned(),
             label: Some(("state", name)),
-            value: Measured::Gauge(f64::from(u8::from(status.role == role))),
+            value: MetricValue::Gauge(f64::from(u8::from(status.role == role))),
         });
     }
     all.gauge("raft_term", number(status.term.0));
@@ -59,7 +59,7 @@ pub(crate) fn measured(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
         all.named(name, *value);
     }
     for (name, histogram) in &status.histograms {
-        all.push(name.to_string(), Measured::Times(histogram.clone()));
+        all.push(name.to_string(), MetricValue::Times(histogram.clone()));
     }
     all.0
 }
@@ -69,10 +69,10 @@ const fn number(count: u64) -> f64 {
     count as f64
 }
 
-struct All(Vec<Metric>);
+struct MetricList(Vec<Metric>);
 
-impl All {
-    fn push(&mut self, name: String, value: Measured) {
+impl MetricList {
+    fn push(&mut self, name: String, value: MetricValue) {
         self.0.push(Metric {
             name,
             label: None,
@@ -81,7 +81,7 @@ impl All {
     }
 
     fn gauge(&mut self, name: &str, value: f64) {
-        self.push(name.to_owned(), Measured::Gauge(value));
+        self.push(name.to_owned(), MetricValue::Gauge(value));
     }
 
     fn index(&mut self, name: &str, entry: Option<EntryId>) {
@@ -102,15 +102,15 @@ impl All {
         };
         let name: String = name.chars().map(allowed).collect();
         let kind = match name.ends_with("_total") {
-            true => Measured::Total,
-            false => Measured::Gauge,
+            true => MetricValue::Total,
+            false => MetricValue::Gauge,
         };
         self.push(name, kind(value));
     }
 }
 
-pub(crate) fn answer(metrics: &[Metric]) -> Response {
-    let mut out = Text(String::with_capacity(8192));
+pub(crate) fn handle(metrics: &[Metric]) -> Response {
+    let mut out = Exposition(String::with_capacity(8192));
     let mut last = "";
     for metric in metrics {
         if metric.name != last {
@@ -127,15 +127,15 @@ pub(crate) fn answer(metrics: &[Metric]) -> Response {
     response
 }
 
-struct Text(String);
+struct Exposition(String);
 
-impl Text {
+impl Exposition {
     fn kind(&mut self, metric: &Metric) {
         let name = &metric.name;
         let kind = match metric.value {
-            Measured::Gauge(_) => "gauge",
-            Measured::Total(_) => "counter",
-            Measured::Times(_) => "histogram",
+            MetricValue::Gauge(_) => "gauge",
+            MetricValue::Total(_) => "counter",
+            MetricValue::Times(_) => "histogram",
         };
         if let Some(help) = metric.help() {
             writeln!(self.0, "# HELP sqlrep_{name} {help}")
@@ -154,8 +154,8 @@ impl Text {
             None => metric.name.clone(),
         };
         match &metric.value {
-            Measured::Times(times) => self.histogram(&name, times),
-            Measured::Gauge(value) | Measured::Total(value) => match *value {
+            MetricValue::Times(times) => self.histogram(&name, times),
+            MetricValue::Gauge(value) | MetricValue::Total(value) => match *value {
                 value if value.is_nan() => self.line(&name, "NaN"),
                 f64::INFINITY => self.line(&name, "+Inf"),
                 f64::NEG_INFINITY => self.line(&name, "-Inf"),

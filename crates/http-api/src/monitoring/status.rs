@@ -6,15 +6,15 @@ use crate::Tls;
 use crate::format::{date, duration};
 use crate::options::{API_VERSION, RELEASE};
 use crate::response::{Response, json};
-use crate::router::{Call, Front};
+use crate::router::{Call, Router};
 use serde_json::{Value, json};
 use sqlrep_core::EntryId;
 use sqlrep_service::{NodeStatus, Role, Status};
 use std::collections::BTreeMap;
 
-pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
-    let status = front.api.admin.status();
-    let whole = whole(front, &status);
+pub(crate) fn handle(router: &Router, call: &Call<'_>) -> Response {
+    let status = router.api.admin.status();
+    let whole = full_status(router, &status);
     let wanted = match call.params.get("key") {
         Some(path) => path
             .split('.')
@@ -27,21 +27,21 @@ pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
     json(compact, call.pretty())
 }
 
-fn whole(front: &Front, status: &Status) -> Value {
+fn full_status(router: &Router, status: &Status) -> Value {
     let now_ms = status
         .started_unix_ms
         .saturating_add(u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX));
-    let options = &front.api.options;
+    let options = &router.api.options;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let on_or_off = |on: bool| if on { "true" } else { "false" };
     let mut whole = json!({
         "build": { "version": API_VERSION, "commit": "unknown", "branch": "unknown", "build_time": "unknown", "compiler": "rustc" },
         "cluster": { "addr": status.raft_address, "api_addr": status.http_address, "https": on_or_off(options.tls.is_some()) },
         "http": {
-            "bind_addr": front.local_addr.to_string(),
+            "bind_addr": router.local_addr.to_string(),
             "auth": if options.users.is_some() { "enabled" } else { "disabled" },
-            "cluster": { "local_node_addr": status.raft_address, "timeout": duration::text(front.api.options.members_timeout) },
-            "queue": front.queue.status(),
+            "cluster": { "local_node_addr": status.raft_address, "timeout": duration::text(router.api.options.members_timeout) },
+            "queue": router.queue.status(),
             "tls": { "enabled": on_or_off(options.tls.is_some()) },
         },
         "node": {
@@ -61,10 +61,10 @@ fn whole(front: &Front, status: &Status) -> Value {
             "num_cpu": processors,
         },
         "store": store(status),
-        "sqlrep": own(status, options.tls.as_ref()),
+        "sqlrep": sqlrep_section(status, options.tls.as_ref()),
     });
-    whole["sqlrep"]["auto_backup"] = json!(front.api.admin.auto_backup_status());
-    if let Some(origin) = &front.api.options.allow_origin {
+    whole["sqlrep"]["auto_backup"] = json!(router.api.admin.auto_backup_status());
+    if let Some(origin) = &router.api.options.allow_origin {
         whole["http"]["allow_origin"] = json!(origin);
     }
     whole
@@ -123,7 +123,7 @@ fn raft(status: &Status) -> Value {
         "latest_configuration": configuration(status),
         "num_peers": voters.saturating_sub(usize::from(status.voter)),
         "log_size": log.bytes,
-        "log_size_friendly": friendly(log.bytes),
+        "log_size_friendly": human_size(log.bytes),
     })
 }
 
@@ -152,7 +152,7 @@ fn snapshots(status: &Status) -> Vec<String> {
 
 /// Formats a size for humans, such as `82 B`, `4.0 kB` or `33 MB`. The value is truncated, with one
 /// decimal if it is below 10.
-fn friendly(bytes: u64) -> String {
+fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let (mut divisor, mut unit) = (1, 0);
     while bytes / divisor >= 1000 {
@@ -214,7 +214,7 @@ fn sqlite(status: &Status) -> Value {
         "version": sqlite.version,
         "compile_options": sqlite.compile_options,
         "db_size": bytes,
-        "db_size_friendly": friendly(bytes),
+        "db_size_friendly": human_size(bytes),
         "size": sqlite.file_bytes,
         "wal_size": sqlite.log_bytes_behind,
         "conn_pool_stats": {
@@ -226,7 +226,7 @@ fn sqlite(status: &Status) -> Value {
     })
 }
 
-fn own(status: &Status, tls: Option<&Tls>) -> Value {
+fn sqlrep_section(status: &Status, tls: Option<&Tls>) -> Value {
     let full = status
         .metrics
         .get("disk_full")
@@ -235,8 +235,8 @@ fn own(status: &Status, tls: Option<&Tls>) -> Value {
         "version": RELEASE,
         "mode": status.mode,
         "tls": {
-            "http": tls_of(tls.map(|tls| tls.plain_too)),
-            "nodes": tls_of(status.node_tls.map(|tls| tls.plain_too)),
+            "http": tls_mode(tls.map(|tls| tls.plain_too)),
+            "nodes": tls_mode(status.node_tls.map(|tls| tls.plain_too)),
         },
         "cluster": status.cluster.to_string(),
         "directory": status.directory.to_string(),
@@ -260,7 +260,7 @@ fn own(status: &Status, tls: Option<&Tls>) -> Value {
 }
 
 /// Returns a port's TLS mode. `optional` means that plaintext connections are accepted too.
-fn tls_of(plain_too: Option<bool>) -> &'static str {
+fn tls_mode(plain_too: Option<bool>) -> &'static str {
     match plain_too {
         None => "off",
         Some(false) => "on",
@@ -286,7 +286,7 @@ mod tests {
             (134_217_728, "134 MB"),
             (u64::MAX, "18 EB"),
         ] {
-            assert_eq!(friendly(bytes), text, "{bytes}");
+            assert_eq!(human_size(bytes), text, "{bytes}");
         }
     }
 }

@@ -2,13 +2,13 @@
 //! other metrics are in `/metrics`.
 
 use crate::response::{Response, json};
-use crate::router::{Call, Front};
+use crate::router::{Call, Router};
 use serde_json::{Value, json};
 use sqlrep_env::memory;
 use sqlrep_service::Status;
 
-pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
-    let mut all = all(front, &front.api.admin.status());
+pub(crate) fn handle(router: &Router, call: &Call<'_>) -> Response {
+    let mut all = all(router, &router.api.admin.status());
     if let Some(key) = call.params.get("key") {
         let one = all.get(key).cloned().unwrap_or(Value::Null);
         all = json!({ key: one });
@@ -19,24 +19,24 @@ pub(crate) fn answer(front: &Front, call: &Call<'_>) -> Response {
 }
 
 /// Returns the number of observations in a latency histogram.
-fn times(status: &Status, name: &str) -> u64 {
+fn observation_count(status: &Status, name: &str) -> u64 {
     let histogram = status.histograms.get(name);
     histogram
         .and_then(|histogram| histogram.counts.last().copied())
         .unwrap_or(0)
 }
 
-fn all(front: &Front, status: &Status) -> Value {
+fn all(router: &Router, status: &Status) -> Value {
     let counted = |name: &str| status.metrics.get(name).copied().unwrap_or(0.0);
-    let [waiting, failed] = front.queue.counts();
+    let [waiting, failed] = router.queue.counts();
     let arguments = std::env::args_os().map(|word| hide_secret(&word.to_string_lossy()));
     let arguments: Vec<String> = arguments.collect();
     json!({
         "cmdline": arguments,
         "memstats": { "Sys": memory::resident_of(std::process::id()) },
         "http": {
-            "executions": times(status, "write_seconds"),
-            "queries": times(status, "query_seconds"),
+            "executions": observation_count(status, "write_seconds"),
+            "queries": observation_count(status, "query_seconds"),
         },
         "store": {
             "num_snapshots": counted("checkpoints_total"),

@@ -20,11 +20,11 @@ impl<'a> Params<'a> {
     /// Parses and validates a query string. The error is the message for the client.
     pub(crate) fn parse(raw: &'a str) -> Result<Self, String> {
         let mut params = Self::default();
-        for piece in raw.split('&').filter(|piece| !piece.is_empty()) {
-            if piece.contains(';') {
+        for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
+            if pair.contains(';') {
                 return Err("invalid semicolon separator in query".to_owned());
             }
-            let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             params.pairs.push((unescape(name)?, unescape(value)?));
         }
         params.check()?;
@@ -54,10 +54,7 @@ impl<'a> Params<'a> {
                 return Err(format!("{name} is not a valid integer"));
             }
         }
-        if self
-            .get("durable")
-            .is_some_and(|where_to| where_to != "backup")
-        {
+        if self.get("durable").is_some_and(|target| target != "backup") {
             return Err("invalid value for durable: expected backup".to_owned());
         }
         if self.get("q") == Some("") {
@@ -127,13 +124,13 @@ fn unescape(text: &str) -> Result<Cow<'_, str>, String> {
     }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((&byte, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((&byte, tail)) = rest.split_first() {
+        rest = tail;
         match byte {
             b'+' => bytes.push(b' '),
             b'%' => {
-                bytes.push(hex(behind).ok_or_else(|| bad_escape(behind))?);
-                rest = &behind[2..];
+                bytes.push(hex(tail).ok_or_else(|| bad_escape(tail))?);
+                rest = &tail[2..];
             }
             _ => bytes.push(byte),
         }
@@ -146,8 +143,8 @@ fn hex(digits: &[u8]) -> Option<u8> {
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }
 
-fn bad_escape(behind: &[u8]) -> String {
-    let shown = String::from_utf8_lossy(&behind[..behind.len().min(2)]);
+fn bad_escape(tail: &[u8]) -> String {
+    let shown = String::from_utf8_lossy(&tail[..tail.len().min(2)]);
     format!("invalid URL escape {:?}", format!("%{shown}"))
 }
 

@@ -12,7 +12,7 @@
 //!    levels.
 //! 3. The number of statements plus parameters is at most `items_max`.
 
-use crate::response::Refusal;
+use crate::response::ApiError;
 use sqlrep_sql::{Parameter, Statement, Value};
 use std::collections::BTreeMap;
 
@@ -20,32 +20,32 @@ use std::collections::BTreeMap;
 const DEPTH_MAX: usize = 10_000;
 
 /// The reason why parsing failed.
-enum Stop {
+enum ParseError {
     /// The body is not valid JSON.
     Syntax,
     /// The body may be valid JSON, but is not a valid request.
-    Meaning(Refusal),
+    Invalid(ApiError),
 }
 
-fn meaning(text: impl Into<String>) -> Stop {
-    Stop::Meaning(Refusal::BadRequest(text.into()))
+fn invalid_value(text: impl Into<String>) -> ParseError {
+    ParseError::Invalid(ApiError::BadRequest(text.into()))
 }
 
-fn invalid_request() -> Stop {
-    meaning("invalid request")
+fn invalid_request() -> ParseError {
+    invalid_value("invalid request")
 }
 
-pub(crate) fn statements(body: &[u8], items_max: usize) -> Result<Vec<Statement>, Refusal> {
-    let invalid = || Refusal::BadRequest("invalid JSON body".to_owned());
+pub(crate) fn statements(body: &[u8], items_max: usize) -> Result<Vec<Statement>, ApiError> {
+    let invalid = || ApiError::BadRequest("invalid JSON body".to_owned());
     let mut reader = Reader::new(body, items_max);
     match reader.statements() {
         Ok(statements) if statements.is_empty() => {
-            Err(Refusal::BadRequest("no statements".to_owned()))
+            Err(ApiError::BadRequest("no statements".to_owned()))
         }
         Ok(statements) => Ok(statements),
-        Err(Stop::Syntax) => Err(invalid()),
-        Err(Stop::Meaning(refusal)) => match Reader::new(body, items_max).skip() {
-            Ok(()) => Err(refusal),
+        Err(ParseError::Syntax) => Err(invalid()),
+        Err(ParseError::Invalid(api_error)) => match Reader::new(body, items_max).skip() {
+            Ok(()) => Err(api_error),
             Err(_) => Err(invalid()),
         },
     }
@@ -84,31 +84,31 @@ impl<'a> Reader<'a> {
         found
     }
 
-    fn expect(&mut self, byte: u8) -> Result<(), Stop> {
+    fn expect(&mut self, byte: u8) -> Result<(), ParseError> {
         if self.take(byte) {
             Ok(())
         } else {
-            Err(Stop::Syntax)
+            Err(ParseError::Syntax)
         }
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
     }
 
     /// Skips whitespace and returns the next byte without consuming it.
-    fn ahead(&mut self) -> Result<u8, Stop> {
-        self.space();
-        self.peek().ok_or(Stop::Syntax)
+    fn peek_token(&mut self) -> Result<u8, ParseError> {
+        self.skip_whitespace();
+        self.peek().ok_or(ParseError::Syntax)
     }
 
-    fn item(&mut self) -> Result<(), Stop> {
+    fn item(&mut self) -> Result<(), ParseError> {
         match self.items_left.checked_sub(1) {
             Some(left) => self.items_left = left,
             None => {
-                return Err(Stop::Meaning(Refusal::TooManyItems {
+                return Err(ParseError::Invalid(ApiError::TooManyItems {
                     limit: self.items_max,
                 }));
             }
@@ -116,9 +116,9 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn statements(&mut self) -> Result<Vec<Statement>, Stop> {
+    fn statements(&mut self) -> Result<Vec<Statement>, ParseError> {
         let mut statements: Vec<Statement> = Vec::new();
-        if self.ahead()? != b'[' {
+        if self.peek_token()? != b'[' {
             return Err(invalid_request());
         }
         self.elements(b']', |reader| {
@@ -134,39 +134,39 @@ impl<'a> Reader<'a> {
     fn elements(
         &mut self,
         close: u8,
-        mut each: impl FnMut(&mut Self) -> Result<(), Stop>,
-    ) -> Result<(), Stop> {
+        mut each: impl FnMut(&mut Self) -> Result<(), ParseError>,
+    ) -> Result<(), ParseError> {
         self.at += 1;
-        self.space();
+        self.skip_whitespace();
         if self.take(close) {
             return Ok(());
         }
         loop {
-            self.space();
+            self.skip_whitespace();
             each(self)?;
-            self.space();
+            self.skip_whitespace();
             match self.next() {
                 Some(b',') => {}
                 Some(byte) if byte == close => return Ok(()),
-                _ => return Err(Stop::Syntax),
+                _ => return Err(ParseError::Syntax),
             }
         }
     }
 
-    /// Parses one statement. `likely` is the previous statement's parameter count, used as a
+    /// Parses one statement. `capacity` is the previous statement's parameter count, used as a
     /// capacity hint.
-    fn statement(&mut self, likely: usize) -> Result<Statement, Stop> {
-        match self.ahead()? {
+    fn statement(&mut self, capacity: usize) -> Result<Statement, ParseError> {
+        match self.peek_token()? {
             b'"' => self.string().map(Statement::text),
-            b'[' => self.with_parameters(likely),
+            b'[' => self.with_parameters(capacity),
             _ => Err(invalid_request()),
         }
     }
 
-    fn with_parameters(&mut self, likely: usize) -> Result<Statement, Stop> {
+    fn with_parameters(&mut self, capacity: usize) -> Result<Statement, ParseError> {
         let mut sql = None;
-        let mut parameters = Vec::with_capacity(likely);
-        self.elements(b']', |reader| match (&sql, reader.ahead()?) {
+        let mut parameters = Vec::with_capacity(capacity);
+        self.elements(b']', |reader| match (&sql, reader.peek_token()?) {
             (None, b'"') => {
                 sql = Some(reader.string()?);
                 Ok(())
@@ -184,12 +184,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses an object of named parameters. If a name is repeated, the last value wins.
-    fn named(&mut self, parameters: &mut Vec<Parameter>) -> Result<(), Stop> {
+    fn named(&mut self, parameters: &mut Vec<Parameter>) -> Result<(), ParseError> {
         let mut named = BTreeMap::new();
         self.elements(b'}', |reader| {
             reader.item()?;
             let name = reader.key()?;
-            reader.ahead()?;
+            reader.peek_token()?;
             named.insert(name, reader.value()?);
             Ok(())
         })?;
@@ -201,21 +201,23 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn key(&mut self) -> Result<String, Stop> {
-        if self.ahead()? != b'"' {
-            return Err(Stop::Syntax);
+    fn key(&mut self) -> Result<String, ParseError> {
+        if self.peek_token()? != b'"' {
+            return Err(ParseError::Syntax);
         }
         let key = self.string()?;
-        self.space();
+        self.skip_whitespace();
         self.expect(b':')?;
         Ok(key)
     }
 
-    fn value(&mut self) -> Result<Value, Stop> {
+    fn value(&mut self) -> Result<Value, ParseError> {
         match self.peek() {
             Some(b'"') => self.string().map(text_or_blob),
             Some(b'[') => self.blob().map(Value::Blob),
-            Some(b'{') => Err(meaning("unsupported type: an object in named parameters")),
+            Some(b'{') => Err(invalid_value(
+                "unsupported type: an object in named parameters",
+            )),
             Some(b't') => self.word("true", Value::Integer(1)),
             Some(b'f') => self.word("false", Value::Integer(0)),
             Some(b'n') => self.word("null", Value::Null),
@@ -223,19 +225,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn word(&mut self, word: &str, value: Value) -> Result<Value, Stop> {
+    fn word(&mut self, word: &str, value: Value) -> Result<Value, ParseError> {
         if !self.bytes[self.at..].starts_with(word.as_bytes()) {
-            return Err(Stop::Syntax);
+            return Err(ParseError::Syntax);
         }
         self.at += word.len();
         Ok(value)
     }
 
-    fn blob(&mut self) -> Result<Vec<u8>, Stop> {
+    fn blob(&mut self) -> Result<Vec<u8>, ParseError> {
         let mut blob = Vec::new();
         self.elements(b']', |reader| {
             let unsupported = || {
-                meaning(
+                invalid_value(
                     "unsupported type: an array parameter may contain only integers from 0 to 255",
                 )
             };
@@ -255,18 +257,18 @@ impl<'a> Reader<'a> {
 
     /// Parses a number as an integer if it has no fraction or exponent and fits in 64 bits, or else
     /// as a double.
-    fn number(&mut self) -> Result<Value, Stop> {
+    fn number(&mut self) -> Result<Value, ParseError> {
         let text = self.number_text()?;
         if let Ok(number) = text.parse() {
             return Ok(Value::Integer(number));
         }
         match text.parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Value::Real(number)),
-            _ => Err(meaning(format!("invalid number {text}"))),
+            _ => Err(invalid_value(format!("invalid number {text}"))),
         }
     }
 
-    fn number_text(&mut self) -> Result<&'a str, Stop> {
+    fn number_text(&mut self) -> Result<&'a str, ParseError> {
         let from = self.at;
         self.take(b'-');
         if !self.take(b'0') {
@@ -279,48 +281,48 @@ impl<'a> Reader<'a> {
             let _signed = self.take(b'+') || self.take(b'-');
             self.digits()?;
         }
-        std::str::from_utf8(&self.bytes[from..self.at]).map_err(|_| Stop::Syntax)
+        std::str::from_utf8(&self.bytes[from..self.at]).map_err(|_| ParseError::Syntax)
     }
 
-    fn digits(&mut self) -> Result<(), Stop> {
+    fn digits(&mut self) -> Result<(), ParseError> {
         let from = self.at;
         while matches!(self.peek(), Some(b'0'..=b'9')) {
             self.at += 1;
         }
         if self.at == from {
-            Err(Stop::Syntax)
+            Err(ParseError::Syntax)
         } else {
             Ok(())
         }
     }
 
     /// Consumes the bytes up to the next quote, backslash or control character.
-    fn run(&mut self) -> &'a [u8] {
+    fn take_plain_bytes(&mut self) -> &'a [u8] {
         let rest = &self.bytes[self.at..];
         let ends = |byte: &u8| *byte == b'"' || *byte == b'\\' || *byte < 0x20;
         let (words, tail) = rest.as_chunks();
         let mut words = words.iter().enumerate();
-        let found = words.find_map(|(at, word)| Some(8 * at + end_in(*word)?));
-        let behind = || rest.len() - tail.iter().skip_while(|byte| !ends(byte)).count();
-        let end = found.unwrap_or_else(behind);
+        let found = words.find_map(|(at, word)| Some(8 * at + find_special(*word)?));
+        let search_tail = || rest.len() - tail.iter().skip_while(|byte| !ends(byte)).count();
+        let end = found.unwrap_or_else(search_tail);
         self.at += end;
         &rest[..end]
     }
 
-    fn string(&mut self) -> Result<String, Stop> {
+    fn string(&mut self) -> Result<String, ParseError> {
         self.at += 1;
         let mut text = String::new();
         loop {
-            push_bytes(&mut text, self.run());
+            push_bytes(&mut text, self.take_plain_bytes());
             match self.next() {
                 Some(b'"') => return Ok(text),
                 Some(b'\\') => text.push(self.escape()?),
-                _ => return Err(Stop::Syntax),
+                _ => return Err(ParseError::Syntax),
             }
         }
     }
 
-    fn escape(&mut self) -> Result<char, Stop> {
+    fn escape(&mut self) -> Result<char, ParseError> {
         Ok(match self.next() {
             Some(byte @ (b'"' | b'\\' | b'/')) => char::from(byte),
             Some(b'b') => '\u{8}',
@@ -332,15 +334,15 @@ impl<'a> Reader<'a> {
                 let unit = self.unit()?;
                 self.character(unit)
             }
-            _ => return Err(Stop::Syntax),
+            _ => return Err(ParseError::Syntax),
         })
     }
 
-    fn unit(&mut self) -> Result<u32, Stop> {
+    fn unit(&mut self) -> Result<u32, ParseError> {
         let mut unit = 0;
         for _ in 0..4 {
             let digit = self.next().and_then(|byte| char::from(byte).to_digit(16));
-            unit = unit * 16 + digit.ok_or(Stop::Syntax)?;
+            unit = unit * 16 + digit.ok_or(ParseError::Syntax)?;
         }
         Ok(unit)
     }
@@ -362,11 +364,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips one JSON value of any type, checking its syntax.
-    fn skip(&mut self) -> Result<(), Stop> {
+    fn skip(&mut self) -> Result<(), ParseError> {
         let mut open: Vec<u8> = Vec::new();
         loop {
             if open.len() > DEPTH_MAX {
-                return Err(Stop::Syntax);
+                return Err(ParseError::Syntax);
             }
             if !self.skip_one(&mut open)? {
                 continue;
@@ -375,7 +377,7 @@ impl<'a> Reader<'a> {
                 let Some(&close) = open.last() else {
                     return Ok(());
                 };
-                self.space();
+                self.skip_whitespace();
                 match self.next() {
                     Some(b',') => {
                         if close == b'}' {
@@ -384,7 +386,7 @@ impl<'a> Reader<'a> {
                         break;
                     }
                     Some(byte) if byte == close => open.truncate(open.len() - 1),
-                    _ => return Err(Stop::Syntax),
+                    _ => return Err(ParseError::Syntax),
                 }
             }
         }
@@ -392,13 +394,13 @@ impl<'a> Reader<'a> {
 
     /// Skips a scalar, an empty container, or the opening of a non-empty container. Returns whether
     /// a complete value was skipped.
-    fn skip_one(&mut self, open: &mut Vec<u8>) -> Result<bool, Stop> {
-        match self.ahead()? {
+    fn skip_one(&mut self, open: &mut Vec<u8>) -> Result<bool, ParseError> {
+        match self.peek_token()? {
             b'"' => drop(self.string()?),
             byte @ (b'{' | b'[') => {
                 let close = byte + 2;
                 self.at += 1;
-                self.space();
+                self.skip_whitespace();
                 if !self.take(close) {
                     open.push(close);
                     if close == b'}' {
@@ -418,7 +420,7 @@ impl<'a> Reader<'a> {
 
 /// Returns the position of the first quote, backslash or control character in `word`, testing all
 /// eight bytes at once.
-fn end_in(word: [u8; 8]) -> Option<usize> {
+fn find_special(word: [u8; 8]) -> Option<usize> {
     let each = |byte: u8| u64::from_le_bytes([byte; 8]);
     // Subtracting from a byte below the limit borrows, which sets its top bit. False positives can
     // only occur after a true match, so the first match is correct.
@@ -485,7 +487,7 @@ mod tests {
             .collect()
     }
 
-    fn refused(body: &str) -> String {
+    fn error_message(body: &str) -> String {
         statements(body.as_bytes(), 1000).unwrap_err().to_string()
     }
 
@@ -497,7 +499,11 @@ mod tests {
                 let mut bytes = [around; 19];
                 bytes[at] = byte;
                 let expected = bytes.iter().position(ends).unwrap_or(bytes.len());
-                assert_eq!(Reader::new(&bytes, 0).run().len(), expected, "{bytes:?}");
+                assert_eq!(
+                    Reader::new(&bytes, 0).take_plain_bytes().len(),
+                    expected,
+                    "{bytes:?}"
+                );
             }
         }
     }
@@ -582,7 +588,7 @@ mod tests {
             "[[\"s\",{\"a\":{}]]",
             "[[\"s\", tru]]",
         ] {
-            assert_eq!(refused(body), "invalid JSON body", "{body}");
+            assert_eq!(error_message(body), "invalid JSON body", "{body}");
         }
         for body in [
             "{}",
@@ -596,10 +602,10 @@ mod tests {
             "[{}]",
             "[[\"a\"],{\"b\":[1,{\"c\":null}]}]",
         ] {
-            assert_eq!(refused(body), "invalid request", "{body}");
+            assert_eq!(error_message(body), "invalid request", "{body}");
         }
-        assert_eq!(refused("[]"), "no statements");
-        assert_eq!(refused("[[\"s\",1e400]]"), "invalid number 1e400");
+        assert_eq!(error_message("[]"), "no statements");
+        assert_eq!(error_message("[[\"s\",1e400]]"), "invalid number 1e400");
         for body in [
             "[[\"s\",[256]]]",
             "[[\"s\",[-1]]]",
@@ -607,23 +613,29 @@ mod tests {
             "[[\"s\",[\"a\"]]]",
             "[[\"s\",{\"a\":{}}]]",
         ] {
-            assert!(refused(body).starts_with("unsupported type"), "{body}");
+            assert!(
+                error_message(body).starts_with("unsupported type"),
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn items_and_depth_are_limited() {
         let many = format!("[{}\"x\"]", "\"x\",".repeat(1000));
-        assert_eq!(refused(&many), "more than 1000 statements and parameters");
+        assert_eq!(
+            error_message(&many),
+            "more than 1000 statements and parameters"
+        );
         let parameters = format!("[[\"x\"{}]]", ",1".repeat(1000));
         assert_eq!(
-            refused(&parameters),
+            error_message(&parameters),
             "more than 1000 statements and parameters"
         );
         let fits = format!("[{}]", "[".repeat(9_000) + &"]".repeat(9_000));
-        assert_eq!(refused(&fits), "invalid request");
+        assert_eq!(error_message(&fits), "invalid request");
         let deep = format!("[{}]", "[".repeat(100_000) + &"]".repeat(100_000));
-        assert_eq!(refused(&deep), "invalid JSON body");
+        assert_eq!(error_message(&deep), "invalid JSON body");
     }
 
     proptest::proptest! {
@@ -643,7 +655,7 @@ mod tests {
             match statements(body.as_bytes(), 50) {
                 // This parser ignores trailing bytes, so the results are comparable only if the
                 // strict parser succeeds.
-                Err(refusal) if refusal.to_string() == "invalid JSON body" => proptest::prop_assert!(strict.is_err(), "{}", body),
+                Err(api_error) if api_error.to_string() == "invalid JSON body" => proptest::prop_assert!(strict.is_err(), "{}", body),
                 Ok(found) if strict.is_ok() => proptest::prop_assert_eq!(strict.unwrap().as_array().map(Vec::len), Some(found.len())),
                 _ => {}
             }

@@ -9,26 +9,26 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Reserves memory for a response body until the last reference to the returned bytes is dropped.
 /// Returns `None` if the budget is exhausted.
-pub(crate) fn hold(room: &Arc<Room>, answer: Vec<u8>) -> Option<Bytes> {
-    if answer.len() <= SMALL_BYTES_MAX {
-        return Some(answer.into());
+pub(crate) fn reserve(budget: &Arc<Room>, body: Vec<u8>) -> Option<Bytes> {
+    if body.len() <= SMALL_BYTES_MAX {
+        return Some(body.into());
     }
-    let mut share = room.share();
-    share
-        .grow(answer.len())
-        .then(|| Bytes::from_owner(Held { answer, share }))
+    let mut reservation = budget.share();
+    reservation
+        .grow(body.len())
+        .then(|| Bytes::from_owner(ReservedBody { body, reservation }))
 }
 
-struct Held {
-    answer: Vec<u8>,
+struct ReservedBody {
+    body: Vec<u8>,
     /// Released when the body is dropped.
     #[expect(dead_code, reason = "held only to be released on drop")]
-    share: Share,
+    reservation: Share,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBody {
     fn as_ref(&self) -> &[u8] {
-        &self.answer
+        &self.body
     }
 }
 
@@ -39,15 +39,15 @@ mod tests {
     #[test]
     fn only_large_responses_are_charged_and_only_until_dropped() {
         let large = SMALL_BYTES_MAX + 1;
-        let room = Room::new(large);
-        let first = hold(&room, vec![7; large]).unwrap();
-        assert!(hold(&room, vec![7; large]).is_none());
-        assert!(hold(&room, vec![7; SMALL_BYTES_MAX]).is_some());
+        let budget = Room::new(large);
+        let first = reserve(&budget, vec![7; large]).unwrap();
+        assert!(reserve(&budget, vec![7; large]).is_none());
+        assert!(reserve(&budget, vec![7; SMALL_BYTES_MAX]).is_some());
         let rest = first.slice(1..);
         drop(first);
-        assert!(hold(&room, vec![7; large]).is_none());
+        assert!(reserve(&budget, vec![7; large]).is_none());
         assert_eq!(rest.len(), SMALL_BYTES_MAX);
         drop(rest);
-        assert!(hold(&room, vec![7; large]).is_some());
+        assert!(reserve(&budget, vec![7; large]).is_some());
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod budget;
 pub(crate) mod render;
 
 use crate::format::json;
-use crate::router::tell_index;
+use crate::router::set_index_header;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{Either, Full};
@@ -31,10 +31,10 @@ use sqlrep_service::{AdminError, End, FileError, SessionError};
 use std::io;
 
 /// A response body, either buffered or streamed.
-pub(crate) type Answered = Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>;
+pub(crate) type ResponseBody = Either<Full<Bytes>, UnsyncBoxBody<Bytes, io::Error>>;
 
 /// An HTTP response.
-pub(crate) type Response = hyper::Response<Answered>;
+pub(crate) type Response = hyper::Response<ResponseBody>;
 
 /// Header that reports whether a request took effect.
 pub(crate) const OUTCOME: HeaderName = HeaderName::from_static("x-sqlrep-outcome");
@@ -44,7 +44,7 @@ const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 /// An error that prevents a request from returning results.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub(crate) enum Refusal {
+pub(crate) enum ApiError {
     /// The parameters or the body are invalid.
     #[error("{0}")]
     BadRequest(String),
@@ -55,7 +55,7 @@ pub(crate) enum Refusal {
     NoSuchPath,
     /// An rqlite endpoint that sqlrep doesn't implement.
     #[error("{0} is not available in this release of sqlrep")]
-    NotBuilt(&'static str),
+    NotImplemented(&'static str),
     /// Authentication failed or a permission is missing. The response doesn't reveal which.
     #[error("")]
     Unauthorized,
@@ -70,13 +70,13 @@ pub(crate) enum Refusal {
     BodyTooLarge { limit: usize },
     /// The client's address exceeded its request rate limit.
     #[error("rate limit exceeded: too many requests per second from this address; try again later")]
-    TooMany,
+    RateLimited,
     /// The memory budget for request bodies is exhausted.
     #[error("too many bytes of requests are in flight; try again later")]
-    BodiesFull,
+    RequestMemoryFull,
     /// A query's response doesn't fit in the memory budget for responses.
     #[error("response memory limit reached; try again later, or request fewer rows")]
-    AnswersFull,
+    ResponseMemoryFull,
     /// The request has too many statements and parameters.
     #[error("more than {limit} statements and parameters")]
     TooManyItems { limit: usize },
@@ -88,10 +88,10 @@ pub(crate) enum Refusal {
     QueueTimeout,
     /// The body was truncated or malformed.
     #[error("failed to read the request body: {0}")]
-    BodyBroken(#[source] Box<dyn std::error::Error + Send + Sync>),
+    BodyUnreadable(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The client asked to be redirected to the leader, which is at this URL.
     #[error("the leader is at {0}")]
-    Elsewhere(String),
+    Redirect(String),
     /// The cluster has no leader.
     #[error("leader not found")]
     NoLeader,
@@ -115,7 +115,7 @@ pub(crate) enum Refusal {
     },
 }
 
-impl From<SessionError> for Refusal {
+impl From<SessionError> for ApiError {
     fn from(error: SessionError) -> Self {
         match error {
             SessionError::Write(error) => Self::Write(error),
@@ -125,7 +125,7 @@ impl From<SessionError> for Refusal {
     }
 }
 
-impl Refusal {
+impl ApiError {
     /// Returns whether the request can be retried.
     pub(crate) fn retry(&self) -> Retry {
         match self {
@@ -134,11 +134,12 @@ impl Refusal {
             Self::Session(error) => error.retry(),
             Self::File(error) => error.retry(),
             Self::Admin { source, .. } => source.retry(),
-            Self::BodyTimeout | Self::BodyBroken(_) | Self::BodiesFull | Self::AnswersFull => {
-                Retry::Safe
-            }
+            Self::BodyTimeout
+            | Self::BodyUnreadable(_)
+            | Self::RequestMemoryFull
+            | Self::ResponseMemoryFull => Retry::Safe,
             Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
-            Self::TooMany => Retry::Safe,
+            Self::RateLimited => Retry::Safe,
             Self::QueueTimeout => Retry::Ambiguous,
             _ => Retry::Useless,
         }
@@ -146,28 +147,30 @@ impl Refusal {
 
     pub(crate) fn status(&self) -> StatusCode {
         match self {
-            Self::NoSuchPath | Self::NotBuilt(_) => StatusCode::NOT_FOUND,
+            Self::NoSuchPath | Self::NotImplemented(_) => StatusCode::NOT_FOUND,
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::TooMany | Self::BodiesFull | Self::AnswersFull => StatusCode::TOO_MANY_REQUESTS,
+            Self::RateLimited | Self::RequestMemoryFull | Self::ResponseMemoryFull => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
             Self::BodyTimeout | Self::QueueTimeout => StatusCode::REQUEST_TIMEOUT,
-            Self::Elsewhere(_) => StatusCode::MOVED_PERMANENTLY,
+            Self::Redirect(_) => StatusCode::MOVED_PERMANENTLY,
             Self::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
             Self::LeaderUnreachable => StatusCode::INTERNAL_SERVER_ERROR,
-            Self::Write(error) => of_write(error),
-            Self::Read(error) => of_read(error),
-            Self::Session(error) => of_session(error),
-            Self::File(error) => of_file(error),
-            Self::Admin { source, .. } => of_admin(source),
-            Self::BadRequest(_) | Self::BadRequestSilent | Self::BodyBroken(_) => {
+            Self::Write(error) => write_error_status(error),
+            Self::Read(error) => read_error_status(error),
+            Self::Session(error) => session_error_status(error),
+            Self::File(error) => file_error_status(error),
+            Self::Admin { source, .. } => admin_error_status(source),
+            Self::BadRequest(_) | Self::BadRequestSilent | Self::BodyUnreadable(_) => {
                 StatusCode::BAD_REQUEST
             }
         }
     }
 }
 
-fn of_write(error: &WriteError) -> StatusCode {
+fn write_error_status(error: &WriteError) -> StatusCode {
     match (error, error.retry()) {
         (WriteError::Overloaded, _) => StatusCode::TOO_MANY_REQUESTS,
         (WriteError::TooLarge { .. }, _) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -180,7 +183,7 @@ fn of_write(error: &WriteError) -> StatusCode {
     }
 }
 
-fn of_read(error: &ReadError) -> StatusCode {
+fn read_error_status(error: &ReadError) -> StatusCode {
     match error {
         ReadError::Stale => StatusCode::OK,
         ReadError::Overloaded => StatusCode::TOO_MANY_REQUESTS,
@@ -189,7 +192,7 @@ fn of_read(error: &ReadError) -> StatusCode {
     }
 }
 
-fn of_session(error: &SessionError) -> StatusCode {
+fn session_error_status(error: &SessionError) -> StatusCode {
     match error {
         SessionError::NotFound => StatusCode::NOT_FOUND,
         SessionError::Ended(_) => StatusCode::GONE,
@@ -198,13 +201,13 @@ fn of_session(error: &SessionError) -> StatusCode {
         }
         SessionError::Full { .. } => StatusCode::TOO_MANY_REQUESTS,
         SessionError::TooLong { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-        SessionError::Write(error) => of_write(error),
-        SessionError::Read(error) => of_read(error),
+        SessionError::Write(error) => write_error_status(error),
+        SessionError::Read(error) => read_error_status(error),
         _ => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
-fn of_file(error: &FileError) -> StatusCode {
+fn file_error_status(error: &FileError) -> StatusCode {
     match (error, error.retry()) {
         (FileError::Conflict, _) => StatusCode::CONFLICT,
         (FileError::Busy, _) => StatusCode::TOO_MANY_REQUESTS,
@@ -214,7 +217,7 @@ fn of_file(error: &FileError) -> StatusCode {
     }
 }
 
-fn of_admin(error: &AdminError) -> StatusCode {
+fn admin_error_status(error: &AdminError) -> StatusCode {
     match error {
         AdminError::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
@@ -222,36 +225,36 @@ fn of_admin(error: &AdminError) -> StatusCode {
 }
 
 /// Builds the response for an error.
-pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
-    let status = refusal.status();
-    let mut response = match refusal {
-        Refusal::BadRequestSilent
-        | Refusal::NoSuchPath
-        | Refusal::Unauthorized
-        | Refusal::MethodNotAllowed => empty(status),
-        Refusal::Elsewhere(location) => redirect(status, location),
-        Refusal::Admin {
+pub(crate) fn error_response(api_error: &ApiError, pretty: bool) -> Response {
+    let status = api_error.status();
+    let mut response = match api_error {
+        ApiError::BadRequestSilent
+        | ApiError::NoSuchPath
+        | ApiError::Unauthorized
+        | ApiError::MethodNotAllowed => empty(status),
+        ApiError::Redirect(location) => redirect(status, location),
+        ApiError::Admin {
             source: AdminError::NoLeader,
             ..
         } => text(status, "leader not found"),
-        Refusal::Admin {
+        ApiError::Admin {
             call,
             source: AdminError::UnknownNode(_),
         } => text(status, &format!("{call}: node not found in cluster")),
-        Refusal::Write(WriteError::ReplyNotKept { at }) => {
-            let mut response = json(render::not_kept(&refusal.to_string()), pretty);
-            tell_index(&mut response, at.index.into());
+        ApiError::Write(WriteError::ReplyNotKept { at }) => {
+            let mut response = json(render::results_not_stored(&api_error.to_string()), pretty);
+            set_index_header(&mut response, at.index.into());
             response
         }
-        _ if status == StatusCode::OK => json(render::error(&refusal.to_string()), pretty),
-        _ => text(status, &refusal.to_string()),
+        _ if status == StatusCode::OK => json(render::error(&api_error.to_string()), pretty),
+        _ => text(status, &api_error.to_string()),
     };
     let headers = response.headers_mut();
-    let outcome = match refusal.retry() {
+    let outcome = match api_error.retry() {
         _ if matches!(
-            refusal,
-            Refusal::Write(WriteError::ReplyNotKept { .. })
-                | Refusal::Session(SessionError::Ended(End::Committed(_)))
+            api_error,
+            ApiError::Write(WriteError::ReplyNotKept { .. })
+                | ApiError::Session(SessionError::Ended(End::Committed(_)))
         ) =>
         {
             "committed"
@@ -268,19 +271,19 @@ pub(crate) fn refused(refusal: &Refusal, pretty: bool) -> Response {
 
 /// Returns the `X-Sqlrep-Outcome` value for a write that was executed. `failed` means that the
 /// write changed nothing.
-pub(crate) fn of_write_effect(failed: bool) -> HeaderValue {
+pub(crate) fn write_outcome_header(failed: bool) -> HeaderValue {
     HeaderValue::from_static(if failed { "failed" } else { "committed" })
 }
 
 /// Number of headers in the response to an authenticated write. Reserving them in advance avoids
 /// rehashing the header map.
-const HEADERS_USUAL: usize = 12;
+const HEADER_CAPACITY: usize = 12;
 
 pub(crate) fn with_body(status: StatusCode, body: Bytes, content_type: &'static str) -> Response {
     let mut response = Response::new(Either::Left(Full::new(body)));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.reserve(HEADERS_USUAL);
+    headers.reserve(HEADER_CAPACITY);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
@@ -319,11 +322,11 @@ pub(crate) fn file(text: &'static str, content_type: &'static str) -> Response {
 }
 
 pub(crate) fn json(compact: Vec<u8>, pretty: bool) -> Response {
-    json_as_is(laid_out(compact, pretty).into())
+    json_response(format_json(compact, pretty).into())
 }
 
 /// Indents compact JSON if the client asked for `pretty`.
-pub(crate) fn laid_out(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
+pub(crate) fn format_json(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
     if pretty {
         json::indented(&compact)
     } else {
@@ -332,7 +335,7 @@ pub(crate) fn laid_out(compact: Vec<u8>, pretty: bool) -> Vec<u8> {
 }
 
 /// Builds a response from JSON that is already formatted.
-pub(crate) fn json_as_is(body: Bytes) -> Response {
+pub(crate) fn json_response(body: Bytes) -> Response {
     with_body(StatusCode::OK, body, "application/json; charset=utf-8")
 }
 
@@ -340,7 +343,7 @@ pub(crate) fn json_as_is(body: Bytes) -> Response {
 /// leader.
 fn redirect(status: StatusCode, location: &str) -> Response {
     let Ok(location) = HeaderValue::from_str(location) else {
-        return refused(&Refusal::LeaderUnreachable, false);
+        return error_response(&ApiError::LeaderUnreachable, false);
     };
     let mut response = with_body(status, Bytes::new(), "application/json; charset=utf-8");
     response.headers_mut().insert(LOCATION, location);

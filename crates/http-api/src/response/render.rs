@@ -74,7 +74,7 @@ pub(crate) fn reply(reply: &Reply, format: Format, envelope: Envelope<'_>) -> Ve
 const REPLAYED: &[u8] = b",\"replayed\":true";
 
 /// Renders the response to a retried request whose original results weren't stored.
-pub(crate) fn not_kept(text: &str) -> Vec<u8> {
+pub(crate) fn results_not_stored(text: &str) -> Vec<u8> {
     let mut out = error(text);
     out.pop();
     out.extend_from_slice(REPLAYED);

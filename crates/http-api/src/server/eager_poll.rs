@@ -19,18 +19,18 @@ use std::task::{Context, Poll, Wake, Waker};
 /// Maximum number of consecutive polls: one for the request and one for the wakeup from its body.
 const POLLS_MAX: usize = 2;
 
-/// Bits of [`Relay::state`].
+/// Bits of [`RelayWaker::state`].
 const POLLING: u8 = 1;
 const WOKEN: u8 = 2;
 
 /// A waker that intercepts wakeups during a poll and forwards all others to the task.
 #[derive(Default)]
-struct Relay {
+struct RelayWaker {
     state: AtomicU8,
     task: AtomicWaker,
 }
 
-impl Wake for Relay {
+impl Wake for RelayWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -43,8 +43,8 @@ impl Wake for Relay {
 }
 
 /// Runs `future` to completion, polling it again without rescheduling when it wakes itself.
-pub(crate) async fn eagerly<F: Future>(mut future: Pin<&mut F>) -> F::Output {
-    let relay = Arc::new(Relay::default());
+pub(crate) async fn poll_eagerly<F: Future>(mut future: Pin<&mut F>) -> F::Output {
+    let relay = Arc::new(RelayWaker::default());
     let waker = Waker::from(relay.clone());
     poll_fn(|task| {
         relay.task.register(task.waker());
@@ -98,7 +98,7 @@ mod tests {
                 }
                 Poll::<()>::Pending
             }));
-            assert!(task.poll(pin!(eagerly(future))).is_pending());
+            assert!(task.poll(pin!(poll_eagerly(future))).is_pending());
             assert_eq!((polls.get(), task.wakes()), expected);
         }
     }
@@ -108,7 +108,7 @@ mod tests {
         let task = Arc::<Task>::default();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
         let future = pin!(async { [receiver.recv().await, receiver.recv().await] });
-        let mut future = pin!(eagerly(future));
+        let mut future = pin!(poll_eagerly(future));
         for number in 1..=2 {
             assert!(task.poll(future.as_mut()).is_pending());
             sender.try_send(number).unwrap();

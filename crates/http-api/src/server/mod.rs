@@ -15,10 +15,10 @@ mod websocket;
 mod write_timeout;
 
 use crate::access::browser::BrowserPolicy;
-use crate::access::client_limits::Visit;
-use crate::router::Front;
+use crate::access::client_limits::ConnectionPermit;
+use crate::router::Router;
 use crate::{Api, Options};
-use eager_poll::eagerly;
+use eager_poll::poll_eagerly;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -28,22 +28,22 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tls::Opened;
+use tls::Transport;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use websocket::Upgrade;
-use write_timeout::Stall;
+use write_timeout::WriteTimeout;
 
 /// Maximum size of a request line and its headers, which is also the size of the read buffer.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 
-const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
+const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
 X-Sqlrep-Outcome: refused\r\nContent-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n";
 
 /// A running HTTP server. Dropping it closes all connections immediately.
 pub struct Server {
     listener: Listener,
-    front: Arc<Front>,
+    router: Arc<Router>,
 }
 
 impl Server {
@@ -69,12 +69,12 @@ impl Server {
         let local_addr = listener
             .local_addr()
             .expect("a bound socket has a local address");
-        let mut front = Front::new(api, local_addr);
-        front.browsers = BrowserPolicy::new(&front.api.options, local_addr, hosts);
-        let front = Arc::new(front);
+        let mut router = Router::new(api, local_addr);
+        router.browsers = BrowserPolicy::new(&router.api.options, local_addr, hosts);
+        let router = Arc::new(router);
         Self {
-            listener: Listener::start(listener, front.clone()),
-            front,
+            listener: Listener::start(listener, router.clone()),
+            router,
         }
     }
 
@@ -86,14 +86,14 @@ impl Server {
 
     /// Returns the metrics that `/metrics` exports.
     #[must_use]
-    pub fn measured(&self) -> Vec<Metric> {
-        self.front.measured()
+    pub fn metrics(&self) -> Vec<Metric> {
+        self.router.metrics()
     }
 
     /// Stops accepting queued writes and flushes the queue, giving up after `wait_max`. Call this
     /// while the node can still write.
     pub async fn end_queue(&self, wait_max: Duration) {
-        self.front.queue.close(wait_max).await;
+        self.router.queue.close(wait_max).await;
     }
 
     /// Stops accepting connections, waits up to `drain_max` for requests in flight, and then aborts
@@ -104,77 +104,84 @@ impl Server {
     }
 }
 
-impl ClientProtocol for Front {
+impl ClientProtocol for Router {
     const NAME: &'static str = "HTTP";
 
-    type Permit = Visit;
+    type Permit = ConnectionPermit;
 
     fn connections_max(&self) -> usize {
         self.api.options.connections_max
     }
 
-    fn admit(&self, address: IpAddr) -> Option<Visit> {
-        self.callers.enter(address)
+    fn admit(&self, address: IpAddr) -> Option<ConnectionPermit> {
+        self.limiter.admit(address)
     }
 
     fn rejection(&self) -> Cow<'static, [u8]> {
-        FULL.into()
+        TOO_MANY_CONNECTIONS.into()
     }
 
     fn serve(
         self: Arc<Self>,
         stream: TcpStream,
-        visit: Visit,
-        draining: ShutdownSignal,
+        permit: ConnectionPermit,
+        shutdown: ShutdownSignal,
     ) -> impl Future<Output = ()> + Send + 'static {
-        serve(stream, visit, self, draining)
+        serve(stream, permit, self, shutdown)
     }
 }
 
-async fn serve(stream: TcpStream, visit: Visit, front: Arc<Front>, mut draining: ShutdownSignal) {
+async fn serve(
+    stream: TcpStream,
+    permit: ConnectionPermit,
+    router: Arc<Router>,
+    mut shutdown: ShutdownSignal,
+) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY; responses may be delayed");
     }
     let opened = tokio::select! {
-        opened = tls::open(stream, &front.api.options) => opened,
-        () = draining.wait() => None,
+        opened = tls::open(stream, &router.api.options) => opened,
+        () = shutdown.wait() => None,
     };
     match opened {
-        Some(Opened::Plain(stream)) => answer(stream, visit, front, draining).await,
-        Some(Opened::Encrypted(stream)) => Box::pin(answer(*stream, visit, front, draining)).await,
+        Some(Transport::Plain(stream)) => serve_requests(stream, permit, router, shutdown).await,
+        Some(Transport::Encrypted(stream)) => {
+            Box::pin(serve_requests(*stream, permit, router, shutdown)).await
+        }
         None => {}
     }
 }
 
 /// Serves the requests of one connection in sequence.
-async fn answer(
+async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    visit: Visit,
-    front: Arc<Front>,
-    mut draining: ShutdownSignal,
+    permit: ConnectionPermit,
+    router: Arc<Router>,
+    mut shutdown: ShutdownSignal,
 ) {
-    let io = TokioIo::new(Stall::new(stream, front.api.options.write_timeout));
-    let builder = builder(&front.api.options);
+    let io = TokioIo::new(WriteTimeout::new(stream, router.api.options.write_timeout));
+    let builder = builder(&router.api.options);
     let upgrade = Upgrade::default();
     let service = service_fn(|mut request| {
-        let (front, visit, upgrade) = (&front, &visit, &upgrade);
+        let (router, permit, upgrade) = (&router, &permit, &upgrade);
         async move {
-            Ok::<_, Infallible>(match upgrade.answer(front, &mut request) {
+            Ok::<_, Infallible>(match upgrade.handle(router, &mut request) {
                 Some(response) => response,
-                None => front.answer(request, visit).await,
+                None => router.handle(request, permit).await,
             })
         }
     });
     let mut connection = std::pin::pin!(builder.serve_connection(io, service).with_upgrades());
-    let ended = tokio::select! {
-        ended = eagerly(connection.as_mut()) => ended,
-        () = draining.wait() => {
+    let result = tokio::select! {
+        result = poll_eagerly(connection.as_mut()) => result,
+        () = shutdown.wait() => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    match ended {
-        Ok(()) => Box::pin(upgrade.talk(&front, draining)).await,
+    match result {
+        Ok(()) => Box::pin(upgrade.serve_websocket(&router, shutdown)).await,
         Err(error) => tracing::debug!(%error, "HTTP connection failed"),
     }
 }

@@ -17,15 +17,15 @@ const NO_TLS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// A connection that is ready for its first request.
-pub(crate) enum Opened {
+pub(crate) enum Transport {
     Plain(TcpStream),
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 
 /// Performs the TLS handshake if TLS is enabled. Returns `None` if the connection must be closed.
-pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Opened> {
+pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Transport> {
     let Some(tls) = &options.tls else {
-        return Some(Opened::Plain(stream));
+        return Some(Transport::Plain(stream));
     };
     let mut first = [0];
     let peeked = timeout(options.header_timeout, stream.peek(&mut first)).await;
@@ -37,7 +37,7 @@ pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Opened>
     }
     let accepted = timeout(HANDSHAKE_MAX, tls.acceptor.accept(stream)).await;
     match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(stream) => Some(Opened::Encrypted(Box::new(stream))),
+        Ok(stream) => Some(Transport::Encrypted(Box::new(stream))),
         Err(error) => {
             tracing::info!(%error, "TLS handshake with a client failed");
             None
@@ -45,9 +45,9 @@ pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Opened>
     }
 }
 
-async fn plain(mut stream: TcpStream, is_served: bool) -> Option<Opened> {
+async fn plain(mut stream: TcpStream, is_served: bool) -> Option<Transport> {
     if is_served {
-        return Some(Opened::Plain(stream));
+        return Some(Transport::Plain(stream));
     }
     if let Err(error) = stream.write_all(NO_TLS).await {
         tracing::debug!(%error, "failed to send the rejection to a plaintext client");

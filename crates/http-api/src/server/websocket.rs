@@ -1,9 +1,9 @@
 //! WebSocket upgrades on the HTTP port for libSQL's Hrana protocol, and authentication of WebSocket
 //! clients.
 
-use crate::access::auth::Admission;
+use crate::access::auth::Authorizer;
 use crate::response::{Response, empty, with_body};
-use crate::router::Front;
+use crate::router::Router;
 use async_trait::async_trait;
 use hyper::header::{
     CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
@@ -13,7 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sqlrep_access::Credentials;
-use sqlrep_hrana::{Answer, Door, Rights, accept_key, subprotocol};
+use sqlrep_hrana::{Authenticator, HttpResponse as HranaResponse, Rights, accept_key, subprotocol};
 use sqlrep_service::ShutdownSignal;
 use std::sync::{Mutex, PoisonError};
 
@@ -27,14 +27,14 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
 
 impl Upgrade {
     /// Returns the response to a WebSocket upgrade request, or `None` for any other request.
-    pub(crate) fn answer<B>(&self, front: &Front, request: &mut Request<B>) -> Option<Response> {
+    pub(crate) fn handle<B>(&self, router: &Router, request: &mut Request<B>) -> Option<Response> {
         let headers = request.headers();
-        let asks =
+        let is_upgrade =
             text(headers, &UPGRADE).is_some_and(|word| word.eq_ignore_ascii_case("websocket"));
-        if !asks || request.method() != Method::GET || request.uri().path() != "/" {
+        if !is_upgrade || request.method() != Method::GET || request.uri().path() != "/" {
             return None;
         }
-        if let Some(rejection) = front.browsers.reject(headers) {
+        if let Some(rejection) = router.browsers.reject(headers) {
             return Some(rejection);
         }
         let key = headers.get(SEC_WEBSOCKET_KEY);
@@ -46,27 +46,27 @@ impl Upgrade {
             return Some(response);
         };
         let accepted = HeaderValue::from_str(&accept_key(key.as_bytes())).ok()?;
-        let spoken = text(headers, &SEC_WEBSOCKET_PROTOCOL)
+        let protocol = text(headers, &SEC_WEBSOCKET_PROTOCOL)
             .map(subprotocol)
             .transpose();
-        let spoken = match spoken {
-            Ok(spoken) => spoken,
+        let protocol = match protocol {
+            Ok(protocol) => protocol,
             Err(error) => {
-                let answer = Answer::refused(400, "VERSION_UNKNOWN", &error.to_string());
+                let response = HranaResponse::rejected(400, "VERSION_UNKNOWN", &error.to_string());
                 return Some(with_body(
                     StatusCode::BAD_REQUEST,
-                    answer.body,
-                    answer.content_type,
+                    response.body,
+                    response.content_type,
                 ));
             }
         };
         let mut response = empty(StatusCode::SWITCHING_PROTOCOLS);
-        let told = response.headers_mut();
-        told.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-        told.insert(UPGRADE, HeaderValue::from_static("websocket"));
-        told.insert(SEC_WEBSOCKET_ACCEPT, accepted);
-        if let Some(spoken) = spoken {
-            told.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(spoken));
+        let response_headers = response.headers_mut();
+        response_headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        response_headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+        response_headers.insert(SEC_WEBSOCKET_ACCEPT, accepted);
+        if let Some(protocol) = protocol {
+            response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
         }
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(hyper::upgrade::on(request));
         Some(response)
@@ -74,18 +74,19 @@ impl Upgrade {
 
     /// If the connection was upgraded, serves the WebSocket until the client closes it or the
     /// server shuts down.
-    pub(crate) async fn talk(&self, front: &Front, mut draining: ShutdownSignal) {
+    pub(crate) async fn serve_websocket(&self, router: &Router, mut shutdown: ShutdownSignal) {
         let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(upgrade) = upgrade else {
             return;
         };
         match upgrade.await {
             Ok(socket) => {
-                let talk =
-                    front
-                        .hrana
-                        .converse(TokioIo::new(socket), &front.admission, draining.wait());
-                talk.await;
+                let session = router.hrana.serve_websocket(
+                    TokioIo::new(socket),
+                    &router.authorizer,
+                    shutdown.wait(),
+                );
+                session.await;
             }
             Err(error) => tracing::debug!(%error, "WebSocket upgrade failed"),
         }
@@ -93,9 +94,9 @@ impl Upgrade {
 }
 
 #[async_trait]
-impl Door for Admission {
+impl Authenticator for Authorizer {
     async fn rights(&self, token: Option<&str>) -> Option<Rights> {
-        let who = token.and_then(Credentials::of_token);
-        Self::rights(self, who.as_ref()).await
+        let credentials = token.and_then(Credentials::from_token);
+        Self::rights(self, credentials.as_ref()).await
     }
 }

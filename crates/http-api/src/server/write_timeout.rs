@@ -14,70 +14,74 @@ use tokio::time::{Sleep, sleep};
 /// Minimum number of bytes that must be written within the timeout.
 const PROGRESS_BYTES: usize = 256 << 10;
 
-pub(crate) struct Stall<S> {
+pub(crate) struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
     /// Timer that starts when a write first blocks.
-    waiting: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// Number of bytes written since the timer started.
     accepted: usize,
 }
 
-impl<S> Stall<S> {
+impl<S> WriteTimeout<S> {
     pub(crate) fn new(stream: S, limit: Duration) -> Self {
         Self {
             stream,
             limit,
-            waiting: None,
+            timer: None,
             accepted: 0,
         }
     }
 
-    fn moves(&mut self) {
-        (self.waiting, self.accepted) = (None, 0);
+    fn reset_timer(&mut self) {
+        (self.timer, self.accepted) = (None, 0);
     }
 
-    fn judge(&mut self, cx: &mut Context<'_>, written: Poll<Result<usize>>) -> Poll<Result<usize>> {
+    fn check_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<Result<usize>>,
+    ) -> Poll<Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = written {
             self.accepted += bytes;
             if self.accepted >= PROGRESS_BYTES {
-                self.moves();
+                self.reset_timer();
             }
         }
         if written.is_ready() {
             return written;
         }
-        self.stands(cx)
+        self.poll_timeout(cx)
     }
 
     /// Applies the timeout to a flush or a shutdown. TLS buffers the end of a response, so these
     /// may be the only operations that block.
-    fn judge_end(&mut self, cx: &mut Context<'_>, ended: Poll<Result<()>>) -> Poll<Result<()>> {
-        if ended.is_pending() {
-            return self.stands(cx);
+    fn check_flush(&mut self, cx: &mut Context<'_>, result: Poll<Result<()>>) -> Poll<Result<()>> {
+        if result.is_pending() {
+            return self.poll_timeout(cx);
         }
-        self.moves();
-        ended
+        self.reset_timer();
+        result
     }
 
     /// Handles a blocked operation: starts the timer if necessary, and fails when it expires.
-    fn stands<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
+    fn poll_timeout<T>(&mut self, cx: &mut Context<'_>) -> Poll<Result<T>> {
         let limit = self.limit;
-        if self.waiting.is_none() {
+        if self.timer.is_none() {
             self.accepted = 0;
         }
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(limit)));
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
         let stalled = || {
             Error::new(
                 ErrorKind::TimedOut,
                 "timed out waiting for the client to read the response",
             )
         };
-        waiting.as_mut().poll(cx).map(|()| Err(stalled()))
+        timer.as_mut().poll(cx).map(|()| Err(stalled()))
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Stall<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -87,14 +91,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stall<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Stall<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.judge(cx, written)
+        self.check_write(cx, written)
     }
 
     fn poll_write_vectored(
@@ -103,7 +107,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stall<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.judge(cx, written)
+        self.check_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -112,12 +116,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stall<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.judge_end(cx, flushed)
+        self.check_flush(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.judge_end(cx, shut)
+        self.check_flush(cx, shut)
     }
 }
 
@@ -129,7 +133,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(30);
 
     /// Writes 1 MiB to a peer that reads `bytes` bytes five times per timeout period.
-    async fn served(bytes: usize) -> Result<()> {
+    async fn write_to_slow_reader(bytes: usize) -> Result<()> {
         let (near, mut far) = duplex(1 << 10);
         tokio::spawn(async move {
             let mut taken = vec![0; bytes];
@@ -137,19 +141,19 @@ mod tests {
                 sleep(LIMIT / 5).await;
             }
         });
-        let mut stall = Stall::new(near, LIMIT);
-        stall.write_all(&[7; 1 << 20]).await?;
-        stall.flush().await
+        let mut stream = WriteTimeout::new(near, LIMIT);
+        stream.write_all(&[7; 1 << 20]).await?;
+        stream.flush().await
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_reader_above_the_minimum_rate_is_served() {
-        served(64 << 10).await.unwrap();
+        write_to_slow_reader(64 << 10).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn reader_below_the_minimum_rate_times_out() {
-        let error = served(1).await.unwrap_err();
+        let error = write_to_slow_reader(1).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }
 
@@ -157,16 +161,16 @@ mod tests {
     async fn blocked_flush_or_shutdown_times_out() {
         for closes in [false, true] {
             let (near, _far) = duplex(1 << 10);
-            let mut stall = Stall::new(tokio::io::BufWriter::new(near), LIMIT);
-            stall.write_all(&[7; 4000]).await.unwrap();
-            let ended = async {
+            let mut stream = WriteTimeout::new(tokio::io::BufWriter::new(near), LIMIT);
+            stream.write_all(&[7; 4000]).await.unwrap();
+            let result = async {
                 match closes {
-                    true => stall.shutdown().await,
-                    false => stall.flush().await,
+                    true => stream.shutdown().await,
+                    false => stream.flush().await,
                 }
             };
-            let ended = tokio::time::timeout(LIMIT * 2, ended).await.unwrap();
-            assert_eq!(ended.unwrap_err().kind(), ErrorKind::TimedOut);
+            let result = tokio::time::timeout(LIMIT * 2, result).await.unwrap();
+            assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
         }
     }
 
@@ -178,10 +182,10 @@ mod tests {
             let mut taken = [0; 100];
             while far.read_exact(&mut taken).await.is_ok() {}
         });
-        let mut stall = Stall::new(near, LIMIT);
+        let mut stream = WriteTimeout::new(near, LIMIT);
         for _ in 0..10 {
-            stall.write_all(&[7; 4000]).await.unwrap();
-            stall.flush().await.unwrap();
+            stream.write_all(&[7; 4000]).await.unwrap();
+            stream.flush().await.unwrap();
             sleep(LIMIT * 2).await;
         }
     }

@@ -6,31 +6,32 @@
 use sqlrep_sql::{Outcome, Reply, Request, Written, tokens};
 
 /// The positions of a request's empty statements.
-pub(crate) struct Idle {
-    places: Vec<usize>,
+pub(crate) struct EmptyStatements {
+    positions: Vec<usize>,
     transaction: bool,
 }
 
-impl Idle {
+impl EmptyStatements {
     pub(crate) fn of(request: &Request) -> Self {
         let texts = request.statements.iter().map(|one| &*one.sql);
         let results = texts.filter(|sql| !sql.is_empty()).enumerate();
-        let places = results.filter(|(_, sql)| tokens(sql).all(|token| token == ";"));
+        let positions = results.filter(|(_, sql)| tokens(sql).all(|token| token == ";"));
         Self {
-            places: places.map(|(place, _)| place).collect(),
+            positions: positions.map(|(position, _)| position).collect(),
             transaction: request.transaction,
         }
     }
 
     /// Inserts an empty result for each empty statement. Like any other statement, an empty
     /// statement gets no result if it follows the error that aborted a transaction.
-    pub(crate) fn tell(&self, reply: &mut Reply) {
+    pub(crate) fn insert_results(&self, reply: &mut Reply) {
         let outcomes = &mut reply.outcomes;
-        for place in &self.places {
+        for position in &self.positions {
             let failed = matches!(outcomes.last(), Some(Outcome::Failed(_)));
-            if *place < outcomes.len() || *place == outcomes.len() && !(self.transaction && failed)
+            if *position < outcomes.len()
+                || *position == outcomes.len() && !(self.transaction && failed)
             {
-                outcomes.insert(*place, Outcome::Written(Written::default()));
+                outcomes.insert(*position, Outcome::Written(Written::default()));
             }
         }
     }

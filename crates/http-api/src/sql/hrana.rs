@@ -6,16 +6,16 @@
 
 use crate::Api;
 use crate::request::body;
-use crate::response::budget::hold;
-use crate::response::{Refusal, Response, with_body};
-use crate::router::{Call, Front};
+use crate::response::budget::reserve;
+use crate::response::{ApiError, Response, with_body};
+use crate::router::{Call, Router};
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{AUTHORIZATION, EXPECT, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use sqlrep_access::Credentials;
 use sqlrep_env::Env;
-use sqlrep_hrana::{Answer, Hrana, Limits};
+use sqlrep_hrana::{Hrana, HttpResponse as HranaResponse, Limits};
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -33,72 +33,85 @@ pub(crate) fn new(api: &Api) -> Hrana {
     Hrana::new(database, admin, Env::real().entropy, limits)
 }
 
-pub(crate) async fn answer<B>(
-    front: &Front,
+pub(crate) async fn handle<B>(
+    router: &Router,
     call: &Call<'_>,
     body: B,
-    visit: &crate::access::client_limits::Visit,
+    permit: &crate::access::client_limits::ConnectionPermit,
 ) -> Response
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let answered = answered(front, call, body, visit).await;
-    let answer = answered.unwrap_or_else(|refusal| refused(&refusal));
-    let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    match hold(&front.answers, answer.body.into()) {
-        Some(body) => with_body(status, body, answer.content_type),
+    let result = execute(router, call, body, permit).await;
+    let response = result.unwrap_or_else(|api_error| error_response(&api_error));
+    let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    match reserve(&router.responses, response.body.into()) {
+        Some(body) => with_body(status, body, response.content_type),
         None => {
             let text = "the request was executed, but its results were dropped: response memory limit \
                  reached; request fewer rows";
-            let answer = Answer::refused(400, "RESPONSE_TOO_LARGE", text);
-            with_body(StatusCode::BAD_REQUEST, answer.body, answer.content_type)
+            let response = HranaResponse::rejected(400, "RESPONSE_TOO_LARGE", text);
+            with_body(
+                StatusCode::BAD_REQUEST,
+                response.body,
+                response.content_type,
+            )
         }
     }
 }
 
-fn refused(refusal: &Refusal) -> Answer {
-    let (code, text) = match refusal {
-        Refusal::Unauthorized => return Answer::unknown(),
-        Refusal::MethodNotAllowed => (
+fn error_response(api_error: &ApiError) -> HranaResponse {
+    let (code, text) = match api_error {
+        ApiError::Unauthorized => return HranaResponse::unauthorized(),
+        ApiError::MethodNotAllowed => (
             "REQUEST_INVALID",
             "method not allowed: this path requires POST".to_owned(),
         ),
         other => ("REQUEST_REFUSED", other.to_string()),
     };
-    Answer::refused(refusal.status().as_u16(), code, &text)
+    HranaResponse::rejected(api_error.status().as_u16(), code, &text)
 }
 
-async fn answered<B>(
-    front: &Front,
+async fn execute<B>(
+    router: &Router,
     call: &Call<'_>,
     body: B,
-    visit: &crate::access::client_limits::Visit,
-) -> Result<Answer, Refusal>
+    permit: &crate::access::client_limits::ConnectionPermit,
+) -> Result<HranaResponse, ApiError>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let who = call.headers.get(AUTHORIZATION);
-    let who = who
-        .map(HeaderValue::as_bytes)
-        .and_then(|value| Credentials::of_bearer(value).or_else(|| Credentials::of_header(value)));
-    let rights = front
-        .admission
-        .rights(who.as_ref())
+    let credentials = call.headers.get(AUTHORIZATION);
+    let credentials = credentials.map(HeaderValue::as_bytes).and_then(|value| {
+        Credentials::from_bearer_header(value).or_else(|| Credentials::from_basic_header(value))
+    });
+    let rights = router
+        .authorizer
+        .rights(credentials.as_ref())
         .await
-        .ok_or(Refusal::Unauthorized)?;
+        .ok_or(ApiError::Unauthorized)?;
     // A path such as `/v2` is a probe for support of that protocol version.
-    let asks = call.path.matches('/').count() == 1;
-    if call.method != Method::POST && !(asks && call.method == Method::GET) {
-        return Err(Refusal::MethodNotAllowed);
+    let is_version_probe = call.path.matches('/').count() == 1;
+    if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {
+        return Err(ApiError::MethodNotAllowed);
     }
-    let mut share = front.bodies.share_within(&visit.bodies);
-    let waits = call.headers.contains_key(EXPECT);
-    let body = body::read(body, &front.api.options, &mut share, waits).await?;
+    let mut reservation = router.bodies.share_within(&permit.bodies);
+    let expects_continue = call.headers.contains_key(EXPECT);
+    let body = body::read(
+        body,
+        &router.api.options,
+        &mut reservation,
+        expects_continue,
+    )
+    .await?;
     let key = call.headers.get(KEY).map(HeaderValue::to_str);
     let key = key.transpose().map_err(|_| {
-        Refusal::BadRequest("invalid Idempotency-Key: expected printable ASCII".to_owned())
+        ApiError::BadRequest("invalid Idempotency-Key: expected printable ASCII".to_owned())
     })?;
-    Ok(front.hrana.answer(call.path, &body, key, rights).await)
+    Ok(router
+        .hrana
+        .handle_http(call.path, &body, key, rights)
+        .await)
 }

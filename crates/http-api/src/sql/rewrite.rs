@@ -5,8 +5,8 @@
 //! error.
 
 use crate::request::parse;
-use crate::response::{Refusal, Response, json};
-use crate::router::{Call, Front};
+use crate::response::{ApiError, Response, json};
+use crate::router::{Call, Router};
 use hyper::Method;
 use serde_json::{Value, json};
 use sqlrep_core::{ReadBound, ReadLevel};
@@ -14,17 +14,17 @@ use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Shape, Statement};
 
 /// Fragments of SQLite's parser errors. Other errors, such as a missing table, aren't reported.
-const UNREADABLE: [&str; 3] = ["syntax error", "unrecognized token", "incomplete input"];
+const SYNTAX_ERRORS: [&str; 3] = ["syntax error", "unrecognized token", "incomplete input"];
 
-pub(crate) async fn answer(
-    front: &Front,
+pub(crate) async fn handle(
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let statements = match (call.method == Method::GET, call.params.get("q")) {
         (true, Some(sql)) => vec![Statement::text(sql)],
-        (true, None) => return Err(Refusal::BadRequest("query not specified".to_owned())),
-        (false, _) => parse::statements(body, front.api.options.items_max)?,
+        (true, None) => return Err(ApiError::BadRequest("query not specified".to_owned())),
+        (false, _) => parse::statements(body, router.api.options.items_max)?,
     };
     let explained = statements.iter().map(|statement| {
         let sql = format!("EXPLAIN {}", statement.sql);
@@ -42,17 +42,21 @@ pub(crate) async fn answer(
         bound: ReadBound::default(),
         run_max: None,
     };
-    let answer = front.api.database.query(request, options).await?;
-    let results = statements.iter().zip(&answer.reply.outcomes).map(told);
+    let result = router.api.database.query(request, options).await?;
+    let results = statements.iter().zip(&result.reply.outcomes).map(describe);
     let results: Vec<Value> = results.collect();
     let all = json!({ "results": results }).to_string();
     Ok(json(all.into_bytes(), call.pretty()))
 }
 
-fn told((statement, outcome): (&Statement, &Outcome)) -> Value {
+fn describe((statement, outcome): (&Statement, &Outcome)) -> Value {
     let original = &statement.sql;
     match outcome {
-        Outcome::Failed(error) if UNREADABLE.iter().any(|text| error.message.contains(text)) => {
+        Outcome::Failed(error)
+            if SYNTAX_ERRORS
+                .iter()
+                .any(|text| error.message.contains(text)) =>
+        {
             json!({ "original": original, "error": error.message })
         }
         _ => json!({ "original": original, "rewritten": original }),

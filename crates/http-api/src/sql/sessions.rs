@@ -13,8 +13,8 @@
 
 use crate::request::parse;
 use crate::response::render;
-use crate::response::{OUTCOME, Refusal, Response, empty, json};
-use crate::router::{Call, Front, tell_index};
+use crate::response::{ApiError, OUTCOME, Response, empty, json};
+use crate::router::{Call, Router, set_index_header};
 use crate::sql::durable;
 use crate::sql::statements;
 use hyper::header::HeaderValue;
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 /// Path prefix of the session endpoints.
 pub(crate) const PATH: &str = "/v1/sessions";
 
-enum Asked {
+enum SessionAction {
     Open,
     Run(SessionId),
     Commit(SessionId),
@@ -39,77 +39,79 @@ enum Asked {
     Delete(SessionId),
 }
 
-impl Asked {
-    fn of(call: &Call<'_>) -> Result<Self, Refusal> {
+impl SessionAction {
+    fn of(call: &Call<'_>) -> Result<Self, ApiError> {
         let post = call.method == Method::POST;
         let rest = call.path.strip_prefix(PATH).unwrap_or_default();
         if rest.is_empty() {
-            return post.then_some(Self::Open).ok_or(Refusal::MethodNotAllowed);
+            return post.then_some(Self::Open).ok_or(ApiError::MethodNotAllowed);
         }
-        let rest = rest.strip_prefix('/').ok_or(Refusal::NoSuchPath)?;
+        let rest = rest.strip_prefix('/').ok_or(ApiError::NoSuchPath)?;
         let (name, what) = match rest.split_once('/') {
             Some((name, what)) => (name, Some(what)),
             None => (rest, None),
         };
         let session = || {
             let read = name.parse::<SessionId>();
-            read.map_err(|_| Refusal::Session(SessionError::NotFound))
+            read.map_err(|_| ApiError::Session(SessionError::NotFound))
         };
         match what {
-            None if post => Err(Refusal::MethodNotAllowed),
+            None if post => Err(ApiError::MethodNotAllowed),
             None => session().map(Self::Delete),
-            Some("statements" | "commit" | "rollback") if !post => Err(Refusal::MethodNotAllowed),
+            Some("statements" | "commit" | "rollback") if !post => Err(ApiError::MethodNotAllowed),
             Some("statements") => session().map(Self::Run),
             Some("commit") => session().map(Self::Commit),
             Some("rollback") => session().map(Self::Rollback),
-            Some(_) => Err(Refusal::NoSuchPath),
+            Some(_) => Err(ApiError::NoSuchPath),
         }
     }
 }
 
-pub(crate) async fn answer(
-    front: &Front,
+pub(crate) async fn handle(
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-) -> Result<Response, Refusal> {
-    let sessions = &front.api.database;
-    match Asked::of(call)? {
-        Asked::Open => open(front, call, body).await,
-        Asked::Run(session) => run(front, call, body, session).await,
-        Asked::Commit(session) => {
-            let is_durable = durable::is_asked(front, call)?;
+) -> Result<Response, ApiError> {
+    let sessions = &router.api.database;
+    match SessionAction::of(call)? {
+        SessionAction::Open => open(router, call, body).await,
+        SessionAction::Run(session) => run(router, call, body, session).await,
+        SessionAction::Commit(session) => {
+            let is_durable = durable::is_requested(router, call)?;
             let committed = sessions.commit(session).await?;
             let index = u64::from(committed.at);
             let mut body = object!({ "raft_index": index });
-            if is_durable && let Some(why) = durable::missing(front, call, Some(committed.at)).await
+            if is_durable
+                && let Some(message) =
+                    durable::wait_for_backup(router, call, Some(committed.at)).await
             {
-                body["error"] = why.into();
+                body["error"] = message.into();
             }
             let mut response = json(body.to_string().into_bytes(), call.pretty());
-            durable::tell(front, &mut response);
-            tell_index(&mut response, index);
-            told(&mut response, "committed");
+            durable::set_backup_header(router, &mut response);
+            set_index_header(&mut response, index);
+            set_outcome_header(&mut response, "committed");
             Ok(response)
         }
-        Asked::Rollback(session) => {
+        SessionAction::Rollback(session) => {
             sessions.rollback(session).await?;
             Ok(json(b"{}".to_vec(), call.pretty()))
         }
-        Asked::Delete(session) => {
+        SessionAction::Delete(session) => {
             sessions.rollback(session).await?;
             Ok(empty(StatusCode::NO_CONTENT))
         }
     }
 }
 
-fn told(response: &mut Response, outcome: &'static str) {
+fn set_outcome_header(response: &mut Response, outcome: &'static str) {
     let outcome = HeaderValue::from_static(outcome);
     response.headers_mut().insert(OUTCOME, outcome);
 }
 
-async fn open(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<Response, Refusal> {
-    let (options, is_private) = options(front, call, body)?;
-    let database = &front.api.database;
+async fn open(router: &Router, call: &Call<'_>, body: &[u8]) -> Result<Response, ApiError> {
+    let (options, is_private) = options(router, call, body)?;
+    let database = &router.api.database;
     let session = match is_private {
         true => database.open_private(options).await?,
         false => database.open(options).await?,
@@ -121,19 +123,19 @@ async fn open(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<Response, R
 }
 
 async fn run(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
     session: SessionId,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let started = Instant::now();
     if call.params.has("transaction") {
         let text = "the transaction parameter is not allowed in a session, which is already a \
              transaction; use SAVEPOINT instead";
-        return Err(Refusal::BadRequest(text.to_owned()));
+        return Err(ApiError::BadRequest(text.to_owned()));
     }
     let request = Request {
-        statements: parse::statements(body, front.api.options.items_max)?,
+        statements: parse::statements(body, router.api.options.items_max)?,
         shape: Shape::Request,
         qualify_columns: call.params.has("qualify_columns"),
         ..Request::default()
@@ -141,29 +143,29 @@ async fn run(
     let texts = || request.statements.iter().map(|statement| &*statement.sql);
     let is_atomic =
         texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
-    let reply = front.api.database.run(session, request).await?;
+    let reply = router.api.database.run(session, request).await?;
     let (format, took) = (statements::format(call, true), started.elapsed());
     let envelope = render::Envelope {
         took: format.timings.then_some(took),
         ..render::Envelope::default()
     };
-    let failed = reply.all_failed() && is_atomic && !may_keep_changes(front, &reply).await;
+    let failed = reply.all_failed() && is_atomic && !may_keep_changes(router, &reply).await;
     let bytes = statements::reply_bytes(&reply);
     let render = move || render::reply(&reply, format, envelope);
     // If the response is dropped, the statements have still been executed. The client must then end
     // the transaction, because it hasn't seen their results.
-    let mut response = statements::respond(front, call, bytes, render)
+    let mut response = statements::respond(router, call, bytes, render)
         .await
-        .ok_or_else(statements::untold)?;
+        .ok_or_else(statements::results_dropped)?;
     if failed {
-        told(&mut response, "failed");
+        set_outcome_header(&mut response, "failed");
     }
     Ok(response)
 }
 
 /// Returns whether an `ON CONFLICT FAIL` clause in the schema may have kept some changes of a
 /// failed statement.
-async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
+async fn may_keep_changes(router: &Router, reply: &Reply) -> bool {
     let violates = |outcome: &Outcome| matches!(outcome, Outcome::Failed(error) if error.is_constraint_violation());
     if !reply.outcomes.iter().any(violates) {
         return false;
@@ -173,10 +175,10 @@ async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
         level: ReadLevel::None,
         ..QueryOptions::linearizable()
     };
-    let Ok(answer) = front.api.database.query(request, options).await else {
+    let Ok(result) = router.api.database.query(request, options).await else {
         return true;
     };
-    answer.reply.outcomes.iter().any(|outcome| match outcome {
+    result.reply.outcomes.iter().any(|outcome| match outcome {
         Outcome::Rows(rows) => {
             let mut values = rows.values.iter().flatten();
             values.any(|value| matches!(value, sqlrep_sql::Value::Text(sql) if uses_fail(sql)))
@@ -187,11 +189,15 @@ async fn may_keep_changes(front: &Front, reply: &Reply) -> bool {
 
 /// Parses the session options from the body. Also returns whether the session is private
 /// (optimistic).
-fn options(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<(SessionOptions, bool), Refusal> {
+fn options(
+    router: &Router,
+    call: &Call<'_>,
+    body: &[u8],
+) -> Result<(SessionOptions, bool), ApiError> {
     let fields = fields(body)?;
     let named = |name: &str| fields.get(name).filter(|value| !value.is_null());
-    let read = statements::query_options(front, call);
-    let not_bool = || bad("private must be true or false");
+    let read = statements::query_options(router, call);
+    let not_bool = || bad_request("private must be true or false");
     let is_private = named("private").map_or(Ok(false), |it| it.as_bool().ok_or_else(not_bool))?;
     let options = SessionOptions {
         begin: named("begin").map_or(Ok(Begin::Deferred), begin)?,
@@ -203,60 +209,63 @@ fn options(front: &Front, call: &Call<'_>, body: &[u8]) -> Result<(SessionOption
     Ok((options, is_private))
 }
 
-fn bad(text: impl Into<String>) -> Refusal {
-    Refusal::BadRequest(text.into())
+fn bad_request(text: impl Into<String>) -> ApiError {
+    ApiError::BadRequest(text.into())
 }
 
 /// Parses the body as a JSON object. An empty body is treated as an empty object.
-fn fields(body: &[u8]) -> Result<Map<String, Value>, Refusal> {
+fn fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     const NAMES: [&str; 5] = ["begin", "level", "idle_ms", "total_ms", "private"];
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(Map::new());
     }
     let read = serde_json::from_slice::<Value>(body);
-    let Value::Object(fields) = read.map_err(|error| bad(format!("invalid JSON body: {error}")))?
+    let Value::Object(fields) =
+        read.map_err(|error| bad_request(format!("invalid JSON body: {error}")))?
     else {
-        return Err(bad(
+        return Err(bad_request(
             "the body must be an object, such as {\"begin\":\"deferred\"}",
         ));
     };
     match fields.keys().find(|name| !NAMES.contains(&name.as_str())) {
         None => Ok(fields),
-        Some(_) => Err(bad(format!(
+        Some(_) => Err(bad_request(format!(
             "unknown field in the body; valid fields are {}",
             NAMES.join(", ")
         ))),
     }
 }
 
-fn begin(value: &Value) -> Result<Begin, Refusal> {
+fn begin(value: &Value) -> Result<Begin, ApiError> {
     match value.as_str() {
         Some("deferred") => Ok(Begin::Deferred),
         Some("immediate") => Ok(Begin::Immediate),
         Some("read") => Ok(Begin::Read),
-        _ => Err(bad("begin must be \"deferred\", \"immediate\" or \"read\"")),
+        _ => Err(bad_request(
+            "begin must be \"deferred\", \"immediate\" or \"read\"",
+        )),
     }
 }
 
-fn level(value: &Value) -> Result<ReadLevel, Refusal> {
+fn level(value: &Value) -> Result<ReadLevel, ApiError> {
     match value.as_str() {
         Some("none") => Ok(ReadLevel::None),
         Some("weak") => Ok(ReadLevel::Weak),
         Some("linearizable") => Ok(ReadLevel::Linearizable),
         Some("strong") => Ok(ReadLevel::Strong),
         Some("auto") => Ok(ReadLevel::Auto),
-        _ => Err(bad(
+        _ => Err(bad_request(
             "level must be \"none\", \"weak\", \"linearizable\", \"strong\" or \"auto\"",
         )),
     }
 }
 
-fn millis(name: &str, value: &Value) -> Result<Duration, Refusal> {
+fn millis(name: &str, value: &Value) -> Result<Duration, ApiError> {
     let max =
         u64::try_from(SESSION_MAX.as_millis()).expect("an hour in milliseconds fits in 64 bits");
     match value.as_u64() {
         Some(millis) if (1..=max).contains(&millis) => Ok(Duration::from_millis(millis)),
-        _ => Err(bad(format!(
+        _ => Err(bad_request(format!(
             "{name} must be a whole number of milliseconds from 1 to {max}"
         ))),
     }

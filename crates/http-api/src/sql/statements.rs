@@ -3,32 +3,34 @@
 
 use crate::request::idempotency;
 use crate::request::parse;
-use crate::response::budget::hold;
+use crate::response::budget::reserve;
 use crate::response::render::{self, Envelope, Format};
-use crate::response::{OUTCOME, Refusal, Response, json_as_is, laid_out, of_write_effect};
-use crate::router::{Call, Front, tell_index};
+use crate::response::{
+    ApiError, OUTCOME, Response, format_json, json_response, write_outcome_header,
+};
+use crate::router::{Call, Router, set_index_header};
 use crate::sql::durable;
-use crate::sql::empty_statements::Idle;
+use crate::sql::empty_statements::EmptyStatements;
 use bytes::Bytes;
 use hyper::Method;
 use sqlrep_core::{ReadBound, ReadError, ReadLevel, WriteError};
 use sqlrep_hrana::{OFFLOAD_BYTES_MIN, offload};
-use sqlrep_service::{Answer, QueryOptions, WriteOptions};
+use sqlrep_service::{QueryOptions, Response as DatabaseResponse, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Statement, Value};
 use tokio::time::Instant;
 
 /// Handles `/db/execute`, which always takes the write path.
 pub(crate) async fn execute(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &Bytes,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let started = Instant::now();
-    let statements = text_or_json(front, call, body).await?;
+    let statements = text_or_json(router, call, body).await?;
     write(
-        front,
+        router,
         call,
-        request_of(call, statements, Shape::Execute),
+        build_request(call, statements, Shape::Execute),
         started,
     )
     .await
@@ -36,20 +38,20 @@ pub(crate) async fn execute(
 
 /// Handles `/db/query`, which never writes.
 pub(crate) async fn query(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &Bytes,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let started = Instant::now();
     let statements = if call.method == Method::GET {
         vec![Statement::text(call.params.get("q").unwrap_or_default())]
     } else {
-        text_or_json(front, call, body).await?
+        text_or_json(router, call, body).await?
     };
     read(
-        front,
+        router,
         call,
-        request_of(call, statements, Shape::Query),
+        build_request(call, statements, Shape::Query),
         started,
     )
     .await
@@ -59,36 +61,36 @@ pub(crate) async fn query(
 /// idempotency key. A retried statement may no longer prepare, and would then be mistaken for a
 /// read.
 pub(crate) async fn request(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &Bytes,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let started = Instant::now();
-    let statements = parse_json(front, body).await?;
-    let request = request_of(call, statements, Shape::Request);
-    if idempotency::of(call)?.is_some() {
-        return write(front, call, request, started).await;
+    let statements = parse_json(router, body).await?;
+    let request = build_request(call, statements, Shape::Request);
+    if idempotency::from_headers(call)?.is_some() {
+        return write(router, call, request, started).await;
     }
-    if front.api.database.is_read_only(&request).await {
-        read(front, call, request, started).await
+    if router.api.database.is_read_only(&request).await {
+        read(router, call, request, started).await
     } else {
-        write(front, call, request, started).await
+        write(router, call, request, started).await
     }
 }
 
 async fn text_or_json(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &Bytes,
-) -> Result<Vec<Statement>, Refusal> {
+) -> Result<Vec<Statement>, ApiError> {
     if call.content_type().starts_with(b"text/plain") {
         return Ok(vec![Statement::text(String::from_utf8_lossy(body))]);
     }
-    parse_json(front, body).await
+    parse_json(router, body).await
 }
 
-async fn parse_json(front: &Front, body: &Bytes) -> Result<Vec<Statement>, Refusal> {
-    let items_max = front.api.options.items_max;
+async fn parse_json(router: &Router, body: &Bytes) -> Result<Vec<Statement>, ApiError> {
+    let items_max = router.api.options.items_max;
     if body.len() < OFFLOAD_BYTES_MIN {
         return parse::statements(body, items_max);
     }
@@ -96,7 +98,7 @@ async fn parse_json(front: &Front, body: &Bytes) -> Result<Vec<Statement>, Refus
     offload(body.len(), move || parse::statements(&body, items_max)).await
 }
 
-fn request_of(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> Request {
+fn build_request(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> Request {
     Request {
         statements,
         transaction: call.params.has("transaction"),
@@ -107,103 +109,108 @@ fn request_of(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> Requ
 }
 
 async fn write(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     request: Request,
     started: Instant,
-) -> Result<Response, Refusal> {
-    let is_durable = durable::is_asked(front, call)?;
-    front.redirect(call).await?;
-    let idle = Idle::of(&request);
+) -> Result<Response, ApiError> {
+    let is_durable = durable::is_requested(router, call)?;
+    router.redirect(call).await?;
+    let empty_statements = EmptyStatements::of(&request);
     let options = WriteOptions {
         wait_max: call
             .params
             .duration("timeout")
-            .or(front.api.options.apply_timeout),
-        key: idempotency::of(call)?,
+            .or(router.api.options.apply_timeout),
+        key: idempotency::from_headers(call)?,
     };
-    let executed = match front
+    let executed = match router
         .api
         .database
         .execute_with_effect(request, options)
         .await
     {
         Ok(executed) => executed,
-        Err(error) => return Err(refused_write(front, call, error).await),
+        Err(error) => return Err(write_error(router, call, error).await),
     };
-    let (mut answer, outcome) = (executed.answer, of_write_effect(executed.failed));
-    idle.tell(&mut answer.reply);
-    let missing = if is_durable {
-        durable::missing(front, call, answer.entry.map(|entry| entry.index)).await
+    let (mut result, outcome) = (executed.answer, write_outcome_header(executed.failed));
+    empty_statements.insert_results(&mut result.reply);
+    let backup_error = if is_durable {
+        durable::wait_for_backup(router, call, result.entry.map(|entry| entry.index)).await
     } else {
         None
     };
     let format = format(call, false);
-    let answered = answered(front, call, answer, started, format, missing).await;
-    let mut response = answered.ok_or_else(untold)?;
-    durable::tell(front, &mut response);
+    let rendered = render_response(router, call, result, started, format, backup_error).await;
+    let mut response = rendered.ok_or_else(results_dropped)?;
+    durable::set_backup_header(router, &mut response);
     response.headers_mut().insert(OUTCOME, outcome);
     Ok(response)
 }
 
 /// Returns the error for a request that was executed, but whose response exceeds the memory limit.
-pub(crate) fn untold() -> Refusal {
+pub(crate) fn results_dropped() -> ApiError {
     let cause =
         "the request was executed, but its results were dropped: response memory limit reached";
-    Refusal::Write(WriteError::Unknown {
+    ApiError::Write(WriteError::Unknown {
         cause: cause.to_owned(),
     })
 }
 
 /// Converts a write error. The leader may have changed since the redirect check, so that check is
 /// repeated after a `NotLeader` error.
-async fn refused_write(front: &Front, call: &Call<'_>, error: WriteError) -> Refusal {
-    let moved = matches!(error, WriteError::NotLeader { .. });
-    moved_or(front, call, moved, error.into()).await
+async fn write_error(router: &Router, call: &Call<'_>, error: WriteError) -> ApiError {
+    let lost_leadership = matches!(error, WriteError::NotLeader { .. });
+    redirect_or(router, call, lost_leadership, error.into()).await
 }
 
-async fn moved_or(front: &Front, call: &Call<'_>, moved: bool, refusal: Refusal) -> Refusal {
-    match moved {
-        true => front.redirect(call).await.err().unwrap_or(refusal),
-        false => refusal,
+async fn redirect_or(
+    router: &Router,
+    call: &Call<'_>,
+    lost_leadership: bool,
+    api_error: ApiError,
+) -> ApiError {
+    match lost_leadership {
+        true => router.redirect(call).await.err().unwrap_or(api_error),
+        false => api_error,
     }
 }
 
 async fn read(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     request: Request,
     started: Instant,
-) -> Result<Response, Refusal> {
-    let options = query_options(front, call);
+) -> Result<Response, ApiError> {
+    let options = query_options(router, call);
     if options.level != ReadLevel::None {
-        front.redirect(call).await?;
+        router.redirect(call).await?;
     }
-    let idle = Idle::of(&request);
-    match front.api.database.query(request, options).await {
-        Ok(mut answer) => {
-            idle.tell(&mut answer.reply);
+    let empty_statements = EmptyStatements::of(&request);
+    match router.api.database.query(request, options).await {
+        Ok(mut result) => {
+            empty_statements.insert_results(&mut result.reply);
             let format = format(call, true);
-            answered(front, call, answer, started, format, None)
+            render_response(router, call, result, started, format, None)
                 .await
-                .ok_or(Refusal::AnswersFull)
+                .ok_or(ApiError::ResponseMemoryFull)
         }
-        Err(error) => Err(refused_read(front, call, error).await),
+        Err(error) => Err(read_error(router, call, error).await),
     }
 }
 
-async fn refused_read(front: &Front, call: &Call<'_>, error: ReadError) -> Refusal {
-    let moved = matches!(error, ReadError::NotLeader { .. });
-    moved_or(front, call, moved, error.into()).await
+async fn read_error(router: &Router, call: &Call<'_>, error: ReadError) -> ApiError {
+    let lost_leadership = matches!(error, ReadError::NotLeader { .. });
+    redirect_or(router, call, lost_leadership, error.into()).await
 }
 
-pub(crate) fn query_options(front: &Front, call: &Call<'_>) -> QueryOptions {
+pub(crate) fn query_options(router: &Router, call: &Call<'_>) -> QueryOptions {
     let params = &call.params;
     let level = params.level();
     let cluster = || {
         params
             .cluster()
-            .unwrap_or_else(|| front.api.admin.cluster())
+            .unwrap_or_else(|| router.api.admin.cluster())
     };
     let own = match level {
         ReadLevel::Linearizable => params.duration("linearizable_timeout"),
@@ -253,43 +260,43 @@ pub(crate) fn reply_bytes(reply: &Reply) -> usize {
 /// Builds a response from the JSON that `render` produces for a reply of `bytes`. Returns `None` if
 /// the response memory limit is reached.
 pub(crate) async fn respond(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     bytes: usize,
     render: impl FnOnce() -> Vec<u8> + Send + 'static,
 ) -> Option<Response> {
     let pretty = call.pretty();
-    let body = offload(bytes, move || laid_out(render(), pretty)).await;
-    Some(json_as_is(hold(&front.answers, body)?))
+    let body = offload(bytes, move || format_json(render(), pretty)).await;
+    Some(json_response(reserve(&router.responses, body)?))
 }
 
 /// Builds the HTTP response, or returns `None` if the response memory limit is reached. `error` is
 /// a request-level error that is reported alongside the valid results.
-async fn answered(
-    front: &Front,
+async fn render_response(
+    router: &Router,
     call: &Call<'_>,
-    answer: Answer,
+    result: DatabaseResponse,
     started: Instant,
     format: Format,
     error: Option<String>,
 ) -> Option<Response> {
     let params = &call.params;
-    let index = answer.entry.map(|entry| u64::from(entry.index));
+    let index = result.entry.map(|entry| u64::from(entry.index));
     let envelope = Envelope {
         took: format.timings.then(|| started.elapsed()),
         raft_index: index.filter(|_| params.has("raft_index")),
-        replayed: answer.replayed,
+        replayed: result.replayed,
         error: None,
     };
-    let (bytes, reply) = (reply_bytes(&answer.reply), answer.reply);
+    let (bytes, reply) = (reply_bytes(&result.reply), result.reply);
     let render = move || {
         let error = error.as_deref();
         render::reply(&reply, format, Envelope { error, ..envelope })
     };
-    let mut response = respond(front, call, bytes, render).await?;
-    front.served_by(&mut response, answer.served_by.as_deref());
+    let mut response = respond(router, call, bytes, render).await?;
+    router.served_by(&mut response, result.served_by.as_deref());
     if let Some(index) = index {
-        tell_index(&mut response, index);
+        set_index_header(&mut response, index);
     }
     Some(response)
 }

@@ -1,6 +1,6 @@
 //! Authorization of each endpoint with each permission.
 
-use super::fixture::Served;
+use super::fixture::TestApi;
 use crate::Options;
 use sqlrep_access::{Credentials, Users};
 use sqlrep_env::Env;
@@ -53,7 +53,7 @@ const ENDPOINTS: [(&str, &str, &[&str]); 24] = [
     ("GET", "/console/", &["ui"]),
 ];
 
-pub(super) fn guarded() -> Served {
+pub(super) fn with_users() -> TestApi {
     let file = tempfile::NamedTempFile::new().unwrap();
     let user = |name: &str, perms: &str| {
         format!(r#"{{"username":"{name}","password":"pw","perms":[{perms}]}}"#)
@@ -69,32 +69,36 @@ pub(super) fn guarded() -> Served {
         users: Some(Arc::new(users)),
         ..Options::default()
     };
-    Served::with_options(Mock::new(), options)
+    TestApi::with_options(Mock::new(), options)
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_endpoint_requires_exactly_its_permissions() {
-    let served = guarded();
+    let api = with_users();
     for (method, target, needs) in ENDPOINTS {
-        let status = async |who: Option<&str>| {
-            let pair = who.map(|who| Credentials::of_pair(&format!("{who}:pw")).unwrap().header());
+        let status = async |credentials: Option<&str>| {
+            let pair = credentials.map(|credentials| {
+                Credentials::from_pair(&format!("{credentials}:pw"))
+                    .unwrap()
+                    .header()
+            });
             let headers: Vec<(&str, &str)> = pair
                 .iter()
                 .map(|value| ("authorization", value.as_str()))
                 .collect();
-            let came = served.send_with(method, target, &headers, "").await;
-            let asks = came.header("www-authenticate");
-            assert_eq!(asks, Some("Basic realm=\"rqlite\""));
-            if came.status == 401 {
-                assert_eq!(came.body, "", "{target}");
+            let response = api.send_with(method, target, &headers, "").await;
+            let challenge = response.header("www-authenticate");
+            assert_eq!(challenge, Some("Basic realm=\"rqlite\""));
+            if response.status == 401 {
+                assert_eq!(response.body, "", "{target}");
             }
-            came.status
+            response.status
         };
         assert_eq!(status(None).await, 401, "{target}");
         for permission in PERMISSIONS {
             let may = permission == "all" || needs == [permission];
-            let refused = status(Some(permission)).await == 401;
-            assert_eq!(refused, !may, "{method} {target} with {permission}");
+            let rejected = status(Some(permission)).await == 401;
+            assert_eq!(rejected, !may, "{method} {target} with {permission}");
         }
         if needs.len() == 2 {
             assert_ne!(status(Some("both")).await, 401, "{target}");
@@ -104,20 +108,20 @@ async fn each_endpoint_requires_exactly_its_permissions() {
 
 #[tokio::test(start_paused = true)]
 async fn authorization_is_ordered_among_the_checks_as_in_rqlite() {
-    let served = guarded();
+    let api = with_users();
     for (method, target, status) in [
         ("OPTIONS", "/db/execute", 200),
         ("GET", "/db/query?timeout=soon", 400),
         ("GET", "/nowhere", 404),
         ("GET", "/db/execute", 401),
     ] {
-        let came = served.send(method, target, "", "").await;
-        assert_eq!(came.status, status, "{method} {target}");
-        let allowed = came.header("access-control-allow-headers").unwrap();
+        let response = api.send(method, target, "", "").await;
+        assert_eq!(response.status, status, "{method} {target}");
+        let allowed = response.header("access-control-allow-headers").unwrap();
         assert!(allowed.ends_with(", Authorization"));
     }
-    let all = Credentials::of_pair("all:pw").unwrap().header();
+    let all = Credentials::from_pair("all:pw").unwrap().header();
     let headers = [("authorization", all.as_str())];
-    let came = served.send_with("GET", "/db/execute", &headers, "").await;
-    assert_eq!(came.status, 405);
+    let response = api.send_with("GET", "/db/execute", &headers, "").await;
+    assert_eq!(response.status, 405);
 }

@@ -1,6 +1,6 @@
 //! Serves the HTTP API over the service mock.
 
-use crate::router::Front;
+use crate::router::Router;
 use crate::{Api, Options};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -9,7 +9,7 @@ use sqlrep_service::mock::{Call, Mock};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) fn api(mock: Mock, options: Options) -> (Arc<Mock>, Api) {
+pub(super) fn build_api(mock: Mock, options: Options) -> (Arc<Mock>, Api) {
     let mock = Arc::new(mock);
     let api = Api {
         database: mock.clone(),
@@ -19,47 +19,53 @@ pub(super) fn api(mock: Mock, options: Options) -> (Arc<Mock>, Api) {
     (mock, api)
 }
 
-/// Shorthand for [`Served::new`] in a method chain.
+/// Shorthand for [`TestApi::new`] in a method chain.
 pub(super) trait Serve {
-    fn serve(self) -> Served;
+    fn serve(self) -> TestApi;
 }
 
 impl Serve for Mock {
-    fn serve(self) -> Served {
-        Served::new(self)
+    fn serve(self) -> TestApi {
+        TestApi::new(self)
     }
 }
 
 /// The HTTP API over a mock, called without a socket.
-pub(super) struct Served {
+pub(super) struct TestApi {
     pub(super) mock: Arc<Mock>,
-    front: Front,
+    router: Router,
 }
 
-pub(super) struct Came {
+pub(super) struct TestResponse {
     pub(super) status: u16,
     pub(super) headers: HeaderMap,
     pub(super) body: String,
 }
 
-impl Came {
+impl TestResponse {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 }
 
-impl Served {
+impl TestApi {
     pub(super) fn new(mock: Mock) -> Self {
         Self::with_options(mock, Options::default())
     }
 
     pub(super) fn with_options(mock: Mock, options: Options) -> Self {
-        let (mock, api) = api(mock, options);
-        let front = Front::new(api, "127.0.0.1:4001".parse().unwrap());
-        Self { mock, front }
+        let (mock, api) = build_api(mock, options);
+        let router = Router::new(api, "127.0.0.1:4001".parse().unwrap());
+        Self { mock, router }
     }
 
-    pub(super) async fn send(&self, method: &str, target: &str, kind: &str, body: &str) -> Came {
+    pub(super) async fn send(
+        &self,
+        method: &str,
+        target: &str,
+        kind: &str,
+        body: &str,
+    ) -> TestResponse {
         let headers = [("content-type", kind)];
         self.send_with(method, target, &headers, body).await
     }
@@ -70,21 +76,21 @@ impl Served {
         target: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Came {
+    ) -> TestResponse {
         let mut builder = HttpRequest::builder().method(method).uri(target);
         for (name, value) in headers {
             builder = builder.header(*name, *value);
         }
         let body = Full::new(Bytes::from(body.to_owned()));
         let request = builder.body(body).unwrap();
-        let visit = self
-            .front
-            .callers
-            .enter(std::net::Ipv4Addr::LOCALHOST.into());
-        let answered = self.front.answer(request, &visit.unwrap()).await;
-        let (head, body) = answered.into_parts();
+        let permit = self
+            .router
+            .limiter
+            .admit(std::net::Ipv4Addr::LOCALHOST.into());
+        let response = self.router.handle(request, &permit.unwrap()).await;
+        let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes().to_vec();
-        Came {
+        TestResponse {
             status: head.status.as_u16(),
             headers: head.headers,
             body: String::from_utf8(body).unwrap(),
@@ -92,14 +98,14 @@ impl Served {
     }
 
     pub(super) async fn close(&self, wait_max: Duration) {
-        self.front.queue.close(wait_max).await;
+        self.router.queue.close(wait_max).await;
     }
 
-    pub(super) async fn get(&self, target: &str) -> Came {
+    pub(super) async fn get(&self, target: &str) -> TestResponse {
         self.send("GET", target, "", "").await
     }
 
-    pub(super) async fn post(&self, target: &str, body: &str) -> Came {
+    pub(super) async fn post(&self, target: &str, body: &str) -> TestResponse {
         self.send("POST", target, "application/json", body).await
     }
 

@@ -1,6 +1,6 @@
 //! Hrana over the HTTP port: routing, content types and authorization.
 
-use super::auth::guarded;
+use super::auth::with_users;
 use super::fixture::Serve;
 use serde_json::Value;
 use sqlrep_service::mock::{Call, Mock, rows, text};
@@ -12,22 +12,23 @@ const DELETE: &str =
 
 #[tokio::test]
 async fn responses_have_the_exact_content_type_that_clients_expect() {
-    let served = Mock::reading(vec![rows(&["a:"], vec![vec![text("x")]])]).serve();
+    let api = Mock::reading(vec![rows(&["a:"], vec![vec![text("x")]])]).serve();
     for path in ["/v2/pipeline", "/v3/pipeline"] {
-        let came = served.send("POST", path, "", SELECT).await;
+        let response = api.send("POST", path, "", SELECT).await;
         assert_eq!(
-            (came.status, came.header("content-type")),
+            (response.status, response.header("content-type")),
             (200, Some("application/json"))
         );
         assert!(
-            came.body
+            response
+                .body
                 .contains(r#""rows":[[{"type":"text","value":"x"}]]"#),
             "{}",
-            came.body
+            response.body
         );
     }
     for path in ["/v1", "/v2", "/v3"] {
-        assert_eq!(served.get(path).await.status, 200);
+        assert_eq!(api.get(path).await.status, 200);
     }
     for (method, path, status) in [
         ("GET", "/v2/pipeline", 405),
@@ -35,7 +36,7 @@ async fn responses_have_the_exact_content_type_that_clients_expect() {
         ("POST", "/v2/pipelines", 404),
     ] {
         assert_eq!(
-            served.send(method, path, "", "").await.status,
+            api.send(method, path, "", "").await.status,
             status,
             "{path}"
         );
@@ -44,22 +45,20 @@ async fn responses_have_the_exact_content_type_that_clients_expect() {
 
 #[tokio::test(start_paused = true)]
 async fn token_authenticates_as_user_and_password() {
-    let served = guarded();
+    let api = with_users();
     let status = async |token: &str, body: &str| {
         let token = format!("Bearer {token}");
         let headers = [("authorization", token.as_str())];
-        let came = served
-            .send_with("POST", "/v2/pipeline", &headers, body)
-            .await;
-        let answer: Value = serde_json::from_str(&came.body).unwrap();
+        let response = api.send_with("POST", "/v2/pipeline", &headers, body).await;
+        let parsed: Value = serde_json::from_str(&response.body).unwrap();
         (
-            came.status,
-            answer["code"].as_str().unwrap_or_default().to_owned(),
+            response.status,
+            parsed["code"].as_str().unwrap_or_default().to_owned(),
         )
     };
-    let refused = (401, "AUTH_FAILED".to_owned());
+    let rejected = (401, "AUTH_FAILED".to_owned());
     for token in ["", "None", "both:wrong", "both", "execute:pw", "status:pw"] {
-        assert_eq!(status(token, SELECT).await, refused, "{token}");
+        assert_eq!(status(token, SELECT).await, rejected, "{token}");
     }
     // The last two tokens are `both:pw` in base64, with and without padding.
     for token in [
@@ -70,9 +69,9 @@ async fn token_authenticates_as_user_and_password() {
         "Ym90aDpwdw",
     ] {
         assert_eq!(status(token, SELECT).await.0, 200, "{token}");
-        served.mock.calls.lock().unwrap().clear();
+        api.mock.calls.lock().unwrap().clear();
         assert_eq!(status(token, DELETE).await.0, 200, "{token}");
-        let wrote = matches!(served.calls()[..], [Call::Write(..)]);
+        let wrote = matches!(api.calls()[..], [Call::Write(..)]);
         assert_eq!(wrote, token != "query:pw", "{token}");
     }
 }

@@ -1,12 +1,12 @@
 //! Writes with an idempotency key.
 
-use super::fixture::{Came, Serve, Served};
+use super::fixture::{Serve, TestApi, TestResponse};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
-use sqlrep_service::Answer;
-use sqlrep_service::mock::{Call, Mock, answer, entry, written};
+use sqlrep_service::Response;
+use sqlrep_service::mock::{Call, Mock, entry, response_with, written};
 
-async fn post(served: &Served, path: &str, headers: &[(&str, &str)]) -> Came {
-    served.send_with("POST", path, headers, "[\"x\"]").await
+async fn post(api: &TestApi, path: &str, headers: &[(&str, &str)]) -> TestResponse {
+    api.send_with("POST", path, headers, "[\"x\"]").await
 }
 
 fn key(name: &str) -> IdempotencyKey {
@@ -26,12 +26,12 @@ async fn a_key_and_its_index_reach_the_database() {
         ),
     ] {
         for path in ["/db/execute", "/db/request"] {
-            let served = Mock::new().serve();
-            let came = post(&served, path, &headers).await;
-            assert_eq!(came.status, 200, "{headers:?}: {}", came.body);
-            let asked = served.calls();
-            let [Call::Write(_, options)] = &asked[..] else {
-                panic!("{asked:?}");
+            let api = Mock::new().serve();
+            let response = post(&api, path, &headers).await;
+            assert_eq!(response.status, 200, "{headers:?}: {}", response.body);
+            let calls = api.calls();
+            let [Call::Write(_, options)] = &calls[..] else {
+                panic!("{calls:?}");
             };
             assert_eq!(options.key, expected);
         }
@@ -42,17 +42,17 @@ async fn a_key_and_its_index_reach_the_database() {
 /// anyway.
 #[tokio::test]
 async fn a_request_with_a_key_goes_through_the_log() {
-    let served = Mock::reading(vec![]).serve();
-    post(&served, "/db/request", &[("Idempotency-Key", "k")]).await;
-    post(&served, "/db/request", &[]).await;
-    post(&served, "/db/query", &[("Idempotency-Key", "k")]).await;
-    let asked = served.calls();
+    let api = Mock::reading(vec![]).serve();
+    post(&api, "/db/request", &[("Idempotency-Key", "k")]).await;
+    post(&api, "/db/request", &[]).await;
+    post(&api, "/db/query", &[("Idempotency-Key", "k")]).await;
+    let calls = api.calls();
     assert!(
         matches!(
-            &asked[..],
+            &calls[..],
             [Call::Write(..), Call::Read(..), Call::Read(..)]
         ),
-        "{asked:?}"
+        "{calls:?}"
     );
 }
 
@@ -60,7 +60,7 @@ async fn a_request_with_a_key_goes_through_the_log() {
 async fn invalid_key_is_rejected_without_writing() {
     let long = "x".repeat(65);
     let key = ("Idempotency-Key", "k");
-    for (headers, says) in [
+    for (headers, expected_text) in [
         (vec![("Idempotency-Key", "")], "1 to 64 printable ASCII"),
         (vec![("Idempotency-Key", &*long)], "1 to 64 printable ASCII"),
         (vec![("Idempotency-Key", "ä")], "1 to 64 printable ASCII"),
@@ -80,12 +80,16 @@ async fn invalid_key_is_rejected_without_writing() {
             "is not a log index",
         ),
     ] {
-        let served = Mock::new().serve();
-        let came = post(&served, "/db/execute", &headers).await;
-        assert_eq!(came.status, 400, "{headers:?}");
-        assert!(came.body.contains(says), "{headers:?}: {}", came.body);
-        assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
-        assert!(served.calls().is_empty());
+        let api = Mock::new().serve();
+        let response = post(&api, "/db/execute", &headers).await;
+        assert_eq!(response.status, 400, "{headers:?}");
+        assert!(
+            response.body.contains(expected_text),
+            "{headers:?}: {}",
+            response.body
+        );
+        assert_eq!(response.header("x-sqlrep-outcome"), Some("refused"));
+        assert!(api.calls().is_empty());
     }
 }
 
@@ -97,32 +101,32 @@ async fn retry_is_marked_as_replayed() {
         write,
         ..Mock::new()
     };
-    let first = Answer {
+    let first = Response {
         entry: entry(42),
         replayed: true,
-        ..answer(vec![written(7, 1)])
+        ..response_with(vec![written(7, 1)])
     };
-    let served = replayed(Ok(first)).serve();
-    let came = post(&served, "/db/execute", &[("Idempotency-Key", "k")]).await;
+    let api = replayed(Ok(first)).serve();
+    let response = post(&api, "/db/execute", &[("Idempotency-Key", "k")]).await;
     let body = r#"{"results":[{"last_insert_id":7,"rows_affected":1}],"replayed":true}"#;
-    assert_eq!(came.body, body);
-    assert_eq!(came.header("x-sqlrep-outcome"), Some("committed"));
-    assert_eq!(came.header("x-sqlrep-index"), Some("42"));
+    assert_eq!(response.body, body);
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
+    assert_eq!(response.header("x-sqlrep-index"), Some("42"));
 
     let at: EntryId = entry(42).unwrap();
-    let served = replayed(Err(WriteError::ReplyNotKept { at })).serve();
-    let came = post(&served, "/db/execute", &[("Idempotency-Key", "k")]).await;
+    let api = replayed(Err(WriteError::ReplyNotKept { at })).serve();
+    let response = post(&api, "/db/execute", &[("Idempotency-Key", "k")]).await;
     let body = r#"{"results":[],"error":"done at index 42, reply not kept","replayed":true}"#;
-    assert_eq!((came.status, &*came.body), (200, body));
-    assert_eq!(came.header("x-sqlrep-outcome"), Some("committed"));
-    assert_eq!(came.header("x-sqlrep-index"), Some("42"));
+    assert_eq!((response.status, &*response.body), (200, body));
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
+    assert_eq!(response.header("x-sqlrep-index"), Some("42"));
 }
 
 /// Rule 28: the outcome for an expired key is unknown, and a different request with the same key is
 /// definitely not executed.
 #[tokio::test]
 async fn expired_and_reused_keys_get_distinct_responses() {
-    for (error, status, outcome, says) in [
+    for (error, status, outcome, expected_text) in [
         (
             WriteError::KeyExpired,
             200,
@@ -140,9 +144,9 @@ async fn expired_and_reused_keys_get_distinct_responses() {
             write: Err(error),
             ..Mock::new()
         };
-        let came = post(&mock.serve(), "/db/execute", &[("Idempotency-Key", "k")]).await;
-        assert_eq!(came.status, status);
-        assert_eq!(came.header("x-sqlrep-outcome"), Some(outcome));
-        assert!(came.body.contains(says), "{}", came.body);
+        let response = post(&mock.serve(), "/db/execute", &[("Idempotency-Key", "k")]).await;
+        assert_eq!(response.status, status);
+        assert_eq!(response.header("x-sqlrep-outcome"), Some(outcome));
+        assert!(response.body.contains(expected_text), "{}", response.body);
     }
 }

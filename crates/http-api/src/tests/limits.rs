@@ -1,6 +1,6 @@
 //! Request bodies that are too large or have arbitrary content.
 
-use super::fixture::{Serve, Served};
+use super::fixture::{Serve, TestApi};
 use crate::Options;
 use proptest::prelude::*;
 use sqlrep_service::mock::Mock;
@@ -19,27 +19,27 @@ async fn large_bodies_are_rejected() {
         items_max: 2,
         ..Options::default()
     };
-    let served = Served::with_options(Mock::new(), options);
-    let came = served.post("/db/execute", "[\"1234567\"]").await;
+    let api = TestApi::with_options(Mock::new(), options);
+    let response = api.post("/db/execute", "[\"1234567\"]").await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (
             413,
             "the request body is longer than the limit of 10 bytes; use /db/load for files of \
              any size\n"
         )
     );
-    let came = served.post("/db/execute", "[\"123456\"]").await;
-    assert_eq!(came.status, 200);
-    let came = served.post("/db/execute", "[[\"a\",1]]").await;
-    assert_eq!(came.status, 200);
-    let came = served.post("/db/execute", "[[\"\",1,2]").await;
+    let response = api.post("/db/execute", "[\"123456\"]").await;
+    assert_eq!(response.status, 200);
+    let response = api.post("/db/execute", "[[\"a\",1]]").await;
+    assert_eq!(response.status, 200);
+    let response = api.post("/db/execute", "[[\"\",1,2]").await;
     assert_eq!(
-        came.status, 400,
+        response.status, 400,
         "a syntax error takes precedence over the item limit"
     );
-    let came = served.post("/db/execute", "[\"\",\"\",\"\"]").await;
-    assert_eq!(came.status, 413);
+    let response = api.post("/db/execute", "[\"\",\"\",\"\"]").await;
+    assert_eq!(response.status, 413);
 }
 
 proptest! {
@@ -51,8 +51,8 @@ proptest! {
         kind in prop::sample::select(vec!["", "application/json", "text/plain"]),
         body in ".{0,60}",
     ) {
-        let served = Mock::new().serve();
-        let came = runtime().block_on(served.send(method, &format!("{path}?{query}"), kind, &body));
-        prop_assert!(matches!(came.status, 200 | 301 | 400 | 404 | 405 | 500));
+        let api = Mock::new().serve();
+        let response = runtime().block_on(api.send(method, &format!("{path}?{query}"), kind, &body));
+        prop_assert!(matches!(response.status, 200 | 301 | 400 | 404 | 405 | 500));
     }
 }

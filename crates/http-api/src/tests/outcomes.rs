@@ -3,7 +3,7 @@
 use super::fixture::Serve;
 use sqlrep_core::{ClusterId, ReadError, Retry, WriteError};
 use sqlrep_service::AdminError;
-use sqlrep_service::mock::{Mock, answer, failed, written};
+use sqlrep_service::mock::{Mock, failed, response_with, written};
 use sqlrep_sql::Outcome;
 use std::time::Duration;
 
@@ -61,14 +61,14 @@ async fn write_error_reports_whether_the_outcome_is_unknown() {
             write: Err(error.clone()),
             ..Mock::new()
         };
-        let came = mock.serve().post("/db/execute", "[\"x\"]").await;
-        assert_eq!(came.status, status, "{error:?}");
+        let response = mock.serve().post("/db/execute", "[\"x\"]").await;
+        assert_eq!(response.status, status, "{error:?}");
         let ambiguous = error.retry() == Retry::Ambiguous;
-        assert_eq!(ambiguous, came.status == 200);
+        assert_eq!(ambiguous, response.status == 200);
         let outcome = if ambiguous { "unknown" } else { "refused" };
-        assert_eq!(came.header("x-sqlrep-outcome"), Some(outcome));
+        assert_eq!(response.header("x-sqlrep-outcome"), Some(outcome));
         assert_eq!(
-            came.header("retry-after").is_some(),
+            response.header("retry-after").is_some(),
             matches!(status, 429 | 503)
         );
         let body = if ambiguous {
@@ -76,8 +76,8 @@ async fn write_error_reports_whether_the_outcome_is_unknown() {
         } else {
             format!("{error}\n")
         };
-        assert_eq!(came.body, body);
-        assert_eq!(came.header("x-rqlite-served-by"), None);
+        assert_eq!(response.body, body);
+        assert_eq!(response.header("x-rqlite-served-by"), None);
     }
 }
 
@@ -107,11 +107,11 @@ async fn read_errors_are_reported_as_refused() {
             read: Err(error.clone()),
             ..Mock::new()
         };
-        let came = mock.serve().get("/db/query?q=x").await;
-        assert_eq!(came.status, status, "{error:?}");
-        assert_eq!(came.header("x-sqlrep-outcome"), Some("refused"));
+        let response = mock.serve().get("/db/query?q=x").await;
+        assert_eq!(response.status, status, "{error:?}");
+        assert_eq!(response.header("x-sqlrep-outcome"), Some("refused"));
         if error == ReadError::Stale {
-            assert_eq!(came.body, r#"{"results":[],"error":"stale read"}"#);
+            assert_eq!(response.body, r#"{"results":[],"error":"stale read"}"#);
         }
     }
 }
@@ -127,11 +127,11 @@ async fn outcome_header_reports_whether_a_write_had_an_effect() {
         (vec![], "", "committed"),
         (vec![], "?transaction", "committed"),
     ] {
-        let came = Mock::writing(outcomes)
+        let response = Mock::writing(outcomes)
             .serve()
             .post(&format!("/db/execute{parameters}"), "[\"x\"]")
             .await;
-        assert_eq!(came.header("x-sqlrep-outcome"), Some(expected));
+        assert_eq!(response.header("x-sqlrep-outcome"), Some(expected));
     }
 }
 
@@ -150,14 +150,18 @@ async fn redirect_goes_to_the_leader_with_the_query_unchanged() {
         ("DELETE", "/remove?redirect", "{\"id\":\"1\"}"),
         ("POST", "/leader?redirect", ""),
     ] {
-        let served = follower().serve();
-        let came = served.send(method, target, "", body).await;
-        assert_eq!((came.status, came.body.as_str()), (301, ""), "{target}");
+        let api = follower().serve();
+        let response = api.send(method, target, "", body).await;
         assert_eq!(
-            came.header("location"),
+            (response.status, response.body.as_str()),
+            (301, ""),
+            "{target}"
+        );
+        assert_eq!(
+            response.header("location"),
             Some(format!("http://n2:4001{target}").as_str())
         );
-        assert!(served.calls().is_empty());
+        assert!(api.calls().is_empty());
     }
     for (target, on) in [
         ("/db/query?q=x&redirect&level=none", follower()),
@@ -170,18 +174,21 @@ async fn redirect_goes_to_the_leader_with_the_query_unchanged() {
 
 #[tokio::test]
 async fn redirect_fails_without_a_usable_leader_address() {
-    let nobody = follower();
-    nobody.status_mut().leader = None;
-    let came = nobody.serve().post("/db/execute?redirect", "[\"x\"]").await;
+    let leaderless = follower();
+    leaderless.status_mut().leader = None;
+    let response = leaderless
+        .serve()
+        .post("/db/execute?redirect", "[\"x\"]")
+        .await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (503, "leader not found\n")
     );
     let silent = follower();
     silent.status_mut().leader.as_mut().unwrap().http_address = None;
-    let came = silent.serve().post("/db/execute?redirect", "[\"x\"]").await;
+    let response = silent.serve().post("/db/execute?redirect", "[\"x\"]").await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (500, "leader not found\n")
     );
     let split = follower();
@@ -216,14 +223,14 @@ async fn admin_errors_use_rqlite_messages() {
             admin: Err(error),
             ..Mock::new()
         };
-        let came = mock.serve().post("/leader", "{\"id\":\"9\"}").await;
-        assert_eq!((came.status, came.body.as_str()), (status, text));
+        let response = mock.serve().post("/leader", "{\"id\":\"9\"}").await;
+        assert_eq!((response.status, response.body.as_str()), (status, text));
     }
     let mock = Mock::new();
     mock.status_mut().leader = None;
-    let came = mock.serve().get("/leader").await;
+    let response = mock.serve().get("/leader").await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (503, "leader not found\n")
     );
 }
@@ -231,7 +238,7 @@ async fn admin_errors_use_rqlite_messages() {
 #[tokio::test]
 async fn read_response_has_no_outcome_header() {
     let mock = Mock {
-        read: Ok(answer(vec![failed("x")])),
+        read: Ok(response_with(vec![failed("x")])),
         ..Mock::new()
     };
     assert_eq!(
@@ -246,9 +253,9 @@ async fn read_response_has_no_outcome_header() {
 /// As in rqlite, each statement has one result, which is `{}` for a comment.
 #[tokio::test]
 async fn comment_gets_an_empty_result_in_its_position() {
-    let ask = async |outcomes: Vec<Outcome>, path: &str| {
+    let send = async |outcomes: Vec<Outcome>, path: &str| {
         let mock = Mock {
-            write: Ok(answer(outcomes)),
+            write: Ok(response_with(outcomes)),
             ..Mock::new()
         };
         let body = r#"["-- first", "INSERT", "", " /* and */ ; ", "INSERT", "--last"]"#;
@@ -258,13 +265,13 @@ async fn comment_gets_an_empty_result_in_its_position() {
     let [first, second] =
         [1, 2].map(|id| format!(r#"{{"last_insert_id":{id},"rows_affected":1}}"#));
     assert_eq!(
-        ask(both(), "/db/execute").await,
+        send(both(), "/db/execute").await,
         format!(r#"{{"results":[{{}},{first},{{}},{second},{{}}]}}"#)
     );
     // Statements after the error that aborted a transaction have no result.
     let ended = vec![failed("no")];
     assert_eq!(
-        ask(ended, "/db/execute?transaction").await,
+        send(ended, "/db/execute?transaction").await,
         r#"{"results":[{},{"error":"no"}]}"#
     );
 }

@@ -1,7 +1,7 @@
 //! Translation of parameters and bodies into database calls, and the order of the checks that
 //! precede those calls.
 
-use super::fixture::{Serve, Served};
+use super::fixture::{Serve, TestApi};
 use crate::Options;
 use sqlrep_core::{ClusterId, LogIndex, NodeId, ReadLevel};
 use sqlrep_service::mock::{Call, Mock};
@@ -9,15 +9,15 @@ use sqlrep_service::{QueryOptions, WriteOptions};
 use sqlrep_sql::{Request, Shape, Statement};
 use std::time::Duration;
 
-fn read(served: &Served) -> (Request, QueryOptions) {
-    match served.calls().pop() {
+fn read(api: &TestApi) -> (Request, QueryOptions) {
+    match api.calls().pop() {
         Some(Call::Read(request, options)) => (request, options),
         other => panic!("expected a read, got {other:?}"),
     }
 }
 
-fn write(served: &Served) -> (Request, WriteOptions) {
-    match served.calls().pop() {
+fn write(api: &TestApi) -> (Request, WriteOptions) {
+    match api.calls().pop() {
         Some(Call::Write(request, options)) => (request, options),
         other => panic!("expected a write, got {other:?}"),
     }
@@ -25,20 +25,20 @@ fn write(served: &Served) -> (Request, WriteOptions) {
 
 #[tokio::test]
 async fn a_write_is_one_request() {
-    let served = Mock::new().serve();
-    let came = served
+    let api = Mock::new().serve();
+    let response = api
         .post(
             "/db/execute?transaction&timeout=2s&noparse&norwrandom&norwtime&qualify_columns",
             r#"["A",["B",1]]"#,
         )
         .await;
-    assert_eq!(came.status, 200);
-    let (request, options) = write(&served);
+    assert_eq!(response.status, 200);
+    let (request, options) = write(&api);
     assert_eq!(request.statements.len(), 2);
     assert!(request.transaction && !request.qualify_columns);
     assert_eq!(request.shape, Shape::Execute);
     assert_eq!(options.wait_max, Some(Duration::from_secs(2)));
-    let came = served
+    let response = api
         .send(
             "POST",
             "/db/execute",
@@ -46,16 +46,16 @@ async fn a_write_is_one_request() {
             "INSERT 1",
         )
         .await;
-    assert_eq!(came.status, 200);
-    assert_eq!(write(&served).0, Request::execute("INSERT 1"));
-    assert_eq!(write(&served).1.wait_max, None);
+    assert_eq!(response.status, 200);
+    assert_eq!(write(&api).0, Request::execute("INSERT 1"));
+    assert_eq!(write(&api).1.wait_max, None);
 }
 
 #[tokio::test]
 async fn a_read_carries_its_level_and_bounds() {
-    let served = Mock::reading(vec![]).serve();
-    served.get("/db/query?q=SELECT+1&level=Linearizable&linearizable_timeout=3s&timeout=9s&db_timeout=50ms&qualify_columns").await;
-    let (request, options) = read(&served);
+    let api = Mock::reading(vec![]).serve();
+    api.get("/db/query?q=SELECT+1&level=Linearizable&linearizable_timeout=3s&timeout=9s&db_timeout=50ms&qualify_columns").await;
+    let (request, options) = read(&api);
     assert_eq!(request.statements, [Statement::text("SELECT 1")]);
     assert!(request.qualify_columns);
     assert_eq!(request.shape, Shape::Query);
@@ -68,19 +68,18 @@ async fn a_read_carries_its_level_and_bounds() {
         ("auto", ReadLevel::Auto),
         ("what", ReadLevel::Weak),
     ] {
-        served
-            .post(
-                &format!("/db/query?level={text}&freshness=1s&freshness_strict"),
-                "[\"x\"]",
-            )
-            .await;
-        let (_, options) = read(&served);
+        api.post(
+            &format!("/db/query?level={text}&freshness=1s&freshness_strict"),
+            "[\"x\"]",
+        )
+        .await;
+        let (_, options) = read(&api);
         assert_eq!(options.level, level);
         assert_eq!(options.bound.freshness, Some(Duration::from_secs(1)));
         assert!(options.bound.freshness_strict);
     }
-    served.get("/db/query?freshness=0").await;
-    let (request, options) = read(&served);
+    api.get("/db/query?freshness=0").await;
+    let (request, options) = read(&api);
     assert_eq!(
         (request.statements, options.bound.freshness),
         (vec![Statement::text("")], None)
@@ -91,45 +90,44 @@ async fn a_read_carries_its_level_and_bounds() {
 /// overrides the node's own.
 #[tokio::test]
 async fn min_index_is_qualified_by_its_cluster() {
-    let served = Mock::reading(vec![]).serve();
-    served.get("/db/query?q=x&level=none&min_index=7").await;
+    let api = Mock::reading(vec![]).serve();
+    api.get("/db/query?q=x&level=none&min_index=7").await;
     assert_eq!(
-        read(&served).1.bound.at_least,
+        read(&api).1.bound.at_least,
         Some((ClusterId(0xc1), LogIndex(7)))
     );
-    served
-        .get("/db/query?q=x&level=none&min_index=7&cluster=00000000000000bb")
+    api.get("/db/query?q=x&level=none&min_index=7&cluster=00000000000000bb")
         .await;
     assert_eq!(
-        read(&served).1.bound.at_least,
+        read(&api).1.bound.at_least,
         Some((ClusterId(0xbb), LogIndex(7)))
     );
 }
 
 #[tokio::test]
 async fn a_request_reads_unless_something_writes() {
-    let served = Mock::reading(vec![]).serve();
-    served.post("/db/request?level=strong", "[\"x\"]").await;
-    let (request, options) = read(&served);
+    let api = Mock::reading(vec![]).serve();
+    api.post("/db/request?level=strong", "[\"x\"]").await;
+    let (request, options) = read(&api);
     assert_eq!(
         (request.shape, options.level),
         (Shape::Request, ReadLevel::Strong)
     );
-    let served = Mock::new().serve();
-    served.post("/db/request?qualify_columns", "[\"x\"]").await;
-    assert!(write(&served).0.qualify_columns);
-    let came = served
+    let api = Mock::new().serve();
+    api.post("/db/request?qualify_columns", "[\"x\"]").await;
+    assert!(write(&api).0.qualify_columns);
+    let response = api
         .send("POST", "/db/request", "text/plain", "INSERT 1")
         .await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (400, "invalid JSON body\n")
     );
 }
 
 #[tokio::test]
 async fn checks_run_in_the_same_order_as_in_rqlite() {
-    let served = Mock::new().serve();
+    let api = Mock::new().serve();
     for (method, target, status, body) in [
         ("OPTIONS", "/nowhere?timeout=x", 200, ""),
         (
@@ -164,27 +162,27 @@ async fn checks_run_in_the_same_order_as_in_rqlite() {
         ("GET", "/db/load", 405, ""),
         ("GET", "/boot", 405, ""),
     ] {
-        let came = served.send(method, target, "", "").await;
+        let response = api.send(method, target, "", "").await;
         assert_eq!(
-            (came.status, came.body.as_str()),
+            (response.status, response.body.as_str()),
             (status, body),
             "{method} {target}"
         );
-        assert_eq!(came.header("x-rqlite-version"), Some("v10.2.7"));
+        assert_eq!(response.header("x-rqlite-version"), Some("v10.2.7"));
         assert_eq!(
-            came.header("access-control-allow-methods"),
+            response.header("access-control-allow-methods"),
             Some("OPTIONS, GET, POST")
         );
-        assert_eq!(came.header("access-control-allow-origin"), None);
+        assert_eq!(response.header("access-control-allow-origin"), None);
         if status == 400 {
             assert_eq!(
-                came.header("content-type"),
+                response.header("content-type"),
                 Some("text/plain; charset=utf-8")
             );
-            assert_eq!(came.header("x-content-type-options"), Some("nosniff"));
+            assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
         }
     }
-    assert!(served.calls().is_empty());
+    assert!(api.calls().is_empty());
 }
 
 #[tokio::test]
@@ -193,18 +191,18 @@ async fn configured_origin_is_allowed() {
         allow_origin: Some("https://a".into()),
         ..Options::default()
     };
-    let came = Served::with_options(Mock::new(), options)
+    let response = TestApi::with_options(Mock::new(), options)
         .send("OPTIONS", "/db/query", "", "")
         .await;
     assert_eq!(
-        came.header("access-control-allow-origin"),
+        response.header("access-control-allow-origin"),
         Some("https://a")
     );
 }
 
 #[tokio::test]
 async fn members_are_named_in_the_body() {
-    let served = Mock::new().serve();
+    let api = Mock::new().serve();
     let two = NodeId::new(2).unwrap();
     for (method, target, kind, body, status) in [
         ("DELETE", "/remove", "", r#"{"id":"2"}"#, 200),
@@ -223,30 +221,30 @@ async fn members_are_named_in_the_body() {
         ),
         ("POST", "/leader?wait", "", "", 200),
     ] {
-        let came = served.send(method, target, kind, body).await;
+        let response = api.send(method, target, kind, body).await;
         assert_eq!(
-            (came.status, came.body.as_str()),
+            (response.status, response.body.as_str()),
             (status, ""),
             "{target} {body}"
         );
     }
-    let asked = served.calls();
+    let calls = api.calls();
     assert!(
-        matches!(asked[..], [Call::Remove(a), Call::Remove(named), Call::StepDown(Some(b)), Call::StepDown(None), Call::StepDown(None), Call::StepDown(None)]
+        matches!(calls[..], [Call::Remove(a), Call::Remove(named), Call::StepDown(Some(b)), Call::StepDown(None), Call::StepDown(None), Call::StepDown(None)]
             if a == two && b == two && Some(named) == NodeId::called("nobody"))
     );
-    let came = served.post("/leader", r#"{"id":""}"#).await;
-    assert_eq!(came.status, 500);
+    let response = api.post("/leader", r#"{"id":""}"#).await;
+    assert_eq!(response.status, 500);
 }
 
 #[tokio::test]
 async fn timeout_parameter_limits_the_wait_for_members() {
-    let served = Mock::new().serve();
-    served.get("/nodes?timeout=5s&retries=2").await;
-    served.get("/nodes").await;
-    served.get("/readyz?sync").await;
-    let asked = served.calls();
+    let api = Mock::new().serve();
+    api.get("/nodes?timeout=5s&retries=2").await;
+    api.get("/nodes").await;
+    api.get("/readyz?sync").await;
+    let calls = api.calls();
     assert!(
-        matches!(asked[..], [Call::Nodes(a), Call::Nodes(b), Call::Health(true)] if a.as_secs() == 5 && b.as_secs() == 30)
+        matches!(calls[..], [Call::Nodes(a), Call::Nodes(b), Call::Health(true)] if a.as_secs() == 5 && b.as_secs() == 30)
     );
 }

@@ -1,6 +1,6 @@
 //! Sessions over HTTP: paths, bodies, status codes.
 
-use super::fixture::{Came, Serve, Served};
+use super::fixture::{Serve, TestApi, TestResponse};
 use sqlrep_core::{LogIndex, ReadError, ReadLevel, WriteError};
 use sqlrep_service::mock::{Call, Mock, failed, rows, session, written};
 use sqlrep_service::{End, SessionError};
@@ -11,32 +11,29 @@ fn path(what: &str) -> String {
     format!("/v1/sessions/{}{what}", session().token())
 }
 
-async fn delete(served: &Served, target: &str) -> Came {
-    served.send("DELETE", target, "", "").await
+async fn delete(api: &TestApi, target: &str) -> TestResponse {
+    api.send("DELETE", target, "", "").await
 }
 
 #[tokio::test]
 async fn session_is_opened_with_the_options_in_the_body() {
-    let served = Mock::new().serve();
-    let came = served.post("/v1/sessions", "").await;
+    let api = Mock::new().serve();
+    let response = api.post("/v1/sessions", "").await;
     let token = "2-000000000000000000000000000000ab";
-    assert_eq!(came.status, 201);
-    assert_eq!(came.body, format!("{{\"session\":\"{token}\"}}"));
+    assert_eq!(response.status, 201);
+    assert_eq!(response.body, format!("{{\"session\":\"{token}\"}}"));
     let body = r#"{"begin":"immediate","level":"none","idle_ms":1,"total_ms":3600000}"#;
-    assert_eq!(
-        served.post("/v1/sessions?min_index=4", body).await.status,
-        201
-    );
+    assert_eq!(api.post("/v1/sessions?min_index=4", body).await.status, 201);
     let body = r#"{"private":true}"#;
-    assert_eq!(served.post("/v1/sessions", body).await.status, 201);
-    let asked = served.calls();
+    assert_eq!(api.post("/v1/sessions", body).await.status, 201);
+    let calls = api.calls();
     let [
         Call::Open(plain),
         Call::Open(full),
         Call::OpenPrivate(private),
-    ] = &asked[..]
+    ] = &calls[..]
     else {
-        panic!("{asked:?}");
+        panic!("{calls:?}");
     };
     assert_eq!(
         (plain.begin, plain.level),
@@ -59,8 +56,8 @@ async fn session_is_opened_with_the_options_in_the_body() {
 
 #[tokio::test]
 async fn invalid_options_are_rejected_with_the_valid_values() {
-    let served = Mock::new().serve();
-    for (body, says) in [
+    let api = Mock::new().serve();
+    for (body, expected_text) in [
         ("{", "invalid JSON body"),
         ("[]", "must be an object"),
         (r#"{"begin":"exclusive"}"#, "deferred"),
@@ -75,11 +72,15 @@ async fn invalid_options_are_rejected_with_the_valid_values() {
             "valid fields are begin, level, idle_ms, total_ms",
         ),
     ] {
-        let came = served.post("/v1/sessions", body).await;
-        assert_eq!(came.status, 400, "{body}");
-        assert!(came.body.contains(says), "{body}: {}", came.body);
+        let response = api.post("/v1/sessions", body).await;
+        assert_eq!(response.status, 400, "{body}");
+        assert!(
+            response.body.contains(expected_text),
+            "{body}: {}",
+            response.body
+        );
     }
-    assert!(served.calls().is_empty());
+    assert!(api.calls().is_empty());
 }
 
 #[tokio::test]
@@ -89,60 +90,58 @@ async fn session_statements_use_the_format_of_db_request() {
         rows(&["a:integer"], vec![vec![Value::Integer(1)]]),
         failed("no such table: u"),
     ];
-    let served = Mock {
+    let api = Mock {
         session: Ok(Reply { outcomes }),
         ..Mock::new()
     }
     .serve();
     let body = r#"[["INSERT INTO t VALUES (?)", 1], "SELECT a FROM t", "SELECT * FROM u"]"#;
-    let came = served
-        .post(&path("/statements?qualify_columns"), body)
-        .await;
-    assert_eq!(came.status, 200);
+    let response = api.post(&path("/statements?qualify_columns"), body).await;
+    assert_eq!(response.status, 200);
     assert_eq!(
-        came.body,
+        response.body,
         "{\"results\":[{\"last_insert_id\":3,\"rows_affected\":1},\
          {\"columns\":[\"a\"],\"types\":[\"integer\"],\"values\":[[1]]},\
          {\"error\":\"no such table: u\"}]}"
     );
-    let asked = served.calls();
-    let [Call::Run(of, request)] = &asked[..] else {
-        panic!("{asked:?}");
+    let calls = api.calls();
+    let [Call::Run(of, request)] = &calls[..] else {
+        panic!("{calls:?}");
     };
     assert_eq!((*of, request.shape), (session(), Shape::Request));
     assert!(request.qualify_columns && request.statements.len() == 3);
-    let came = served.post(&path("/statements?transaction"), body).await;
-    assert_eq!(came.status, 400);
-    assert!(came.body.contains("SAVEPOINT"), "{}", came.body);
-    assert_eq!(served.post(&path("/statements"), "[]").await.status, 400);
+    let response = api.post(&path("/statements?transaction"), body).await;
+    assert_eq!(response.status, 400);
+    assert!(response.body.contains("SAVEPOINT"), "{}", response.body);
+    assert_eq!(api.post(&path("/statements"), "[]").await.status, 400);
 }
 
 #[tokio::test]
 async fn a_transaction_ends_by_commit_rollback_or_delete() {
-    let served = Mock::new().serve();
-    let came = served.post(&path("/commit"), "").await;
+    let api = Mock::new().serve();
+    let response = api.post(&path("/commit"), "").await;
     assert_eq!(
-        (came.status, came.body.as_str()),
+        (response.status, response.body.as_str()),
         (200, "{\"raft_index\":9}")
     );
-    assert_eq!(came.header("x-sqlrep-index"), Some("9"));
-    assert_eq!(came.header("x-sqlrep-outcome"), Some("committed"));
-    let came = served.post(&path("/rollback"), "").await;
-    assert_eq!((came.status, came.body.as_str()), (200, "{}"));
-    let came = delete(&served, &path("")).await;
-    assert_eq!((came.status, came.body.as_str()), (204, ""));
-    let asked = served.calls();
+    assert_eq!(response.header("x-sqlrep-index"), Some("9"));
+    assert_eq!(response.header("x-sqlrep-outcome"), Some("committed"));
+    let response = api.post(&path("/rollback"), "").await;
+    assert_eq!((response.status, response.body.as_str()), (200, "{}"));
+    let response = delete(&api, &path("")).await;
+    assert_eq!((response.status, response.body.as_str()), (204, ""));
+    let calls = api.calls();
     let expected = [
-        matches!(asked[0], Call::Commit(of) if of == session()),
-        matches!(asked[1], Call::Rollback(of) if of == session()),
-        matches!(asked[2], Call::Rollback(_)),
+        matches!(calls[0], Call::Commit(of) if of == session()),
+        matches!(calls[1], Call::Rollback(of) if of == session()),
+        matches!(calls[2], Call::Rollback(_)),
     ];
     assert_eq!(expected, [true; 3]);
 }
 
 #[tokio::test]
 async fn other_paths_and_methods_are_rejected() {
-    let served = Mock::new().serve();
+    let api = Mock::new().serve();
     let token = session().token();
     for (method, target, status) in [
         ("GET", "/v1/sessions".to_owned(), 405),
@@ -154,10 +153,10 @@ async fn other_paths_and_methods_are_rejected() {
         ("POST", "/v1/sessions/2-ab/commit".to_owned(), 404),
         ("DELETE", format!("/v1/sessions/0{token}"), 404),
     ] {
-        let came = served.send(method, &target, "", "").await;
-        assert_eq!(came.status, status, "{method} {target}");
+        let response = api.send(method, &target, "", "").await;
+        assert_eq!(response.status, status, "{method} {target}");
     }
-    assert!(served.calls().is_empty());
+    assert!(api.calls().is_empty());
 }
 
 fn errors() -> Vec<(SessionError, u16, &'static str)> {
@@ -208,22 +207,30 @@ fn errors() -> Vec<(SessionError, u16, &'static str)> {
 #[tokio::test]
 async fn every_error_has_its_status() {
     for (error, status, outcome) in errors() {
-        let served = Mock {
+        let api = Mock {
             session: Err(error.clone()),
             ..Mock::new()
         }
         .serve();
         let all = [
-            served.post("/v1/sessions", "").await,
-            served.post(&path("/statements"), "[\"x\"]").await,
-            served.post(&path("/commit"), "").await,
-            served.post(&path("/rollback"), "").await,
-            delete(&served, &path("")).await,
+            api.post("/v1/sessions", "").await,
+            api.post(&path("/statements"), "[\"x\"]").await,
+            api.post(&path("/commit"), "").await,
+            api.post(&path("/rollback"), "").await,
+            delete(&api, &path("")).await,
         ];
-        for came in all {
-            assert_eq!(came.status, status, "{error:?}");
-            assert_eq!(came.header("x-sqlrep-outcome"), Some(outcome), "{error:?}");
-            assert!(came.body.contains(&error.to_string()), "{}", came.body);
+        for response in all {
+            assert_eq!(response.status, status, "{error:?}");
+            assert_eq!(
+                response.header("x-sqlrep-outcome"),
+                Some(outcome),
+                "{error:?}"
+            );
+            assert!(
+                response.body.contains(&error.to_string()),
+                "{}",
+                response.body
+            );
         }
     }
     let idle = SessionError::Ended(End::Idle).to_string();
@@ -248,10 +255,10 @@ async fn a_statement_that_may_have_kept_changes_is_not_reported_as_failed() {
             session: Ok(Reply { outcomes }),
             ..Mock::reading(vec![schema])
         };
-        let came = mock
+        let response = mock
             .serve()
             .post(&path("/statements"), &format!("[\"{sql}\"]"))
             .await;
-        assert_eq!(came.header("x-sqlrep-outcome"), outcome, "{sql}");
+        assert_eq!(response.header("x-sqlrep-outcome"), outcome, "{sql}");
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of a real server on a loopback socket, with hand-written HTTP requests.
 
-use super::fixture::api;
+use super::fixture::build_api;
 use crate::{Options, Server};
 use sqlrep_service::mock::{Mock, rows, text, written};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ async fn start(mock: Mock) -> (Arc<Mock>, Server) {
 
 async fn start_with(mock: Mock, options: Options) -> (Arc<Mock>, Server) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (mock, api) = api(mock, options);
+    let (mock, api) = build_api(mock, options);
     (mock, Server::start(listener, api))
 }
 
@@ -49,11 +49,11 @@ impl Client {
     }
 
     /// Reads the next response and returns its status line and body.
-    async fn answer(&mut self) -> (String, String) {
+    async fn receive(&mut self) -> (String, String) {
         let found = timeout(DEADLINE, async {
             loop {
                 let text = String::from_utf8_lossy(&self.1).into_owned();
-                if let Some(found) = whole(&text) {
+                if let Some(found) = parse_response(&text) {
                     self.1.drain(..found.2);
                     return (found.0, found.1);
                 }
@@ -77,7 +77,7 @@ impl Client {
     }
 }
 
-fn whole(text: &str) -> Option<(String, String, usize)> {
+fn parse_response(text: &str) -> Option<(String, String, usize)> {
     let (head, _) = text.split_once("\r\n\r\n")?;
     let length = head.lines().find_map(|line| {
         line.to_ascii_lowercase()
@@ -101,14 +101,14 @@ async fn a_connection_serves_many_requests() {
     for _ in 0..3 {
         client.execute("[\"x\"]").await;
         assert_eq!(
-            client.answer().await,
+            client.receive().await,
             ("HTTP/1.1 200 OK".to_owned(), INSERTED.to_owned())
         );
     }
     client.execute("[\"x\"]").await;
     client.execute("[]").await;
-    assert_eq!(client.answer().await.1, INSERTED);
-    assert_eq!(client.answer().await.1, "no statements\n");
+    assert_eq!(client.receive().await.1, INSERTED);
+    assert_eq!(client.receive().await.1, "no statements\n");
     server.stop(Duration::ZERO).await;
     assert!(client.closed().await);
 }
@@ -119,9 +119,9 @@ async fn chunked_body_is_accepted() {
     let mut client = Client::to(&server).await;
     client.send("POST /db/execute HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\n[\"a\r\n").await;
     client.send("4\r\nbc\"]\r\n0\r\n\r\n").await;
-    assert_eq!(client.answer().await.1, INSERTED);
-    let asked = format!("{:?}", mock.calls.lock().unwrap());
-    assert!(asked.contains("\"abc\""), "{asked}");
+    assert_eq!(client.receive().await.1, INSERTED);
+    let calls = format!("{:?}", mock.calls.lock().unwrap());
+    assert!(calls.contains("\"abc\""), "{calls}");
 }
 
 #[tokio::test]
@@ -147,9 +147,9 @@ async fn slow_and_large_requests_are_aborted() {
     let chunk = "x".repeat(101);
     chunks.send(&format!("POST /db/execute HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n65\r\n{chunk}\r\n")).await;
     let mut idle = Client::to(&server).await;
-    assert_eq!(body.answer().await.0, "HTTP/1.1 408 Request Timeout");
-    assert_eq!(large.answer().await.0, "HTTP/1.1 413 Payload Too Large");
-    assert_eq!(chunks.answer().await.0, "HTTP/1.1 413 Payload Too Large");
+    assert_eq!(body.receive().await.0, "HTTP/1.1 408 Request Timeout");
+    assert_eq!(large.receive().await.0, "HTTP/1.1 413 Payload Too Large");
+    assert_eq!(chunks.receive().await.0, "HTTP/1.1 413 Payload Too Large");
     head.closed().await;
     assert!(idle.closed().await);
     assert!(mock.calls.lock().unwrap().is_empty());
@@ -165,10 +165,10 @@ async fn connections_above_the_limit_are_rejected() {
     let (_, server) = start_with(mock, options).await;
     let mut first = Client::to(&server).await;
     first.execute("[\"x\"]").await;
-    assert_eq!(first.answer().await.1, INSERTED);
+    assert_eq!(first.receive().await.1, INSERTED);
     let mut second = Client::to(&server).await;
     assert_eq!(
-        second.answer().await,
+        second.receive().await,
         (
             "HTTP/1.1 503 Service Unavailable".to_owned(),
             "too many connections\n".to_owned()
@@ -176,7 +176,7 @@ async fn connections_above_the_limit_are_rejected() {
     );
     assert!(second.closed().await);
     first.execute("[\"x\"]").await;
-    assert_eq!(first.answer().await.1, INSERTED);
+    assert_eq!(first.receive().await.1, INSERTED);
 }
 
 #[tokio::test]
@@ -189,15 +189,15 @@ async fn malformed_requests_do_not_affect_other_clients() {
     }
     let mut client = Client::to(&server).await;
     client.send("GET /a\u{1}b HTTP/1.1\r\n\r\n").await;
-    assert_eq!(client.answer().await.0, "HTTP/1.1 400 Bad Request");
+    assert_eq!(client.receive().await.0, "HTTP/1.1 400 Bad Request");
     let mut other = Client::to(&server).await;
     other.execute("[\"x\"]").await;
-    assert_eq!(other.answer().await.1, INSERTED);
+    assert_eq!(other.receive().await.1, INSERTED);
 }
 
 /// Returns whether a new connection is served. A connection above the limit may be reset before it
 /// reads its 503.
-async fn answers(server: &Server) -> bool {
+async fn is_served(server: &Server) -> bool {
     let mut stream = TcpStream::connect(server.local_addr()).await.unwrap();
     let sent = stream
         .write_all(b"GET /readyz HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -216,11 +216,12 @@ async fn client_that_does_not_read_is_disconnected() {
         ..Options::default()
     };
     let (mock, server) = start_with(mock, options).await;
-    let mut deaf = Client::to(&server).await;
-    deaf.send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
+    let mut stalled = Client::to(&server).await;
+    stalled
+        .send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
-    until_asked(&mock).await;
-    let free = async { while !answers(&server).await {} };
+    wait_for_call(&mock).await;
+    let free = async { while !is_served(&server).await {} };
     timeout(DEADLINE, free)
         .await
         .expect("timed out waiting for the connection slot to be freed");
@@ -234,17 +235,17 @@ async fn disconnect_cancels_the_request() {
     let (mock, server) = start(mock).await;
     let mut stays = Client::to(&server).await;
     stays.execute("[\"x\"]").await;
-    until_inside(&mock, 1).await;
+    wait_for_in_flight(&mock, 1).await;
     let mut gone = Client::to(&server).await;
     gone.execute("[\"x\"]").await;
-    until_inside(&mock, 2).await;
+    wait_for_in_flight(&mock, 2).await;
     drop(gone);
-    until_inside(&mock, 1).await;
+    wait_for_in_flight(&mock, 1).await;
     mock.gate.as_ref().unwrap().add_permits(1);
-    assert_eq!(stays.answer().await.1, INSERTED);
+    assert_eq!(stays.receive().await.1, INSERTED);
 }
 
-async fn until_inside(mock: &Mock, calls: usize) {
+async fn wait_for_in_flight(mock: &Mock, calls: usize) {
     let inside = async {
         while mock.in_flight.load(Ordering::Acquire) != calls {
             tokio::task::yield_now().await;
@@ -270,23 +271,23 @@ async fn total_size_of_request_bodies_is_limited() {
     let large = format!("[\"{}\"]", "x".repeat(60));
     let mut first = Client::to(&server).await;
     first.execute(&large).await;
-    until_inside(&mock, 1).await;
+    wait_for_in_flight(&mock, 1).await;
     let mut slow = Client::to(&server).await;
     slow.send("POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Length: 90\r\n\r\n[")
         .await;
-    let mut refused = Client::to(&server).await;
-    refused.execute(&large).await;
-    let (status, body) = refused.answer().await;
+    let mut rejected = Client::to(&server).await;
+    rejected.execute(&large).await;
+    let (status, body) = rejected.receive().await;
     assert_eq!(status, "HTTP/1.1 429 Too Many Requests");
     assert!(body.contains("too many bytes of requests"), "{body}");
     let mut small = Client::to(&server).await;
     small.execute("[\"x\"]").await;
     gate.add_permits(100);
-    assert_eq!(small.answer().await.1, INSERTED);
-    assert_eq!(first.answer().await.1, INSERTED);
+    assert_eq!(small.receive().await.1, INSERTED);
+    assert_eq!(first.receive().await.1, INSERTED);
     let mut again = Client::to(&server).await;
     again.execute(&large).await;
-    assert_eq!(again.answer().await.1, INSERTED);
+    assert_eq!(again.receive().await.1, INSERTED);
 }
 
 /// When unread responses exhaust the budget, a query is rejected and a write is reported as having
@@ -295,22 +296,23 @@ async fn total_size_of_request_bodies_is_limited() {
 async fn total_size_of_large_responses_is_limited() {
     let large = || rows(&["a:text"], vec![vec![text(&"x".repeat(32 << 20))]]);
     let mut mock = Mock::reading(vec![large()]);
-    mock.write = Ok(sqlrep_service::mock::answer(vec![large()]));
+    mock.write = Ok(sqlrep_service::mock::response_with(vec![large()]));
     let options = Options {
         answers_bytes_max: 40 << 20,
         ..Options::default()
     };
     let (mock, server) = start_with(mock, options).await;
-    let mut deaf = Client::to(&server).await;
-    deaf.send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
+    let mut stalled = Client::to(&server).await;
+    stalled
+        .send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
         .await;
-    until_asked(&mock).await;
+    wait_for_call(&mock).await;
     let mut other = Client::to(&server).await;
     let (status, body) = loop {
         // Retry until the first client's response has been rendered and holds the budget.
         let query = "GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n";
         other.send(query).await;
-        let (status, body) = other.answer().await;
+        let (status, body) = other.receive().await;
         if !status.contains("200") {
             break (status, body);
         }
@@ -318,21 +320,21 @@ async fn total_size_of_large_responses_is_limited() {
     assert_eq!(status, "HTTP/1.1 429 Too Many Requests");
     assert!(body.contains("response memory limit reached"), "{body}");
     other.execute("[\"x\"]").await;
-    let (status, body) = other.answer().await;
+    let (status, body) = other.receive().await;
     assert_eq!(status, "HTTP/1.1 200 OK");
     assert!(body.contains("the request was executed, but"), "{body}");
-    drop(deaf);
-    let served = async {
+    drop(stalled);
+    let api = async {
         loop {
             other
                 .send("GET /db/query?q=x HTTP/1.1\r\nHost: a\r\n\r\n")
                 .await;
-            if other.answer().await.0.contains("200") {
+            if other.receive().await.0.contains("200") {
                 return;
             }
         }
     };
-    timeout(DEADLINE, served)
+    timeout(DEADLINE, api)
         .await
         .expect("timed out waiting for the response budget to be released");
 }
@@ -345,17 +347,17 @@ async fn oversized_headers_are_rejected() {
     client
         .send(&format!("GET /status HTTP/1.1\r\nX-Filler: {filler}"))
         .await;
-    let (status, _) = client.answer().await;
+    let (status, _) = client.receive().await;
     assert_eq!(status, "HTTP/1.1 431 Request Header Fields Too Large");
 }
 
-async fn until_asked(mock: &Mock) {
-    let asked = async {
+async fn wait_for_call(mock: &Mock) {
+    let calls = async {
         while mock.calls.lock().unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, asked)
+    timeout(DEADLINE, calls)
         .await
         .expect("timed out waiting for a database call");
 }
@@ -368,15 +370,15 @@ async fn shutdown_lets_requests_finish() {
     let (mock, server) = start(mock).await;
     let mut client = Client::to(&server).await;
     client.execute("[\"x\"]").await;
-    until_asked(&mock).await;
+    wait_for_call(&mock).await;
     let address = server.local_addr();
     let stopping = tokio::spawn(server.stop(DEADLINE));
-    let refused = async { while TcpStream::connect(address).await.is_ok() {} };
-    timeout(DEADLINE, refused)
+    let rejected = async { while TcpStream::connect(address).await.is_ok() {} };
+    timeout(DEADLINE, rejected)
         .await
         .expect("timed out waiting for the listener to close");
     gate.add_permits(1);
-    assert_eq!(client.answer().await.1, INSERTED);
+    assert_eq!(client.receive().await.1, INSERTED);
     assert!(client.closed().await);
     timeout(DEADLINE, stopping).await.unwrap().unwrap();
 }
@@ -388,7 +390,7 @@ async fn shutdown_aborts_requests_after_the_drain_timeout() {
     let (mock, server) = start(mock).await;
     let mut client = Client::to(&server).await;
     client.execute("[\"x\"]").await;
-    until_asked(&mock).await;
+    wait_for_call(&mock).await;
     timeout(DEADLINE, server.stop(Duration::from_millis(10)))
         .await
         .unwrap();

@@ -1,8 +1,8 @@
 //! Byte-exact response bodies, most of them based on rqlite's own tests.
 
 use super::fixture::Serve;
-use sqlrep_service::Answer;
-use sqlrep_service::mock::{Call, Mock, answer, entry, failed, node, rows, text, written};
+use sqlrep_service::Response;
+use sqlrep_service::mock::{Call, Mock, entry, failed, node, response_with, rows, text, written};
 use sqlrep_sql::{Outcome, Value};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn fiona() -> Outcome {
     )
 }
 
-fn nobody() -> Outcome {
+fn no_rows() -> Outcome {
     rows(&["id:integer", "name:text"], vec![])
 }
 
@@ -78,13 +78,13 @@ async fn write_responses_match_rqlite() {
             "{\n    \"results\": [\n        {\n            \"last_insert_id\": 1,\n            \"rows_affected\": 1\n        }\n    ]\n}",
         ),
     ] {
-        let came = Mock::writing(outcomes)
+        let response = Mock::writing(outcomes)
             .serve()
             .post(&format!("/db/execute{parameters}"), "[\"x\"]")
             .await;
-        assert_eq!((came.status, came.body.as_str()), (200, body));
+        assert_eq!((response.status, response.body.as_str()), (200, body));
         assert_eq!(
-            came.header("content-type"),
+            response.header("content-type"),
             Some("application/json; charset=utf-8")
         );
     }
@@ -99,7 +99,7 @@ async fn read_responses_match_rqlite() {
             r#"{"results":[{"columns":["id","name"],"types":["integer","text"],"values":[[1,"fiona"]]}]}"#,
         ),
         (
-            vec![nobody()],
+            vec![no_rows()],
             "",
             r#"{"results":[{"columns":["id","name"],"types":["integer","text"]}]}"#,
         ),
@@ -109,7 +109,7 @@ async fn read_responses_match_rqlite() {
             r#"{"results":[{"types":{"id":"integer","name":"text"},"rows":[{"id":1,"name":"fiona"}]}]}"#,
         ),
         (
-            vec![nobody()],
+            vec![no_rows()],
             "&associative",
             r#"{"results":[{"types":{"id":"integer","name":"text"},"rows":[]}]}"#,
         ),
@@ -133,12 +133,12 @@ async fn read_responses_match_rqlite() {
             r#"{"results":[{"types":{"a":"int","b":"text"},"rows":[{"a":null,"b":"last"}]}]}"#,
         ),
     ] {
-        let came = Mock::reading(outcomes)
+        let response = Mock::reading(outcomes)
             .serve()
             .get(&format!("/db/query?q=x{parameters}"))
             .await;
-        assert_eq!((came.status, came.body.as_str()), (200, body));
-        assert_eq!(came.header("x-sqlrep-outcome"), None);
+        assert_eq!((response.status, response.body.as_str()), (200, body));
+        assert_eq!(response.header("x-sqlrep-outcome"), None);
     }
 }
 
@@ -218,17 +218,18 @@ async fn values_are_rendered_by_storage_class_and_declared_type() {
     ] {
         let column = format!("c:{declared}");
         let outcomes = vec![rows(&[&column], vec![vec![value]])];
-        let came = Mock::reading(outcomes).serve().get("/db/query?q=x").await;
+        let response = Mock::reading(outcomes).serve().get("/db/query?q=x").await;
         let expected = format!(r#"{{"results":[{{"columns":["c"],"types":[{shown}]]}}]}}"#);
-        assert_eq!(came.body, expected);
+        assert_eq!(response.body, expected);
     }
     let both = vec![rows(&["c:blob"], vec![vec![text("fiona")], vec![blob()]])];
-    let came = Mock::reading(both)
+    let response = Mock::reading(both)
         .serve()
         .get("/db/query?q=x&blob_array")
         .await;
     assert!(
-        came.body
+        response
+            .body
             .contains(r#""values":[["fiona"],[[222,173,190,239]]]"#)
     );
 }
@@ -236,35 +237,37 @@ async fn values_are_rendered_by_storage_class_and_declared_type() {
 #[tokio::test]
 async fn timings_index_and_serving_node_are_reported() {
     let mock = Mock {
-        write: Ok(Answer {
+        write: Ok(Response {
             entry: entry(42),
             served_by: Some("n2:4002".into()),
-            ..answer(vec![written(1, 1), fiona()])
+            ..response_with(vec![written(1, 1), fiona()])
         }),
         ..Mock::new()
     };
-    let served = mock.serve();
-    let came = served.post("/db/execute?raft_index", "[\"x\"]").await;
+    let api = mock.serve();
+    let response = api.post("/db/execute?raft_index", "[\"x\"]").await;
     assert!(
-        came.body.ends_with(r#"],"raft_index":42}"#),
+        response.body.ends_with(r#"],"raft_index":42}"#),
         "{}",
-        came.body
+        response.body
     );
-    assert_eq!(came.header("x-rqlite-served-by"), Some("n2:4002"));
-    assert_eq!(came.header("x-sqlrep-index"), Some("42"));
-    let came = served.post("/db/execute?timings", "[\"x\"]").await;
+    assert_eq!(response.header("x-rqlite-served-by"), Some("n2:4002"));
+    assert_eq!(response.header("x-sqlrep-index"), Some("42"));
+    let response = api.post("/db/execute?timings", "[\"x\"]").await;
     assert!(
-        came.body.contains(r#""rows_affected":1,"time":0.003},"#),
+        response
+            .body
+            .contains(r#""rows_affected":1,"time":0.003},"#),
         "{}",
-        came.body
+        response.body
     );
     assert!(
-        came.body.contains(r#"]],"time":0.002}],"time":"#),
+        response.body.contains(r#"]],"time":0.002}],"time":"#),
         "{}",
-        came.body
+        response.body
     );
-    let came = Mock::reading(vec![]).serve().get("/db/query").await;
-    assert_eq!(came.header("x-rqlite-served-by"), Some("n1:4001"));
+    let response = Mock::reading(vec![]).serve().get("/db/query").await;
+    assert_eq!(response.header("x-rqlite-served-by"), Some("n1:4001"));
 }
 
 #[tokio::test]
@@ -273,21 +276,20 @@ async fn qualified_columns_carry_their_table() {
         unreachable!()
     };
     found.tables = Some(vec![Some("foo".into()), None]);
-    let served = Mock::reading(vec![Outcome::Rows(found)]).serve();
-    let came = served.get("/db/query?q=x&qualify_columns").await;
+    let api = Mock::reading(vec![Outcome::Rows(found)]).serve();
+    let response = api.get("/db/query?q=x&qualify_columns").await;
     assert!(
-        came.body.contains(r#""columns":["foo.id","name"]"#),
+        response.body.contains(r#""columns":["foo.id","name"]"#),
         "{}",
-        came.body
+        response.body
     );
-    let came = served
-        .get("/db/query?q=x&qualify_columns&associative")
-        .await;
+    let response = api.get("/db/query?q=x&qualify_columns&associative").await;
     assert!(
-        came.body
+        response
+            .body
             .contains(r#""rows":[{"foo.id":1,"name":"fiona"}]"#),
         "{}",
-        came.body
+        response.body
     );
 }
 
@@ -300,17 +302,17 @@ async fn nodes_are_listed_in_both_formats() {
     let mut learner = node(10, false);
     learner.voter = false;
     mock.status_mut().members = vec![gone, learner, node(1, true)];
-    let served = mock.serve();
+    let api = mock.serve();
     let one = r#"{"id":"1","api_addr":"http://n1:4001","addr":"n1:4002","version":"v10.2.7","voter":true,"reachable":true,"leader":true,"time":0.0015,"time_s":"1.5ms"}"#;
     let three = r#"{"id":"3","addr":"n3:4002","version":"","voter":true,"reachable":false,"leader":false,"error":"connection refused"}"#;
-    let came = served.get("/nodes").await;
-    assert_eq!(came.body, format!(r#"{{"1":{one},"3":{three}}}"#));
-    let came = served.get("/nodes?ver=2").await;
-    assert_eq!(came.body, format!(r#"{{"nodes":[{one},{three}]}}"#));
-    let came = served.get("/nodes?ver=2&nonvoters").await;
-    assert!(came.body.contains(r#""id":"10""#));
-    let came = served.get("/leader").await;
-    assert_eq!(came.body, one);
+    let response = api.get("/nodes").await;
+    assert_eq!(response.body, format!(r#"{{"1":{one},"3":{three}}}"#));
+    let response = api.get("/nodes?ver=2").await;
+    assert_eq!(response.body, format!(r#"{{"nodes":[{one},{three}]}}"#));
+    let response = api.get("/nodes?ver=2&nonvoters").await;
+    assert!(response.body.contains(r#""id":"10""#));
+    let response = api.get("/leader").await;
+    assert_eq!(response.body, one);
 }
 
 #[tokio::test]
@@ -320,7 +322,7 @@ async fn readyz_reports_each_check() {
         health(&mut mock.health);
         mock.serve()
     };
-    for (served, status, body) in [
+    for (api, status, body) in [
         (
             lines(|_| {}),
             200,
@@ -357,19 +359,25 @@ async fn readyz_reports_each_check() {
             "[+]node ok\n[+]leader ok\n[+]store ok\n[+]db not ok: (x)",
         ),
     ] {
-        let came = served.get("/readyz").await;
-        assert_eq!((came.status, came.body.as_str()), (status, body));
+        let response = api.get("/readyz").await;
+        assert_eq!((response.status, response.body.as_str()), (status, body));
     }
-    let came = lines(|h| h.leader = false).get("/readyz?noleader").await;
-    assert_eq!((came.status, came.body.as_str()), (200, "[+]node ok"));
-    assert_eq!(came.header("x-sqlrep-index"), Some("11"));
-    assert_eq!(came.header("x-sqlrep-cluster"), Some("00000000000000c1"));
+    let response = lines(|h| h.leader = false).get("/readyz?noleader").await;
+    assert_eq!(
+        (response.status, response.body.as_str()),
+        (200, "[+]node ok")
+    );
+    assert_eq!(response.header("x-sqlrep-index"), Some("11"));
+    assert_eq!(
+        response.header("x-sqlrep-cluster"),
+        Some("00000000000000c1")
+    );
 }
 
 #[tokio::test]
 async fn status_has_the_fields_that_clients_read() {
-    let served = Mock::new().serve();
-    let whole: serde_json::Value = serde_json::from_str(&served.get("/status").await.body).unwrap();
+    let api = Mock::new().serve();
+    let whole: serde_json::Value = serde_json::from_str(&api.get("/status").await.body).unwrap();
     assert_eq!(whole["store"]["leader"]["node_id"], "1");
     assert_eq!(whole["store"]["leader"]["addr"], "n1:4002");
     assert_eq!(whole["store"]["raft"]["state"], "Leader");
@@ -410,31 +418,28 @@ async fn status_has_the_fields_that_clients_read() {
     assert_eq!(whole["node"]["uptime"], "1m1.5s");
     assert_eq!(whole["http"]["bind_addr"], "127.0.0.1:4001");
     assert_eq!(
-        served.get("/status?key=store.leader.node_id").await.body,
+        api.get("/status?key=store.leader.node_id").await.body,
         "\"1\""
     );
-    assert_eq!(
-        served.get("/status?key=store.nothing.here").await.body,
-        "{}"
-    );
+    assert_eq!(api.get("/status?key=store.nothing.here").await.body, "{}");
 
     let mock = Mock::new();
     mock.set_leader(None);
     mock.status_mut().last_contact = Some(Duration::from_millis(12));
-    let served = mock.serve();
+    let api = mock.serve();
     assert_eq!(
-        served.get("/status?key=store.leader").await.body,
+        api.get("/status?key=store.leader").await.body,
         r#"{"node_id":"","addr":""}"#
     );
     assert_eq!(
-        served.get("/status?key=store.raft.last_contact").await.body,
+        api.get("/status?key=store.raft.last_contact").await.body,
         "\"12ms\""
     );
 }
 
 #[tokio::test]
 async fn metrics_are_prometheus_text() {
-    let came = Mock::new().serve().get("/metrics").await;
+    let response = Mock::new().serve().get("/metrics").await;
     for line in [
         "sqlrep_raft_state{state=\"leader\"} 1\n",
         "sqlrep_raft_state{state=\"follower\"} 0\n",
@@ -446,25 +451,25 @@ async fn metrics_are_prometheus_text() {
          sqlrep_sync_seconds_bucket{le=\"10\"} 4\nsqlrep_sync_seconds_bucket{le=\"+Inf\"} 5\n\
          sqlrep_sync_seconds_sum 12.5\nsqlrep_sync_seconds_count 5\n",
     ] {
-        assert!(came.body.contains(line), "{line} in {}", came.body);
+        assert!(response.body.contains(line), "{line} in {}", response.body);
     }
     let begins = ["# HELP sqlrep_", "# TYPE sqlrep_", "sqlrep_"];
     let is_ours = |line: &str| begins.iter().any(|begin| line.starts_with(begin));
-    assert!(came.body.lines().all(is_ours), "{}", came.body);
+    assert!(response.body.lines().all(is_ours), "{}", response.body);
 }
 
 #[tokio::test]
 async fn check_reports_the_known_state_of_each_node() {
-    let served = Mock::new().serve();
-    let came = served.get("/v1/check?timeout=3s").await;
-    assert_eq!(came.status, 200);
-    let told: serde_json::Value = serde_json::from_str(&came.body).unwrap();
+    let api = Mock::new().serve();
+    let response = api.get("/v1/check?timeout=3s").await;
+    assert_eq!(response.status, 200);
+    let body: serde_json::Value = serde_json::from_str(&response.body).unwrap();
     assert_eq!(
-        told.to_string(),
+        body.to_string(),
         r#"{"index":11,"equal":null,"nodes":[{"id":"1","checksum":"00000000000000c5","in_service":true},{"id":"2","checksum":null,"in_service":null}]}"#
     );
-    let asked = served.calls();
-    assert!(matches!(asked[..], [Call::Compare(wait)] if wait == Duration::from_secs(3)));
-    assert_eq!(served.post("/v1/check", "").await.status, 405);
-    assert_eq!(served.get("/v1/checks").await.status, 404);
+    let calls = api.calls();
+    assert!(matches!(calls[..], [Call::Compare(wait)] if wait == Duration::from_secs(3)));
+    assert_eq!(api.post("/v1/check", "").await.status, 405);
+    assert_eq!(api.get("/v1/checks").await.status, 404);
 }

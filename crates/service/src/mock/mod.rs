@@ -1,8 +1,9 @@
 //! A mock of [`Database`], [`Sessions`] and [`Admin`] for testing client protocols. Requires the
 //! `mock` feature.
 //!
-//! The mock records the calls that it receives. [`Mock::new`] returns the canned results that a test
-//! stores in its fields, and [`Mock::with_sqlite`] executes statements in an in-memory database.
+//! The mock records the calls that it receives. [`Mock::new`] returns the canned results that a
+//! test stores in its fields, and [`Mock::with_sqlite`] executes statements in an in-memory
+//! database.
 #![allow(
     clippy::unwrap_used,
     reason = "the mock reports a test's mistakes by panicking"
@@ -11,13 +12,13 @@
 mod samples;
 mod sqlite;
 
-pub use samples::{answer, entry, failed, node, rows, session, status, text, written};
+pub use samples::{entry, failed, node, response_with, rows, session, status, text, written};
 pub use sqlite::SqliteBackend;
 
 use crate::{
-    Admin, AdminError, Answer, CallNumber, CommitName, Committed, Database, FoundCommit, Health,
-    NodeStatus, QueryOptions, Role, Session, SessionError, SessionId, SessionOptions, Sessions,
-    Status, WriteOptions,
+    Admin, AdminError, CallNumber, CommitName, Committed, Database, FoundCommit, Health,
+    NodeStatus, QueryOptions, Response, Role, Session, SessionError, SessionId, SessionOptions,
+    Sessions, Status, WriteOptions,
 };
 use async_trait::async_trait;
 use sqlrep_core::{ClusterId, ComparedMember, Comparison, LogIndex, NodeId, ReadError, WriteError};
@@ -64,11 +65,11 @@ pub struct Mock {
     /// Backend that executes statements. If it is set, the five canned results below are unused.
     pub sqlite: Option<Mutex<SqliteBackend>>,
     /// Result of every write.
-    pub write: Result<Answer, WriteError>,
+    pub write: Result<Response, WriteError>,
     /// Results of the next writes, which take precedence over `write`.
-    pub script: Mutex<VecDeque<Result<Answer, WriteError>>>,
+    pub script: Mutex<VecDeque<Result<Response, WriteError>>>,
     /// Result of every query.
-    pub read: Result<Answer, ReadError>,
+    pub read: Result<Response, ReadError>,
     /// Result of every session call.
     pub session: Result<Reply, SessionError>,
     /// Result of [`Database::is_read_only`].
@@ -109,9 +110,9 @@ impl Mock {
     pub fn new() -> Self {
         Self {
             sqlite: None,
-            write: Ok(answer(vec![written(1, 1)])),
+            write: Ok(response_with(vec![written(1, 1)])),
             script: Mutex::default(),
-            read: Ok(answer(vec![])),
+            read: Ok(response_with(vec![])),
             session: Ok(Reply::default()),
             read_only: false,
             status: Mutex::new(status()),
@@ -133,15 +134,16 @@ impl Mock {
     /// Creates a mock that returns `outcomes` for every write.
     pub fn writing(outcomes: Vec<Outcome>) -> Self {
         Self {
-            write: Ok(answer(outcomes)),
+            write: Ok(response_with(outcomes)),
             ..Self::new()
         }
     }
 
-    /// Creates a mock that treats every request as read-only and returns `outcomes` for every query.
+    /// Creates a mock that treats every request as read-only and returns `outcomes` for every
+    /// query.
     pub fn reading(outcomes: Vec<Outcome>) -> Self {
         Self {
-            read: Ok(answer(outcomes)),
+            read: Ok(response_with(outcomes)),
             read_only: true,
             ..Self::new()
         }
@@ -224,16 +226,20 @@ impl Mock {
 
 #[async_trait]
 impl Database for Mock {
-    async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError> {
+    async fn execute(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
         self.record(Call::Write(request.clone(), options));
         self.pass_gate().await;
         let Some(mut sqlite) = self.backend() else {
             let scripted = self.script.lock().unwrap().pop_front();
             return scripted.unwrap_or_else(|| self.write.clone());
         };
-        Ok(Answer {
+        Ok(Response {
             entry: Some(sqlite.next_entry()),
-            ..answer(sqlite.execute(&request).outcomes)
+            ..response_with(sqlite.execute(&request).outcomes)
         })
     }
 
@@ -245,11 +251,11 @@ impl Database for Mock {
         }
     }
 
-    async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError> {
+    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
         self.record(Call::Read(request.clone(), options));
         self.pass_gate().await;
         match self.backend() {
-            Some(sqlite) => Ok(answer(sqlite.execute(&request).outcomes)),
+            Some(sqlite) => Ok(response_with(sqlite.execute(&request).outcomes)),
             None => self.read.clone(),
         }
     }

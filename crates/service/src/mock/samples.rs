@@ -1,6 +1,6 @@
 //! Sample values for configuring a [`Mock`](super::Mock) and for assertions.
 
-use crate::{Answer, Histogram, LogStatus, NodeStatus, Role, SessionId, SqliteStatus, Status};
+use crate::{Histogram, LogStatus, NodeStatus, Response, Role, SessionId, SqliteStatus, Status};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogIndex, NodeId, Term};
 use sqlrep_sql::{Outcome, Reply, Rows, SqlError, Value, Written};
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ pub fn entry(index: u64) -> Option<EntryId> {
 }
 
 /// Returns a response that contains only `outcomes`.
-pub fn answer(outcomes: Vec<Outcome>) -> Answer {
-    Answer {
+pub fn response_with(outcomes: Vec<Outcome>) -> Response {
+    Response {
         reply: Reply { outcomes },
         entry: None,
         served_by: None,

@@ -21,7 +21,7 @@ const LEADER_FAILURES_MAX: u32 = 25;
 /// The result of a request that was executed.
 #[derive(Default)]
 pub(super) struct Completion {
-    /// The messages of its SQL errors.
+    /// The messages of the request's SQL errors.
     pub(super) errors: Vec<String>,
     /// See [`Executed::failed`].
     pub(super) failed: bool,
@@ -54,7 +54,8 @@ struct Pending {
 pub(super) struct Batch(VecDeque<Pending>);
 
 impl Batch {
-    /// `name` is unique to this process, and `known` precedes the batch's first attempt in the log.
+    /// Creates a batch. `name` is a number unique to this process, used in generated keys. `known`
+    /// is a log index that precedes the batch's first attempt.
     pub(super) fn new(requests: Vec<Queued>, name: u64, known: LogIndex) -> Self {
         let mut has_long_lived = false;
         let pending = |queued: Queued| {

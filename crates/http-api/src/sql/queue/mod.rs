@@ -13,8 +13,8 @@
 mod batch;
 
 use crate::request::{idempotency, parse};
-use crate::response::{OUTCOME, Refusal, Response, json, of_write_effect};
-use crate::router::{Call, Front};
+use crate::response::{ApiError, OUTCOME, Response, json, write_outcome_header};
+use crate::router::{Call, Router};
 use crate::sql::durable;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
@@ -32,8 +32,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Bounds of the exponential backoff between attempts that make no progress.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// Maximum total body size of one batch. A larger request forms its own batch.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -52,7 +52,8 @@ pub struct QueueOptions {
     pub batch_requests_max: usize,
     /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
     pub gather_max: Duration,
-    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default false.
+    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default
+    /// false.
     pub transaction: bool,
 }
 
@@ -75,7 +76,7 @@ struct Queued {
     key: Option<IdempotencyKey>,
     bytes: usize,
     /// Memory reserved for the request body, released on drop.
-    _share: Share,
+    _reservation: Share,
     /// Channel to the client, if it waits for the result.
     done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
@@ -107,19 +108,19 @@ pub(crate) struct Queue {
 
 /// Returns a random number that distinguishes this process's idempotency keys from those of other
 /// processes.
-fn drawn() -> u64 {
+fn random_id() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
 impl Queue {
-    pub(crate) fn new(database: Arc<dyn Database>, options: QueueOptions, began_ms: u64) -> Self {
+    pub(crate) fn new(database: Arc<dyn Database>, options: QueueOptions, started_ms: u64) -> Self {
         Self {
             database,
             options,
             state: Mutex::new(State::Idle),
-            next: Mutex::new(began_ms.saturating_mul(1_000_000)),
+            next: Mutex::new(started_ms.saturating_mul(1_000_000)),
             counts: Arc::default(),
-            name: drawn(),
+            name: random_id(),
         }
     }
 
@@ -181,45 +182,45 @@ impl Queue {
 
 /// Handles `/db/execute?queue`.
 pub(crate) async fn accept(
-    front: &Front,
+    router: &Router,
     call: &Call<'_>,
     body: &[u8],
-    share: Share,
-) -> Result<Response, Refusal> {
-    durable::is_asked(front, call)?;
+    reservation: Share,
+) -> Result<Response, ApiError> {
+    durable::is_requested(router, call)?;
     let waits = call.params.has("wait");
-    let statements = match parse::statements(body, front.api.options.items_max) {
+    let statements = match parse::statements(body, router.api.options.items_max) {
         // An empty body with `wait` waits for the requests that are already queued.
-        Err(Refusal::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
+        Err(ApiError::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
         parsed => parsed?,
     };
-    let queue = &front.queue;
+    let queue = &router.queue;
     let request = Request {
         statements,
         transaction: queue.options.transaction || call.params.has("transaction"),
         ..Request::default()
     };
-    let key = idempotency::of(call)?;
-    front.api.database.check_limits(&request)?;
-    if !call.params.has("noleader") && !leader_is_known(front) {
-        return Err(Refusal::NoLeader);
+    let key = idempotency::from_headers(call)?;
+    router.api.database.check_limits(&request)?;
+    if !call.params.has("noleader") && !leader_is_known(router) {
+        return Err(ApiError::NoLeader);
     }
-    let until = Instant::now() + front.members_timeout(call);
-    let sender = queue.sender(&front.api.admin)?;
-    let room = timeout_at(until, sender.reserve()).await;
-    let room = room.map_err(|_| WriteError::Overloaded)?;
-    let room = room.map_err(|_| WriteError::Stopped)?;
+    let until = Instant::now() + router.members_timeout(call);
+    let sender = queue.sender(&router.api.admin)?;
+    let slot = timeout_at(until, sender.reserve()).await;
+    let slot = slot.map_err(|_| WriteError::Overloaded)?;
+    let slot = slot.map_err(|_| WriteError::Stopped)?;
     let (done, written) = oneshot::channel();
     let number = {
         let mut next = queue.next.lock().unwrap_or_else(PoisonError::into_inner);
         *next += 1;
         queue.counts.waiting.fetch_add(1, Ordering::Relaxed);
-        room.send(Queued {
+        slot.send(Queued {
             number: *next,
             request,
             key,
             bytes: body.len(),
-            _share: share,
+            _reservation: reservation,
             done: waits.then_some(done),
         });
         *next
@@ -229,7 +230,7 @@ pub(crate) async fn accept(
         return Ok(json(body.to_string().into_bytes(), call.pretty()));
     }
     let written = timeout_at(until, written).await;
-    let written = written.map_err(|_| Refusal::QueueTimeout)?;
+    let written = written.map_err(|_| ApiError::QueueTimeout)?;
     let stopped = |_| WriteError::Unknown {
         cause: "the node stopped before the queued write had a result".to_owned(),
     };
@@ -238,13 +239,13 @@ pub(crate) async fn accept(
         body["error"] = error.into();
     }
     let mut response = json(body.to_string().into_bytes(), call.pretty());
-    let outcome = of_write_effect(completion.failed);
+    let outcome = write_outcome_header(completion.failed);
     response.headers_mut().insert(OUTCOME, outcome);
     Ok(response)
 }
 
-fn leader_is_known(front: &Front) -> bool {
-    let admin = &front.api.admin;
+fn leader_is_known(router: &Router) -> bool {
+    let admin = &router.api.admin;
     admin.role() == Role::Leader || admin.status().leader.is_some()
 }
 
@@ -261,22 +262,22 @@ struct Writer {
 
 impl Writer {
     async fn run(mut self, mut queued: mpsc::Receiver<Queued>) {
-        let mut left: Option<Queued> = None;
+        let mut leftover: Option<Queued> = None;
         loop {
-            let first = match left.take() {
+            let first = match leftover.take() {
                 None => queued.recv().await,
-                left => left,
+                leftover => leftover,
             };
             let Some(first) = first else { return };
             let mut batch = vec![first];
-            left = self.gather(&mut batch, &mut queued).await;
+            leftover = self.fill_batch(&mut batch, &mut queued).await;
             self.write(batch).await;
         }
     }
 
     /// Adds queued requests to `batch` until it is full or the batching delay expires. Returns a
     /// request that was received but didn't fit, which starts the next batch.
-    async fn gather(
+    async fn fill_batch(
         &self,
         batch: &mut Vec<Queued>,
         queued: &mut mpsc::Receiver<Queued>,
@@ -302,7 +303,7 @@ impl Writer {
     /// Writes a batch, retrying until every request has a result.
     async fn write(&mut self, requests: Vec<Queued>) {
         let mut batch = Batch::new(requests, self.name, self.known_index());
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             while let Some((queued, result)) = batch.pop_finished() {
                 self.report(queued, result);
@@ -318,13 +319,13 @@ impl Writer {
                 .filter_map(|done| done.answer.entry);
             self.committed = entries.fold(self.committed, |max, entry| max.max(entry.index));
             match batch.record(results, || self.known_index()) {
-                Ok(()) => pause = PAUSE_MIN,
+                Ok(()) => backoff = BACKOFF_MIN,
                 Err(error) => {
-                    if pause == PAUSE_MAX {
+                    if backoff == BACKOFF_MAX {
                         tracing::info!(%error, "failed to write queued requests; retrying");
                     }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
                 }
             }
         }
