@@ -8,7 +8,7 @@ use crate::prepared::Prepared;
 use crate::request::{Request, ResultKind};
 use crate::response::{self, Counts, RowMessages};
 use crate::{Dqlite, names};
-use sqlrep_env::Share;
+use sqlrep_env::Reservation;
 use sqlrep_hrana::{Column, Connection, StatementResult, parameters, statements};
 use sqlrep_service::Backup;
 use sqlrep_sql::{Value, tokens};
@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 pub(crate) enum Response {
     Whole(Vec<u8>),
     /// Rows, sent as a series of messages. Their memory stays reserved until all are sent.
-    Rows(RowMessages, Share),
+    Rows(RowMessages, Reservation),
     Dump(response::Dump, Backup),
 }
 
@@ -271,7 +271,7 @@ impl<'a> RequestHandler<'a> {
     }
 
     fn rows(&self, result: StatementResult) -> Result<Response, Failure> {
-        let mut reservation = self.dqlite.traffic.share();
+        let mut reservation = self.dqlite.traffic.reservation();
         if !reservation.grow(result.bytes()) {
             let text = "the statement was executed, but its rows were dropped: response memory limit reached";
             return Err(Failure::new(code::NO_MEMORY, text));

@@ -5,7 +5,7 @@ use crate::failure::{Failure, code};
 use crate::request::INTERRUPT;
 use crate::wire::{HEADER_BYTES, Header};
 use futures_util::FutureExt;
-use sqlrep_env::{Room, Share};
+use sqlrep_env::{MemoryBudget, Reservation};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) struct Message {
     pub(crate) header: Header,
     pub(crate) body: Vec<u8>,
     /// Memory reserved for the body, released on drop.
-    _reservation: Share,
+    _reservation: Reservation,
 }
 
 /// The reason why no more messages can be read.
@@ -48,11 +48,11 @@ pub(crate) struct Input<R> {
     pending: Option<Message>,
     message_bytes_max: usize,
     stall_max: Duration,
-    traffic: Arc<Room>,
+    traffic: Arc<MemoryBudget>,
 }
 
 impl<R: AsyncRead + Unpin> Input<R> {
-    pub(crate) fn new(reader: R, options: &Options, traffic: &Arc<Room>) -> Self {
+    pub(crate) fn new(reader: R, options: &Options, traffic: &Arc<MemoryBudget>) -> Self {
         Self {
             reader: BufReader::new(reader),
             pending: None,
@@ -108,7 +108,7 @@ impl<R: AsyncRead + Unpin> Input<R> {
             let text = format!("message too large: it has {bytes} bytes, and the limit is {limit}");
             return Err(Disconnect::Rejected(Failure::new(code::TOO_BIG, text)));
         }
-        let mut reservation = self.traffic.share();
+        let mut reservation = self.traffic.reservation();
         if bytes > SMALL_BYTES_MAX && !reservation.grow(bytes) {
             let text = "too many large messages are in flight; try again later";
             return Err(Disconnect::Rejected(Failure::new(code::BUSY, text)));

@@ -48,7 +48,7 @@ pub use server::Server;
 pub use sqlrep_access::Tls;
 
 use names::Names;
-use sqlrep_env::{Entropy, Room};
+use sqlrep_env::{Entropy, MemoryBudget};
 use sqlrep_hrana::{Hrana, Limits};
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
@@ -102,7 +102,7 @@ pub struct Dqlite {
     weight: AtomicU64,
     /// The last known dqlite address of each member.
     addresses: members::AddressCache,
-    traffic: Arc<Room>,
+    traffic: Arc<MemoryBudget>,
     options: Options,
 }
 
@@ -125,7 +125,7 @@ impl Dqlite {
             names: Names::default(),
             weight: AtomicU64::new(0),
             addresses: members::AddressCache::default(),
-            traffic: Room::new(options.traffic_bytes_max),
+            traffic: MemoryBudget::new(options.traffic_bytes_max),
             options,
         }
     }

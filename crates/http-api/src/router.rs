@@ -20,7 +20,7 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
-use sqlrep_env::Room;
+use sqlrep_env::MemoryBudget;
 use sqlrep_hrana::Hrana;
 use sqlrep_service::{Metric, Role};
 use std::net::SocketAddr;
@@ -73,9 +73,9 @@ pub(crate) struct Router {
     pub(crate) limiter: Arc<ClientLimiter>,
     pub(crate) hrana: Hrana,
     /// Memory budget for request bodies.
-    pub(crate) bodies: Arc<Room>,
+    pub(crate) bodies: Arc<MemoryBudget>,
     /// Memory budget for large responses that are being sent.
-    pub(crate) responses: Arc<Room>,
+    pub(crate) responses: Arc<MemoryBudget>,
     /// This node's advertised HTTP address.
     served_by: Option<HeaderValue>,
     allow_origin: Option<HeaderValue>,
@@ -85,7 +85,7 @@ impl Router {
     pub(crate) fn new(api: Api, local_addr: SocketAddr) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).ok();
         let status = api.admin.status();
-        let traffic = Room::new(api.options.traffic_bytes_max);
+        let traffic = MemoryBudget::new(api.options.traffic_bytes_max);
         let (database, queued) = (api.database.clone(), api.options.queue.clone());
         Self {
             served_by: header(&status.http_address),
@@ -99,8 +99,8 @@ impl Router {
             authorizer: Authorizer::new(api.options.users.clone()),
             browsers: BrowserPolicy::new(&api.options, local_addr, &[]),
             hrana: hrana::new(&api),
-            bodies: Room::inside(&traffic, api.options.bodies_bytes_max),
-            responses: Room::inside(&traffic, api.options.answers_bytes_max),
+            bodies: MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
+            responses: MemoryBudget::inside(&traffic, api.options.answers_bytes_max),
             api,
             local_addr,
         }

@@ -123,7 +123,7 @@ macro_rules! routes {
                     $(Handler::Streaming(Streaming::$s_name) => return $s_handler,)*
                     Handler::Buffered(handler) => handler,
                 };
-                let mut $reservation = $router.bodies.share_within(&$permit.bodies);
+                let mut $reservation = $router.bodies.reservation_within(&$permit.bodies);
                 let $body = if $call.method == Method::GET {
                     Bytes::new()
                 } else {

@@ -5,7 +5,7 @@
 //! network. Clients behind the same NAT or proxy share their limits.
 
 use sqlrep_access::AuthCache;
-use sqlrep_env::Room;
+use sqlrep_env::MemoryBudget;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ pub struct CallerLimits {
 
 struct AddressState {
     connections: usize,
-    bodies: Arc<Room>,
+    bodies: Arc<MemoryBudget>,
     /// Token bucket: the number of available requests, and the time of its last update.
     bucket: (f64, Instant),
 }
@@ -51,7 +51,7 @@ pub(crate) struct ClientLimiter {
 pub(crate) struct ConnectionPermit {
     limiter: Arc<ClientLimiter>,
     address: IpAddr,
-    pub(crate) bodies: Arc<Room>,
+    pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) auth_cache: AuthCache,
 }
 
@@ -97,7 +97,7 @@ impl ClientLimiter {
         }
         let caller = addresses.entry(address).or_insert_with(|| AddressState {
             connections: 0,
-            bodies: Room::new(self.bodies_bytes_max),
+            bodies: MemoryBudget::new(self.bodies_bytes_max),
             bucket: (f64::INFINITY, Instant::now()),
         });
         let [loopback, remote] = self.connections_max;

@@ -97,7 +97,7 @@ pub(crate) async fn step_down(
         b"application/json" => parse_node_id(body).ok(),
         _ => None,
     };
-    let to = named.map(|text| NodeId::called(&text).ok_or(text));
+    let to = named.map(|text| NodeId::from_name(&text).ok_or(text));
     let done = match to.transpose() {
         Ok(to) => {
             router
@@ -123,7 +123,7 @@ pub(crate) async fn remove(
 ) -> Result<Response, ApiError> {
     let text = parse_node_id(body)?;
     router.redirect(call).await?;
-    if let Some(node) = NodeId::called(&text) {
+    if let Some(node) = NodeId::from_name(&text) {
         let removed = router
             .api
             .admin
@@ -146,7 +146,7 @@ pub(crate) async fn set_vote(
 ) -> Result<Response, ApiError> {
     let text = parse_node_id(body)?;
     router.redirect(call).await?;
-    let done = match NodeId::called(&text) {
+    let done = match NodeId::from_name(&text) {
         Some(node) => {
             let wait_max = router.members_timeout(call);
             router.api.admin.set_vote(node, votes, wait_max).await

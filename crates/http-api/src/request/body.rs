@@ -5,7 +5,7 @@ use crate::response::ApiError;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use sqlrep_env::Share;
+use sqlrep_env::Reservation;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -30,7 +30,7 @@ const PROGRESS_BYTES: usize = 256 << 10;
 pub(crate) async fn read<B>(
     body: B,
     options: &Options,
-    reservation: &mut Share,
+    reservation: &mut Reservation,
     expects_continue: bool,
 ) -> Result<Bytes, ApiError>
 where
@@ -52,7 +52,7 @@ where
     );
     if is_rejected && !expects_continue {
         // The buffered data has been dropped. Errors while draining don't change the response.
-        reservation.give_back();
+        reservation.release();
         while incoming.received < DRAIN_BYTES_MAX && matches!(incoming.next().await, Ok(Some(_))) {}
     }
     read
@@ -94,7 +94,11 @@ where
         }
     }
 
-    async fn collect(&mut self, limit: usize, reservation: &mut Share) -> Result<Bytes, ApiError> {
+    async fn collect(
+        &mut self,
+        limit: usize,
+        reservation: &mut Reservation,
+    ) -> Result<Bytes, ApiError> {
         if self.announced > limit {
             return Err(ApiError::BodyTooLarge { limit });
         }

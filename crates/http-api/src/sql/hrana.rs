@@ -97,7 +97,7 @@ where
     if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {
         return Err(ApiError::MethodNotAllowed);
     }
-    let mut reservation = router.bodies.share_within(&permit.bodies);
+    let mut reservation = router.bodies.reservation_within(&permit.bodies);
     let expects_continue = call.headers.contains_key(EXPECT);
     let body = body::read(
         body,

@@ -231,7 +231,7 @@ async fn members_are_named_in_the_body() {
     let calls = api.calls();
     assert!(
         matches!(calls[..], [Call::Remove(a), Call::Remove(named), Call::StepDown(Some(b)), Call::StepDown(None), Call::StepDown(None), Call::StepDown(None)]
-            if a == two && b == two && Some(named) == NodeId::called("nobody"))
+            if a == two && b == two && Some(named) == NodeId::from_name("nobody"))
     );
     let response = api.post("/leader", r#"{"id":""}"#).await;
     assert_eq!(response.status, 500);

@@ -19,7 +19,7 @@ use crate::sql::durable;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
 use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
-use sqlrep_env::Share;
+use sqlrep_env::Reservation;
 use sqlrep_service::{Admin, Database, Role};
 use sqlrep_sql::Request;
 use std::collections::hash_map::RandomState;
@@ -76,7 +76,7 @@ struct Queued {
     key: Option<IdempotencyKey>,
     bytes: usize,
     /// Memory reserved for the request body, released on drop.
-    _reservation: Share,
+    _reservation: Reservation,
     /// Channel to the client, if it waits for the result.
     done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
@@ -185,7 +185,7 @@ pub(crate) async fn accept(
     router: &Router,
     call: &Call<'_>,
     body: &[u8],
-    reservation: Share,
+    reservation: Reservation,
 ) -> Result<Response, ApiError> {
     durable::is_requested(router, call)?;
     let waits = call.params.has("wait");
