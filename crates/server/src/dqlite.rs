@@ -1,10 +1,10 @@
 //! The adapter that makes `sqlrep-dqlite` a [`Protocol`].
 
-use crate::protocol::{Protocol, ProtocolContext, ProtocolServer};
-use async_trait::async_trait;
-use sqlrep_dqlite::{Options, Server};
+use crate::protocol::{Protocol, ProtocolContext};
+use sqlrep_dqlite::Options;
 use sqlrep_env::Env;
-use std::time::Duration;
+use sqlrep_service::{ClientProtocol, Listener};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// The wire protocol of dqlite. Its clients have no passwords, but can be required to present
@@ -14,10 +14,10 @@ pub struct Dqlite;
 
 impl Protocol for Dqlite {
     fn name(&self) -> &'static str {
-        "dqlite"
+        sqlrep_dqlite::Dqlite::NAME
     }
 
-    fn start(&self, listener: TcpListener, context: ProtocolContext) -> Box<dyn ProtocolServer> {
+    fn start(&self, socket: TcpListener, context: ProtocolContext) -> Listener {
         let mut options = Options {
             tls: context.tls,
             connections_max: context.connections_max,
@@ -30,13 +30,6 @@ impl Protocol for Dqlite {
         }
         let entropy = Env::real().entropy;
         let service = sqlrep_dqlite::Dqlite::new(context.database, context.admin, entropy, options);
-        Box::new(Server::start(listener, service))
-    }
-}
-
-#[async_trait]
-impl ProtocolServer for Server {
-    async fn stop(self: Box<Self>, drain_timeout: Duration) {
-        Server::stop(*self, drain_timeout).await;
+        Listener::start(socket, Arc::new(service))
     }
 }

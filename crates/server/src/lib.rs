@@ -1,8 +1,8 @@
 //! A complete sqlrep server: a node, its client protocols and its background tasks.
 //!
-//! [`run`] starts everything that [`ServerOptions`] describes, calls the application, and shuts down
-//! gracefully when the application returns. `sqlrep node` is a command line on top of this function,
-//! and `examples/embedded_server.rs` is a minimal program that uses it.
+//! [`run`] starts everything that [`ServerOptions`] describes, calls the application, and shuts
+//! down gracefully when the application returns. `sqlrep node` is a command line on top of this
+//! function, and `examples/embedded_server.rs` is a minimal program that uses it.
 //!
 //! | Concern | Entry point |
 //! | --- | --- |
@@ -14,8 +14,8 @@
 //! | Authorization of joining nodes | [`ServerOptions::join_as`] |
 //! | Export of metrics | [`MetricsExporter`] |
 //!
-//! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed a
-//! node without any listener for clients, use `sqlrep-node` directly.
+//! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed
+//! a node without any listener for clients, use `sqlrep-node` directly.
 #![forbid(unsafe_code)]
 
 mod auto_backup;
@@ -44,7 +44,7 @@ pub use local_file::LocalFile;
 pub use memory::MemoryLimit;
 pub use metrics_exporter::MetricsExporter;
 pub use options::{Seed, ServerOptions};
-pub use protocol::{Protocol, ProtocolContext, ProtocolServer};
+pub use protocol::{Protocol, ProtocolContext};
 pub use rqlite_data::is_initialized;
 pub use server::{Server, run};
 pub use signals::Signals;

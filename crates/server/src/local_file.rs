@@ -29,8 +29,8 @@ impl LocalFile {
     /// Opens `path`, and may block for as long as it takes to copy the file.
     ///
     /// A database in WAL mode is copied to a temporary file, so that the content includes its
-    /// write-ahead log. Any other database stays locked against writers until the result is dropped.
-    /// A file that is not a database is opened as it is.
+    /// write-ahead log. Any other database stays locked against writers until the result is
+    /// dropped. A file that is not a database is opened as it is.
     ///
     /// # Errors
     ///

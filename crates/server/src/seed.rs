@@ -93,8 +93,8 @@ fn seed_error(seed: &Seed, source: impl Into<Box<dyn Error + Send + Sync>>) -> S
     ServerError::Seed { seed, source }
 }
 
-/// Returns `None` if the cluster starts with an empty database. A continuous backup is restored into
-/// `directory`.
+/// Returns `None` if the cluster starts with an empty database. A continuous backup is restored
+/// into `directory`.
 async fn fetch<'a>(seed: &'a Seed, directory: &Path) -> Result<Option<Fetched<'a>>, ServerError> {
     match seed {
         Seed::File(file) => Ok(Some(Fetched::File(file))),

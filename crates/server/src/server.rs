@@ -7,20 +7,20 @@
 //!                                                └─► node failure ─► return immediately
 //! ```
 //!
-//! Invariant: nothing is flushed or checkpointed after a node failure. Data written since the failure
-//! can't be trusted, so the next start replays the log as it does after a crash.
+//! Invariant: nothing is flushed or checkpointed after a node failure. Data written since the
+//! failure can't be trusted, so the next start replays the log as it does after a crash.
 
 use crate::error::ServerError;
 use crate::join_auth::UserJoinAuthorizer;
 use crate::options::{HTTP, ServerOptions};
-use crate::protocol::{ProtocolContext, ProtocolServer};
+use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
 use crate::{rqlite_data, seed};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Node, NodeError};
-use sqlrep_service::Role;
+use sqlrep_service::{Listener, Role};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::SocketAddr;
@@ -38,8 +38,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs a server, and blocks until it has stopped.
 ///
 /// `application` is called once the server accepts clients. The node may not have joined a cluster
-/// yet; [`Node::ready`] waits for that. The server shuts down gracefully when `application` returns.
-/// With [`ServerOptions::stop_on_signal`], a signal cancels `application` and does the same.
+/// yet; [`Node::ready`] waits for that. The server shuts down gracefully when `application`
+/// returns. With [`ServerOptions::stop_on_signal`], a signal cancels `application` and does the
+/// same.
 ///
 /// `application` runs on the calling thread together with the scheduled tasks, so it should not
 /// block. Tasks that it starts with `tokio::spawn` share one thread with Raft; use
@@ -48,8 +49,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 ///
 /// Returns the error of `application`, after a graceful shutdown in which the node stays a member
-/// even with [`ServerOptions::leave_on_stop`]. Returns a [`ServerError`] if the server can't start or
-/// the node fails. A node that was already started is not shut down in that case, so the process
+/// even with [`ServerOptions::leave_on_stop`]. Returns a [`ServerError`] if the server can't start
+/// or the node fails. A node that was already started is not shut down in that case, so the process
 /// should exit.
 ///
 /// # Panics
@@ -69,7 +70,7 @@ pub fn run<E: From<ServerError>>(
 pub struct Server {
     node: Node,
     http: sqlrep_http_api::Server,
-    protocols: Vec<Box<dyn ProtocolServer>>,
+    protocols: Vec<Listener>,
     addresses: BTreeMap<&'static str, SocketAddr>,
     clients: Handle,
 }
@@ -100,12 +101,7 @@ impl Server {
     }
 
     /// Starts the HTTP API and the registered protocols on the client runtime.
-    fn start(
-        node: Node,
-        listeners: Listeners,
-        options: &mut ServerOptions,
-        clients: &Handle,
-    ) -> Self {
+    fn start(node: Node, sockets: Sockets, options: &mut ServerOptions, clients: &Handle) -> Self {
         let _context = clients.enter();
         let context = ProtocolContext {
             database: node.database(),
@@ -115,9 +111,9 @@ impl Server {
             connections_max: options.http.connections_max,
             traffic_bytes_max: options.reserve_protocol_memory(),
         };
-        let registered = options.protocols.iter().zip(listeners.protocols);
+        let registered = options.protocols.iter().zip(sockets.protocols);
         let protocols = registered
-            .map(|(registration, listener)| registration.protocol.start(listener, context.clone()))
+            .map(|(registration, socket)| registration.protocol.start(socket, context.clone()))
             .collect();
         let api = Api {
             database: context.database,
@@ -127,9 +123,9 @@ impl Server {
         let hosts = &options.browser_hosts;
         Self {
             node,
-            http: sqlrep_http_api::Server::start_with_hosts(listeners.http, api, hosts),
+            http: sqlrep_http_api::Server::start_with_hosts(sockets.http, api, hosts),
             protocols,
-            addresses: listeners.addresses,
+            addresses: sockets.addresses,
             clients: clients.clone(),
         }
     }
@@ -159,8 +155,8 @@ impl Server {
         if leave {
             self.node.leave(LEAVE_TIMEOUT).await;
         }
-        // Leadership is transferred while requests can still be served or forwarded (safety rule 20:
-        // leadership transfer).
+        // Leadership is transferred while requests can still be served or forwarded (safety rule
+        // 20: leadership transfer).
         Box::pin(self.node.retire()).await;
         let protocols = self.protocols.into_iter();
         let protocols = join_all(protocols.map(|protocol| protocol.stop(DRAIN_TIMEOUT)));
@@ -178,7 +174,7 @@ async fn serve<E: From<ServerError>>(
 ) -> Result<(), E> {
     let signals = options.stop_on_signal.then(Signals::listen);
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
-    let listeners = Listeners::bind(&mut options, clients).await?;
+    let sockets = Sockets::bind(&mut options, clients).await?;
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
@@ -190,7 +186,7 @@ async fn serve<E: From<ServerError>>(
             return Ok(());
         }
     }
-    let server = Server::start(node, listeners, &mut options, clients);
+    let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let (http, raft) = (&options.http_address, node.raft_address());
     tracing::info!(node = %node.id(), %http, raft, "serving");
@@ -206,7 +202,7 @@ async fn serve<E: From<ServerError>>(
 }
 
 /// The bound sockets of all client protocols.
-struct Listeners {
+struct Sockets {
     http: TcpListener,
     /// In the order of registration.
     protocols: Vec<TcpListener>,
@@ -214,7 +210,7 @@ struct Listeners {
     addresses: BTreeMap<&'static str, SocketAddr>,
 }
 
-impl Listeners {
+impl Sockets {
     /// Binds all sockets, and fills in the advertised addresses that `options` leaves open.
     async fn bind(options: &mut ServerOptions, clients: &Handle) -> Result<Self, ServerError> {
         let (http, bound) = bind(clients, HTTP, &options.http_address).await?;
@@ -224,10 +220,10 @@ impl Listeners {
         let (mut protocols, mut addresses) = (Vec::new(), BTreeMap::new());
         for registration in &options.protocols {
             let name = registration.protocol.name();
-            let (listener, bound) = bind(clients, name, &registration.address).await?;
+            let (socket, bound) = bind(clients, name, &registration.address).await?;
             let advertised = options.node.advertised.entry(name.to_owned());
             advertised.or_insert_with(|| bound.to_string());
-            protocols.push(listener);
+            protocols.push(socket);
             addresses.insert(name, bound);
         }
         Ok(Self {
@@ -246,7 +242,7 @@ async fn bind(
 ) -> Result<(TcpListener, SocketAddr), ServerError> {
     let task = clients.spawn(TcpListener::bind(address.to_owned())).await;
     task.expect("binding doesn't panic, and the client runtime is still running")
-        .and_then(|listener| listener.local_addr().map(|bound| (listener, bound)))
+        .and_then(|socket| socket.local_addr().map(|bound| (socket, bound)))
         .map_err(|source| ServerError::Listen {
             protocol,
             address: address.to_owned(),

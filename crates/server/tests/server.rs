@@ -1,22 +1,22 @@
 //! A server in the test's own process, used through its sockets.
 #![expect(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
 
-use async_trait::async_trait;
 use sqlrep_access::Users;
 use sqlrep_env::{Env, Retry};
 use sqlrep_server::{
-    Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, ProtocolServer, Seed, Server,
-    ServerError, ServerOptions, run,
+    Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, Seed, Server, ServerError,
+    ServerOptions, run,
 };
+use sqlrep_service::{ClientProtocol, Listener, ShutdownSignal};
+use std::borrow::Cow;
 use std::error::Error;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -94,39 +94,51 @@ fn an_application_error_shuts_down_gracefully_and_the_seed_is_loaded_once() {
     with_server(options, async |server| assert_value(server, 7).await);
 }
 
-/// A protocol that sends each client the node's role and its own memory limit.
+/// A protocol that sends each client the node's role and the protocol's memory limit, and then
+/// keeps the connection open until the server shuts down.
 #[derive(Clone, Debug, Default)]
 struct Toy {
     stopped: Arc<AtomicBool>,
 }
 
-struct ToyServer {
-    task: JoinHandle<()>,
+impl Protocol for Toy {
+    fn name(&self) -> &'static str {
+        ToyHandler::NAME
+    }
+
+    fn start(&self, socket: TcpListener, context: ProtocolContext) -> Listener {
+        let stopped = self.stopped.clone();
+        Listener::start(socket, Arc::new(ToyHandler { context, stopped }))
+    }
+}
+
+struct ToyHandler {
+    context: ProtocolContext,
     stopped: Arc<AtomicBool>,
 }
 
-impl Protocol for Toy {
-    fn name(&self) -> &'static str {
-        "toy"
+impl ClientProtocol for ToyHandler {
+    const NAME: &'static str = "toy";
+    type Permit = ();
+
+    fn connections_max(&self) -> usize {
+        self.context.connections_max
     }
 
-    fn start(&self, listener: TcpListener, context: ProtocolContext) -> Box<dyn ProtocolServer> {
-        let task = tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let line = format!("{:?} {:?}", context.admin.role(), context.traffic_bytes_max);
-                stream.write_all(line.as_bytes()).await.unwrap();
-            }
-        });
-        let stopped = self.stopped.clone();
-        Box::new(ToyServer { task, stopped })
+    fn admit(&self, _address: IpAddr) -> Option<()> {
+        Some(())
     }
-}
 
-#[async_trait]
-impl ProtocolServer for ToyServer {
-    async fn stop(self: Box<Self>, _drain_timeout: Duration) {
-        self.task.abort();
-        assert!(self.task.await.unwrap_err().is_cancelled());
+    fn rejection(&self) -> Cow<'static, [u8]> {
+        Cow::Borrowed(b"busy")
+    }
+
+    async fn serve(self: Arc<Self>, mut stream: TcpStream, (): (), mut shutdown: ShutdownSignal) {
+        let (role, limit) = (self.context.admin.role(), self.context.traffic_bytes_max);
+        let greeting = format!("{role:?} {limit:?}");
+        stream.write_all(greeting.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        shutdown.wait().await;
         self.stopped.store(true, Ordering::SeqCst);
     }
 }
@@ -144,7 +156,7 @@ fn a_registered_protocol_is_served_advertised_limited_and_stopped() {
         assert_eq!(greeting, format!("Leader Some({})", 2 << 20));
         let (admin, id) = (server.node().admin(), server.node().id());
         for name in ["toy", "dqlite"] {
-            let advertised = admin.advertised_address(id, name, TIMEOUT).await;
+            let advertised = admin.advertised_address(id, name, TIMEOUT).await.unwrap();
             let bound = server.protocol_address(name).unwrap();
             assert_eq!(advertised, Some(bound.to_string()));
         }

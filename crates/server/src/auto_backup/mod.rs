@@ -232,8 +232,10 @@ mod tests {
 
     #[test]
     fn rqlite_configuration_files_are_parsed() {
-        let s3 = r#"{"version": 1, "type": "s3", "interval": "5m", "timestamp": true, "no_compress": true, "vacuum": true,
-            "sub": {"access_key_id": "k", "secret_access_key": "s3cret", "endpoint": "http://localhost:1", "region": "r",
+        let s3 = r#"{"version": 1, "type": "s3", "interval": "5m", "timestamp": true,
+            "no_compress": true, "vacuum": true,
+            "sub": {"access_key_id": "k", "secret_access_key": "s3cret",
+                    "endpoint": "http://localhost:1", "region": "r",
                     "bucket": "b", "path": "deep/db.sqlite3", "force_path_style": true}}"#;
         let backup = read(s3, AutoBackup::read).unwrap();
         assert_eq!(backup.interval, Duration::from_secs(300));
@@ -243,7 +245,8 @@ mod tests {
             shown.contains("s3://b/deep") && !shown.contains("s3cret"),
             "{shown}"
         );
-        let restore = r#"{"version": 1, "type": "file", "continue_on_failure": true, "sub": {"dir": "/d", "name": "n"}}"#;
+        let restore = r#"{"version": 1, "type": "file", "continue_on_failure": true,
+            "sub": {"dir": "/d", "name": "n"}}"#;
         let restore = read(restore, AutoRestore::read).unwrap();
         assert_eq!(
             (restore.timeout, restore.continue_on_failure),
