@@ -1,4 +1,6 @@
-//! The tables of flags in `docs/settings.md`, made from `sqlrep node --help`. `cargo xtask settings` writes them, tidy compares.
+//! Generates the tables of flags in `docs/settings.md` from `sqlrep node --help`.
+//!
+//! `cargo xtask settings` writes the tables, and `cargo xtask tidy` checks that they are current.
 
 use crate::cluster::{Outcome, build, ended};
 use crate::tree::Tree;
@@ -8,82 +10,93 @@ const PAGE: &str = "docs/settings.md";
 const BEGIN: &str = "<!-- made by `cargo xtask settings` -->\n";
 const END: &str = "<!-- end -->\n";
 
-/// Where the help has a flag, and what is said of it.
+/// The prefix of a help line that names a flag, and of a line that describes it.
 const FLAG: &str = "      --";
 const TEXT: &str = "          ";
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    match made(tree) {
+    match generate(tree) {
         Ok(page) if tree.text(PAGE) == Some(&page) => Vec::new(),
         Ok(_) => vec![format!(
-            "{PAGE} isn't what --help says: cargo xtask settings"
+            "{PAGE} doesn't match --help; run cargo xtask settings"
         )],
         Err(error) => vec![error],
     }
 }
 
-/// Writes the page.
+/// Regenerates the page.
 pub(crate) fn write(tree: &Tree) -> ExitCode {
-    let written = made(tree).and_then(|page| {
+    let written = generate(tree).and_then(|page| {
         std::fs::write(tree.root.join(PAGE), page).map_err(|error| format!("{PAGE}: {error}"))
     });
     ended("settings", written)
 }
 
-/// The page with today's tables.
-fn made(tree: &Tree) -> Outcome<String> {
+/// Returns the page with regenerated tables.
+fn generate(tree: &Tree) -> Outcome<String> {
     let page = tree.text(PAGE).unwrap_or_default();
     let parts = page.split_once(BEGIN).zip(page.split_once(END));
-    let ((before, _), (_, behind)) = parts.ok_or(format!("{PAGE} has no place for the tables"))?;
+    let ((before, _), (_, after)) =
+        parts.ok_or(format!("{PAGE} lacks the markers around the tables"))?;
     let help = Command::new(build(&tree.root)?)
         .args(["node", "--help"])
+        // The wrapping must not depend on the terminal, or the page would.
+        .env("COLUMNS", "100")
         .output();
     let help = help.map_err(|error| format!("sqlrep node --help: {error}"))?;
     let tables = tables(&String::from_utf8_lossy(&help.stdout));
-    Ok([before, BEGIN, &tables, END, behind].concat())
+    Ok([before, BEGIN, &tables, END, after].concat())
 }
 
-/// A table for each heading of the help.
+/// Converts each section of the help that has flags to a table.
 fn tables(help: &str) -> String {
     let mut tables = String::new();
+    let mut heading = None;
     let mut lines = help.lines().peekable();
     while let Some(line) = lines.next() {
         if let Some(flag) = line.strip_prefix(FLAG) {
-            let mut said = Vec::new();
+            let mut description = Vec::new();
             while let Some(text) = lines.next_if(|line| line.is_empty() || line.starts_with(TEXT)) {
-                said.push(text.trim());
+                description.push(text.trim());
             }
-            tables.push_str(&row(flag, &said));
-        } else if let Some(heading) = line.strip_suffix(':').filter(|line| !line.starts_with(' ')) {
-            let heading = heading.replace("Options", "Of one node");
-            tables.push_str(&format!(
-                "\n## {heading}\n\n| flag | sets | default |\n| --- | --- | --- |\n"
-            ));
+            if let Some(heading) = heading.take() {
+                tables.push_str(&format!(
+                    "\n## {heading}\n\n| Flag | Description | Default |\n| --- | --- | --- |\n"
+                ));
+            }
+            tables.push_str(&row(flag, &description));
+        } else if let Some(title) = line.strip_suffix(':').filter(|line| !line.starts_with(' ')) {
+            heading = Some(title);
         }
     }
     tables + "\n"
 }
 
-/// What a flag takes is said in one paragraph that ends with its default, then perhaps value by value.
-fn row(flag: &str, said: &[&str]) -> String {
-    let text = said.first().copied().unwrap_or_default();
-    let text = text.trim_start_matches("Cluster setting: ");
-    let (sets, default) = match text.split_once("No default: ") {
-        Some((sets, reason)) => (sets, format!("none: {reason}")),
+/// Formats the row of one flag. The help is a wrapped paragraph that ends with the default, and may
+/// be followed by a list of the possible values.
+fn row(flag: &str, lines: &[&str]) -> String {
+    let mut paragraphs = lines
+        .split(|line| line.is_empty())
+        .map(|lines| lines.join(" "));
+    let text = paragraphs.next().unwrap_or_default();
+    let (description, default) = match text.split_once("No default: ") {
+        Some((description, reason)) => (description, format!("none: {reason}")),
         None => {
-            let (sets, default) = text.split_once("Default: ").unwrap_or((text, ""));
-            (sets, default.to_owned())
+            let (description, default) = text.split_once("Default: ").unwrap_or((&text, ""));
+            (description, default.to_owned())
         }
     };
-    let values = said
-        .iter()
-        .filter_map(|line| line.strip_prefix("- ")?.split_once(':'));
-    let values: Vec<String> = values
+    let list = paragraphs.find(|text| text.starts_with("Possible values:"));
+    let list = list.unwrap_or_default();
+    let values: Vec<String> = list
+        .split(" - ")
+        .skip(1)
+        .filter_map(|item| item.split_once(':'))
         .map(|(value, meaning)| format!("`{value}`: {}", meaning.trim()))
         .collect();
-    let sets = [sets.trim(), &values.join(". ")].join(" ");
-    let sets = sets.trim().trim_end_matches('.');
-    format!("| `--{flag}` | {sets} | {default} |\n")
+    let description = [description.trim(), &values.join(". ")].join(" ");
+    let description = description.trim().trim_end_matches('.');
+    format!("| `--{flag}` | {description} | {default} |\n")
 }
 
 #[cfg(test)]
@@ -91,19 +104,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_is_a_row() {
-        let help = "Run a node\n\nOptions:\n      --mode <MODE>\n          What is replicated. Default: what is there\n\n          \
-                    Possible values:\n          - page:      Pages\n          \n          [env: SQLREP_MODE=]\n\n  -h, --help\n          Print\n";
-        let table = "\n## Of one node\n\n| flag | sets | default |\n| --- | --- | --- |\n\
-                     | `--mode <MODE>` | What is replicated. `page`: Pages | what is there |\n\n";
-        assert_eq!(tables(help), table);
-        let row = row(
-            "data-dir <DIR>",
-            &["The folder. No default: it is yours to say"],
-        );
+    fn each_flag_becomes_one_row() {
+        let help = [
+            "Run a node",
+            "",
+            "Options:",
+            "  -h, --help",
+            "          Print help",
+            "",
+            "General:",
+            "      --mode <MODE>",
+            "          Replication mode. Default: the stored",
+            "          mode",
+            "",
+            "          Possible values:",
+            "          - page:      Replicate",
+            "            pages",
+            "          ",
+            "          [env: SQLREP_MODE]",
+        ];
+        let table = "\n## General\n\n| Flag | Description | Default |\n| --- | --- | --- |\n\
+                     | `--mode <MODE>` | Replication mode. `page`: Replicate pages | \
+                     the stored mode |\n\n";
+        assert_eq!(tables(&help.join("\n")), table);
+        let row = row("data-dir <DIR>", &["The directory. No default: required"]);
         assert_eq!(
             row,
-            "| `--data-dir <DIR>` | The folder | none: it is yours to say |\n"
+            "| `--data-dir <DIR>` | The directory | none: required |\n"
         );
     }
 }

@@ -272,15 +272,20 @@ mod tests {
         for (rqlited, node) in [
             ("/none/data", "--mode=page --data-dir=/none/data"),
             (
-                "-node-id node1 --http-addr=h:4001 -raft-addr h:4002 -join a:1,b:1 -fk -mode statement d",
-                "--node-id=node1 --http-addr=h:4001 --raft-addr=h:4002 --join=a:1,b:1 --foreign-keys=true --mode=statement --data-dir=d",
+                "-node-id node1 --http-addr=h:4001 -raft-addr h:4002 \
+                 -join a:1,b:1 -fk -mode statement d",
+                "--node-id=node1 --http-addr=h:4001 --raft-addr=h:4002 \
+                 --join=a:1,b:1 --foreign-keys=true --mode=statement --data-dir=d",
             ),
             (
-                "-raft-heartbeat-timeout 100ms -raft-reap-node-timeout 1h30m -write-queue-timeout 1.5ms -mode=page d",
-                "--profile=fast --reap-node-timeout=5400s --write-queue-timeout=1500us --mode=page --data-dir=d",
+                "-raft-heartbeat-timeout 100ms -raft-reap-node-timeout 1h30m \
+                 -write-queue-timeout 1.5ms -mode=page d",
+                "--profile=fast --reap-node-timeout=5400s \
+                 --write-queue-timeout=1500us --mode=page --data-dir=d",
             ),
             (
-                "-bootstrap-expect 0 -http-adv-addr= -raft-non-voter=f -raft-log-level INFO -mode=page d",
+                "-bootstrap-expect 0 -http-adv-addr= -raft-non-voter=f \
+                 -raft-log-level INFO -mode=page d",
                 "--non-voter=false --log-level=info --mode=page --data-dir=d",
             ),
         ] {

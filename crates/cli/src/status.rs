@@ -192,8 +192,10 @@ mod tests {
     #[test]
     fn the_member_table_has_one_line_per_member() {
         let nodes = json!({"nodes": [
-            {"id": "1", "api_addr": "http://a:1", "addr": "a:2", "voter": true, "reachable": true, "leader": true},
-            {"id": "2", "addr": "b:2", "voter": false, "reachable": false, "leader": false, "error": "\u{1b}["},
+            {"id": "1", "api_addr": "http://a:1", "addr": "a:2", "voter": true,
+             "reachable": true, "leader": true},
+            {"id": "2", "addr": "b:2", "voter": false, "reachable": false, "leader": false,
+             "error": "\u{1b}["},
         ]});
         let text = node_table(&nodes);
         assert_eq!(text.lines().count(), 3, "{text}");

@@ -119,7 +119,8 @@ pub trait Entropy: Send + Sync {
     /// Returns the next 64 random bits.
     fn next(&self) -> u64;
 
-    /// Fills `bytes` with random bits. Override it if one large request is cheaper than many small ones.
+    /// Fills `bytes` with random bits. Override it if one large request is cheaper than many small
+    /// ones.
     fn fill(&self, bytes: &mut [u8]) {
         for chunk in bytes.chunks_mut(8) {
             chunk.copy_from_slice(&self.next().to_le_bytes()[..chunk.len()]);

@@ -40,8 +40,8 @@ impl std::error::Error for ParseUnitError {}
 /// Parses a duration such as `500us`, `1.5s` or `1m30s`.
 ///
 /// The syntax is Go's without the sign, because rqlite and Litestream use it: one or more decimal
-/// numbers, each followed by `ns`, `us`, `ms`, `s`, `m` or `h`. Only `0` needs no unit. Fractions of
-/// a nanosecond are truncated.
+/// numbers, each followed by `ns`, `us`, `ms`, `s`, `m` or `h`. Only `0` needs no unit. Fractions
+/// of a nanosecond are truncated.
 ///
 /// # Errors
 ///

@@ -46,7 +46,8 @@ pub(crate) struct MeasureArguments {
     pub(crate) rounds: usize,
 
     /// Duration of each measurement within a round, in milliseconds. Default: 1000
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
+    #[arg(long, value_name = "MS", default_value_t = 1000,
+          value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
     pub(crate) slice_ms: u64,
 
     /// Make every fsync take at least this time, also in the baselines. Default: no added delay;
@@ -110,11 +111,13 @@ pub(crate) struct HttpArguments {
     pub(crate) kills: usize,
 
     /// Size of the database in the restart benchmark, in MB. Default: 200
-    #[arg(long, value_name = "MB", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000), hide_default_value = true)]
+    #[arg(long, value_name = "MB", default_value_t = 200,
+          value_parser = clap::value_parser!(u64).range(1..=100_000), hide_default_value = true)]
     pub(crate) database_mb: u64,
 
     /// Duration of the write load before each restart, in seconds. Default: 60
-    #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400), hide_default_value = true)]
+    #[arg(long, value_name = "S", default_value_t = 60,
+          value_parser = clap::value_parser!(u64).range(1..=86_400), hide_default_value = true)]
     pub(crate) load_s: u64,
 }
 
@@ -130,7 +133,8 @@ pub(crate) struct ModesArguments {
 
     /// Numbers of concurrent clients, separated by commas, each from 1 to 4096. Default:
     /// 1,16,64,256
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,16,64,256", value_parser = clients, hide_default_value = true)]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_value = "1,16,64,256",
+          value_parser = clients, hide_default_value = true)]
     pub(crate) clients: Vec<usize>,
 
     /// Run only these deployments, separated by commas. Default: both
@@ -164,7 +168,8 @@ pub(crate) struct DatabaseArguments {
     pub(crate) mode: Mode,
 
     /// Size of the database, in MiB. Default: 1024
-    #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=65_536), hide_default_value = true)]
+    #[arg(long, value_name = "MIB", default_value_t = 1024,
+          value_parser = clap::value_parser!(u64).range(1..=65_536), hide_default_value = true)]
     pub(crate) mib: u64,
 
     /// Print JSON
@@ -216,11 +221,15 @@ pub(crate) struct GrowthArguments {
     pub(crate) mode: Mode,
 
     /// Measure only a cluster with this number of nodes. Default: both sizes
-    #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
+    #[arg(long,
+          value_parser = PossibleValuesParser::new(["3", "5"])
+              .try_map(|text| text.parse::<usize>()))]
     pub(crate) nodes: Option<usize>,
 
     /// Number of 100-byte rows at the last step. Default: 1000000
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000), hide_default_value = true)]
+    #[arg(long, default_value_t = 1_000_000,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000_000),
+          hide_default_value = true)]
     pub(crate) rows: u64,
 
     /// Number of rounds at each step. Default: 3
@@ -228,7 +237,8 @@ pub(crate) struct GrowthArguments {
     pub(crate) rounds: usize,
 
     /// Duration of each measurement within a round, in milliseconds. Default: 1000
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
+    #[arg(long, value_name = "MS", default_value_t = 1000,
+          value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
     pub(crate) slice_ms: u64,
 
     /// Write an HTML report with charts to this file

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClusterArguments {
     /// Number of nodes, from 1 to 9. Default: 3, which tolerates the loss of one node
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9), hide_default_value = true)]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9),
+          hide_default_value = true)]
     pub(crate) nodes: u32,
 
     /// Replication mode. Default: statement

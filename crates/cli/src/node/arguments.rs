@@ -1,8 +1,8 @@
 //! The settings of a node. Flags, environment variables and the configuration file share this one
 //! type, so that they always accept the same settings.
 //!
-//! Each doc comment is the flag's help. It must end with the default, because `cargo xtask settings`
-//! generates `docs/settings.md` from it.
+//! Each doc comment is the flag's help. It must end with the default, because
+//! `cargo xtask settings` generates `docs/settings.md` from it.
 
 use super::values::{
     DiscoMode, Memory, Mode, Profile, Setting, deserialize_node_id, parse_node_id,

@@ -1,4 +1,4 @@
-//! The limits as `docs/settings.md` tells them, held against the constants they come from.
+//! Tests that compare the tables in `docs/settings.md` with the constants in the code.
 
 use super::arguments::NodeArguments;
 use clap::{Args, Command};
@@ -16,94 +16,108 @@ fn seconds(time: Duration) -> String {
     format!("{} s", time.as_secs())
 }
 
-/// Default and flag by name.
+/// Returns the default and the flag of each limit, by its name in the documentation.
 #[rustfmt::skip]
 fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
     let (http, member) = (Options::default(), Settings::default());
     let links = sqlrep_transport_tcp::Options::default();
     let (cluster, node) = (ClusterSettings::default(), NodeOptions::new("x"));
     let limits: [(&str, &dyn ToString, &str); 46] = [
-        ("connections of clients", &http.connections_max, "--connections"),
-        ("bytes of a request's head", &HEAD_BYTES_MAX, ""),
-        ("idle, or slow with a head", &seconds(http.header_timeout), ""),
-        ("bytes of a body", &http.body_bytes_max, "--memory"),
-        ("time in which 256 KiB of a body come", &seconds(http.body_timeout), ""),
-        ("bytes of all bodies under way", &http.bodies_bytes_max, "--memory"),
-        ("statements and parameters of a request", &http.items_max, ""),
-        ("bytes of all answers above 64 KiB that clients haven't taken", &http.answers_bytes_max, "--memory"),
-        ("bytes of both together", &http.traffic_bytes_max, "--memory"),
-        ("time in which a client takes 256 KiB of its answer", &seconds(http.write_timeout), ""),
-        ("writes waiting on the leader", &member.queue_requests_max, "--queue"),
-        ("bytes of writes waiting on the leader", &member.queue_bytes_max, "--memory"),
-        ("bytes of a write", &cluster.request_bytes_max, "--request-limit"),
-        ("time a write waits, unless it has a `timeout`", &seconds(WRITE_WAIT_MAX), ""),
-        ("requests of an entry", &member.gather_requests_max, ""),
-        ("bytes that end an entry", &member.gather_bytes_max, ""),
-        ("entries not yet applied", &member.in_flight_entries_max, ""),
-        ("steps of a write", &cluster.sql.steps_max, "--step-budget"),
-        ("pages of a transaction", &cluster.sql.transaction_pages_max, "--transaction-limit"),
-        ("bytes of changed pages in memory", &node.version_bytes_max, "--version-memory"),
-        ("bytes of a transaction in memory, its journal and temporary files included", &node.transaction_bytes_max, "--transaction-memory"),
-        ("bytes of the log's newest entries in memory", &node.log_cache_bytes_max, "--memory"),
-        ("bytes of the spill file", &node.spill_bytes_max, "--spill-limit"),
-        ("queries waiting for a connection that reads", &node.read_queue_max, "--read-queue"),
-        ("connections that read", &node.readers, "--readers"),
-        ("time a query waits for its level, unless it has a `timeout`", &seconds(QUERY_WAIT_MAX), ""),
-        ("time a query runs and waits for a connection, at most", &seconds(QUERY_RUN_MAX), ""),
-        ("rows of a query", &READ_ROWS_MAX, ""),
-        ("bytes of a query's rows", &READ_BYTES_MAX, ""),
-        ("bytes of the rows that all queries gather", &node.read_bytes_max, "--memory"),
-        ("bytes of SQLite's memory for all queries and sessions", &node.sql_memory_bytes_max, "--memory"),
-        ("bytes of SQLite's memory for a write", &node.sql_memory_bytes_max, "--memory"),
-        ("reads waiting for one round of confirmation", &member.reads_waiting_max, ""),
-        ("sessions open on a node", &SESSIONS_MAX, ""),
-        ("time a session idles, unless it has an `idle_ms` (at most an hour)", &seconds(SESSION_IDLE), ""),
-        ("time a session lasts until its COMMIT, unless it has a `total_ms` (at most an hour)", &seconds(SESSION_TOTAL), ""),
-        ("time a session waits for the writer (page mode)", &seconds(WRITER_WAIT_MAX), ""),
-        ("statements of a session that writes (statement mode)", &cluster.sql.statements_max, ""),
-        ("bytes of a session's statements (statement mode)", &cluster.request_bytes_max, "--request-limit"),
-        ("steps of a session that writes, together; in page mode of one call", &cluster.sql.steps_max, "--step-budget"),
-        ("calls to one other node waiting, and as many unanswered", &member.client_calls_max, ""),
-        ("bytes of calls to other nodes", &member.client_bytes_max, "--memory"),
-        ("links between nodes", &links.links_max, ""),
-        ("handshakes at once", &links.handshakes_max, ""),
-        ("time for a handshake", &seconds(links.handshake_timeout), ""),
-        ("time in which a node takes a byte", &seconds(links.write_stall_max), ""),
+        ("client connections", &http.connections_max, "--connections"),
+        ("size of the request headers", &HEAD_BYTES_MAX, ""),
+        ("timeout for an idle connection or for the request headers",
+            &seconds(http.header_timeout), ""),
+        ("size of a request body", &http.body_bytes_max, "--memory"),
+        ("timeout for receiving each 256 KiB of a request body", &seconds(http.body_timeout), ""),
+        ("total size of the request bodies in flight", &http.bodies_bytes_max, "--memory"),
+        ("statements and parameters in a request", &http.items_max, ""),
+        ("total size of the unsent responses that exceed 64 KiB",
+            &http.answers_bytes_max, "--memory"),
+        ("total size of request bodies and responses together",
+            &http.traffic_bytes_max, "--memory"),
+        ("timeout for sending each 256 KiB of a response", &seconds(http.write_timeout), ""),
+        ("writes queued on the leader", &member.queue_requests_max, "--queue"),
+        ("total size of the writes queued on the leader", &member.queue_bytes_max, "--memory"),
+        ("size of a write request", &cluster.request_bytes_max, "--request-limit"),
+        ("timeout for a write without a `timeout` parameter", &seconds(WRITE_WAIT_MAX), ""),
+        ("requests in one log entry", &member.gather_requests_max, ""),
+        ("size at which a log entry is closed", &member.gather_bytes_max, ""),
+        ("log entries in flight (not yet applied)", &member.in_flight_entries_max, ""),
+        ("SQLite steps for one write", &cluster.sql.steps_max, "--step-budget"),
+        ("pages changed by one transaction",
+            &cluster.sql.transaction_pages_max, "--transaction-limit"),
+        ("memory for changed pages", &node.version_bytes_max, "--version-memory"),
+        ("memory for one transaction, including its journal and temporary files",
+            &node.transaction_bytes_max, "--transaction-memory"),
+        ("cache of the newest log entries", &node.log_cache_bytes_max, "--memory"),
+        ("size of the spill file", &node.spill_bytes_max, "--spill-limit"),
+        ("queries waiting for a reader connection", &node.read_queue_max, "--read-queue"),
+        ("reader connections", &node.readers, "--readers"),
+        ("timeout for reaching a query's consistency level, without a `timeout` parameter",
+            &seconds(QUERY_WAIT_MAX), ""),
+        ("maximum duration of a query, including the wait for a reader",
+            &seconds(QUERY_RUN_MAX), ""),
+        ("result rows of a query", &READ_ROWS_MAX, ""),
+        ("size of a query's result", &READ_BYTES_MAX, ""),
+        ("total size of the results of all running queries", &node.read_bytes_max, "--memory"),
+        ("SQLite's memory for all queries and sessions", &node.sql_memory_bytes_max, "--memory"),
+        ("SQLite's memory for a write", &node.sql_memory_bytes_max, "--memory"),
+        ("reads waiting for one confirmation of leadership", &member.reads_waiting_max, ""),
+        ("open sessions on a node", &SESSIONS_MAX, ""),
+        ("idle timeout of a session without `idle_ms` (which allows up to an hour)",
+            &seconds(SESSION_IDLE), ""),
+        ("total timeout of a session without `total_ms` (which allows up to an hour)",
+            &seconds(SESSION_TOTAL), ""),
+        ("timeout for a session to get the write lock (page mode)", &seconds(WRITER_WAIT_MAX), ""),
+        ("statements in a session that writes (statement mode)", &cluster.sql.statements_max, ""),
+        ("total size of a session's statements (statement mode)",
+            &cluster.request_bytes_max, "--request-limit"),
+        ("SQLite steps for a whole session that writes (in page mode, for each call)",
+            &cluster.sql.steps_max, "--step-budget"),
+        ("queued calls to one other node, and separately calls in flight",
+            &member.client_calls_max, ""),
+        ("total size of the calls to other nodes", &member.client_bytes_max, "--memory"),
+        ("connections to and from other nodes", &links.links_max, ""),
+        ("concurrent handshakes with other nodes", &links.handshakes_max, ""),
+        ("timeout for a handshake with another node", &seconds(links.handshake_timeout), ""),
+        ("timeout for a stalled write to another node", &seconds(links.write_stall_max), ""),
     ];
     limits.into_iter().map(|(name, default, flag)| (name, (default.to_string(), flag))).collect()
 }
 
-/// Cells of the rows of the table that follows a line.
+/// Returns the cells of each row of the first table after `before`.
 fn documented(before: &str) -> Vec<Vec<&'static str>> {
     let page = include_str!("../../../../docs/settings.md");
-    let (_, behind) = page.split_once(before).expect("the line");
-    let table = behind.lines().skip_while(|line| !line.starts_with("| "));
+    let (_, after) = page
+        .split_once(before)
+        .expect("the page contains the text before the table");
+    let table = after.lines().skip_while(|line| !line.starts_with("| "));
     let rows = table.take_while(|line| line.starts_with("| "));
     let cells = |line: &'static str| line.trim_matches('|').split('|').map(str::trim).collect();
     rows.skip(2).map(cells).collect()
 }
 
 #[test]
-fn the_table_of_limits_in_the_documentation_is_this_one() {
+fn the_documented_limits_match_the_code() {
     let mut limits = limits();
     for row in documented("\n## Limits\n") {
         let [name, default, flag, outcome] = row[..] else {
-            panic!("four cells: {row:?}");
+            panic!("expected four cells: {row:?}");
         };
-        let (known, its_flag) = limits.remove(name).expect(name);
+        let (known, known_flag) = limits.remove(name).expect(name);
         assert_eq!(
             (default, flag.trim_matches('`')),
-            (known.as_str(), its_flag),
+            (known.as_str(), known_flag),
             "{name}"
         );
-        assert!(!outcome.is_empty(), "{name}: what happens there?");
+        assert!(!outcome.is_empty(), "{name}: the last column is empty");
     }
     assert!(limits.is_empty(), "docs/settings.md lacks {limits:?}");
 }
 
-/// What has a flag of its own is in the table of flags.
+/// Settings that have their own flag are documented in the generated table instead.
 #[test]
-fn the_table_of_further_settings_in_the_documentation_is_this_one() {
+fn the_documented_cluster_settings_match_the_code() {
     const WITH_A_FLAG: [&str; 8] = [
         "page_bytes",
         "foreign_keys",
@@ -116,7 +130,7 @@ fn the_table_of_further_settings_in_the_documentation_is_this_one() {
     ];
     let mut settings = ClusterSettings::default().describe();
     settings.retain(|name, _| !WITH_A_FLAG.contains(&name.as_str()));
-    for row in documented("\n`--setting` takes these") {
+    for row in documented("\n`--setting` also accepts") {
         let default = settings.remove(row[0].trim_matches('`'));
         assert_eq!(default.as_deref(), Some(row[2]), "{row:?}");
     }
@@ -124,7 +138,7 @@ fn the_table_of_further_settings_in_the_documentation_is_this_one() {
 }
 
 #[test]
-fn each_flag_of_a_limit_exists() {
+fn the_flag_of_each_limit_exists() {
     let command = NodeArguments::augment_args(Command::new("node"));
     let flags: Vec<&str> = command
         .get_arguments()

@@ -42,7 +42,8 @@ pub(crate) struct BackupsArguments {
     pub(crate) address: ReplicaAddress,
 
     /// List only the files of this compaction level, from 0 to 9. Default: all
-    #[arg(long, value_name = "LEVEL", default_value = "all", hide_default_value = true, value_parser = level)]
+    #[arg(long, value_name = "LEVEL", default_value = "all", hide_default_value = true,
+          value_parser = level)]
     pub(crate) level: ChosenLevel,
 
     /// Print JSON. Default: one line for each file
