@@ -6,7 +6,7 @@
 //! have loops of their own over far more states, beside their code; here they run together.
 
 use super::divergence::{agree, alter, equal};
-use super::mode::test_in_both_modes;
+use super::mode::test_in_mode;
 use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, Retry};
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
@@ -317,7 +317,15 @@ fn a_node_survives_trouble_at_any_call_of_its_repair() {
     tried.tell("trouble in a node's repair", calls, REPAIR_STATES_MIN);
 }
 
-test_in_both_modes!(
+test_in_mode!(
+    page, Page:
     a_node_survives_trouble_at_any_call_of_its_life,
+    a_node_survives_trouble_at_any_call_of_its_repair,
+);
+
+test_in_mode!(
+    statement, Statement:
+    a_node_survives_trouble_at_any_call_of_its_life,
+    #[ignore = "slow, and both modes share the repair code; run by `cargo xtask e2e`"]
     a_node_survives_trouble_at_any_call_of_its_repair,
 );

@@ -19,9 +19,10 @@ pub(crate) fn select(mode: Mode) {
 
 /// Declares the test `MODULE::NAME`, which runs in the given mode, for each listed function.
 macro_rules! test_in_mode {
-    ($module:ident, $mode:ident: $($name:ident),+ $(,)?) => {
+    ($module:ident, $mode:ident: $($(#[$attribute:meta])* $name:ident),+ $(,)?) => {
         mod $module {$(
             #[test]
+            $(#[$attribute])*
             fn $name() {
                 crate::simulated::mode::select(sqlrep_node::Mode::$mode);
                 super::$name();
