@@ -64,28 +64,28 @@ const BUGS: [(&str, Test); 14] = [
         "missing-zero-page-in-a-set",
         unit(
             "sqlrep-wal-sm",
-            "tests::scenes::pages_that_were_never_written_are_in_the_set",
+            "tests::speculation::pages_that_were_never_written_are_in_the_set",
         ),
     ),
     (
         "delta-base-inferred",
         unit(
             "sqlrep-wal-sm",
-            "page_set::tests::a_page_made_again_starts_from_zeros",
+            "page_set::tests::recreated_page_starts_from_zeros",
         ),
     ),
     (
         "abort-without-reopening",
         unit(
             "sqlrep-wal-sm",
-            "tests::scenes::an_aborted_table_of_the_same_shape_isn_t_remembered",
+            "tests::speculation::aborted_schema_change_is_not_cached",
         ),
     ),
     (
         "fence-without-predecessor",
         unit(
             "sqlrep-wal-sm",
-            "tests::scenes::a_set_behind_a_hole_is_refused_everywhere",
+            "tests::speculation::set_after_a_lost_proposal_is_rejected_everywhere",
         ),
     ),
     (
