@@ -68,7 +68,7 @@ impl From<HranaError> for Failure {
         let code = match error {
             HranaError::Sql(error) => {
                 let code = u64::try_from(error.code).unwrap_or(code::ERROR);
-                return Self::new(code, error.message);
+                return Self::new(code, error.client_message());
             }
             HranaError::Write(error) => write_error_code(&error),
             HranaError::Read(error) => read_error_code(&error),

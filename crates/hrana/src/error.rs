@@ -25,7 +25,7 @@ const TOOBIG: i32 = 18;
 #[non_exhaustive]
 pub enum HranaError {
     /// An error from SQLite, or from a server rule that uses a SQLite result code.
-    #[error("SQLite error: {_0}")]
+    #[error("SQLite error: {}", _0.client_message())]
     Sql(#[from] SqlError),
     /// A write was rejected, or its outcome is unknown.
     #[error(transparent)]

@@ -141,7 +141,7 @@ impl Stream<'_> {
         } else {
             "failed to begin the transaction"
         };
-        HranaError::sqlite(error.code, &format!("{what}: {}", error.message))
+        HranaError::sqlite(error.code, &format!("{what}: {}", error.client_message()))
     }
 
     /// Returns the reason why a session has ended, or `None` if it is still open.

@@ -240,7 +240,7 @@ pub enum SessionError {
     ReadOnly,
     /// SQLite rejected the COMMIT, for example because of a deferred constraint. The transaction is
     /// still open.
-    #[error("not committed, the transaction is still open: {0}")]
+    #[error("not committed, the transaction is still open: {}", _0.client_message())]
     Open(SqlError),
     /// The node has reached its limit on open sessions.
     #[error(

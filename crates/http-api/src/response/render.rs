@@ -130,7 +130,7 @@ fn failed(out: &mut Vec<u8>, error: &SqlError, format: Format) {
         name(out, b"\"rows\":[]");
     }
     name(out, b"\"error\":");
-    json::string(out, &error.message);
+    json::string(out, &error.client_message());
     if format.codes {
         name(out, b"\"code\":");
         json::integer(out, error.code);

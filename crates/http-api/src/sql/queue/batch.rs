@@ -30,7 +30,7 @@ pub(super) struct Completion {
 impl From<Executed> for Completion {
     fn from(executed: Executed) -> Self {
         let message = |outcome| match outcome {
-            Outcome::Failed(error) => Some(error.message),
+            Outcome::Failed(error) => Some(error.client_message().into_owned()),
             _ => None,
         };
         let outcomes = executed.answer.reply.outcomes.into_iter();
