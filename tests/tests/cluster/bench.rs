@@ -51,6 +51,7 @@ fn targets(run: &Run) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn parts_are_measured_beside_their_baselines() {
     let log = bench(&["log", "--json"]);
     let wanted = [
@@ -66,6 +67,7 @@ fn parts_are_measured_beside_their_baselines() {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn writes_over_http_have_each_figure_at_each_floor() {
     let run = bench(&["http", "--only=writes", "--json"]);
     let always = [
@@ -94,6 +96,7 @@ fn writes_over_http_have_each_figure_at_each_floor() {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn reads_kills_and_restart_have_their_figures() {
     let parts = [
         "--only=bulk,reads,kills,restart",
@@ -120,6 +123,7 @@ fn reads_kills_and_restart_have_their_figures() {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn tls_users_and_another_release_have_their_figures() {
     let beside = format!("--beside={}", env!("CARGO_BIN_EXE_sqlrep"));
     let run = bench(&["http", "--only=secured,releases", &beside]);
@@ -140,6 +144,7 @@ fn tls_users_and_another_release_have_their_figures() {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn sizes_tells_the_memory_of_its_nodes_once_a_replica_has_come_and_gone() {
     let folder = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", folder.path().display());
@@ -156,6 +161,7 @@ fn sizes_tells_the_memory_of_its_nodes_once_a_replica_has_come_and_gone() {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn growth_has_a_figure_for_each_stop_and_a_page() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");
@@ -199,6 +205,7 @@ fn subjects(comparison: &Value) -> Vec<(String, u64)> {
 }
 
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn modes_are_compared_in_both_places_with_json_and_a_page() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("page.html");
@@ -278,6 +285,7 @@ fn compared(one: &Value) {
 
 /// The table, beside a slow network: an answer takes a round trip between nodes at least. The floor keeps raw probes alike.
 #[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn a_delay_between_nodes_is_in_every_answer() {
     let slow = ["--delay=5ms", "--sync-floor=5ms", "--place=http"];
     let run = bench(&[&["modes", "--work=update", "--clients=1"], &slow[..]].concat());

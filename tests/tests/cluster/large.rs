@@ -57,4 +57,7 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
     assert_eq!(left.count(), 0, "the measured folder is removed");
 }
 
-test_in_both_modes!(transactions_larger_than_memory_end_equal_on_all_nodes,);
+test_in_both_modes!(
+    #[ignore = "full size; run by `cargo xtask e2e`"]
+    transactions_larger_than_memory_end_equal_on_all_nodes,
+);

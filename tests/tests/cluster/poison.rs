@@ -147,6 +147,7 @@ fn an_explain_never_ends_a_node() {
 }
 
 test_in_both_modes!(
+    #[ignore = "full size; run by `cargo xtask e2e`"]
     poison_ends_with_the_default_settings_too,
     poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it,
     an_explain_never_ends_a_node,

@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
+use crate::mode::select;
 use crate::waiting::until;
 use serde_json::json;
 use std::time::Duration;
@@ -11,6 +12,8 @@ const LONG: &str = "INSERT INTO t WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL S
 
 #[test]
 fn an_entry_that_ends_every_start_is_passed_over() {
+    // Only statement mode executes SQL when it applies an entry.
+    select("statement");
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t(a)");
     // A busy node may not answer at once.

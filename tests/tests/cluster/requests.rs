@@ -10,9 +10,6 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Bytes of a row as people have them.
-const LARGE: usize = 64_000_000;
-
 /// What clusters of the first release have.
 const FORMER: [&str; 5] = [
     "--request-limit=8388608",
@@ -29,33 +26,46 @@ fn inserts(count: usize) -> String {
 
 /// Sends a transaction that has to be done.
 fn done(node: &Client, body: &str) -> Value {
-    let answer = node.send("/db/execute?transaction", body).unwrap();
+    // On a busy machine, an unoptimized node needs more than the default timeout.
+    let answer = node
+        .send("/db/execute?transaction&timeout=60s", body)
+        .unwrap();
     let shown: String = answer.text.chars().take(500).collect();
     assert_eq!(answer.status, 200, "{shown}");
     assert_eq!(answer.header("x-sqlrep-outcome"), "committed", "{shown}");
     answer.json()
 }
 
-fn a_hundred_thousand_statements_and_a_row_of_64_mb_are_requests_as_any() {
+/// The row spans three log entries and exceeds the limits of the first release.
+fn request_can_have_20_000_statements_or_a_row_of_18_mb() {
+    check_large_requests(20_000, 18_000_000);
+}
+
+fn request_can_have_100_000_statements_or_a_row_of_64_mb() {
+    check_large_requests(100_000, 64_000_000);
+}
+
+fn check_large_requests(statements: usize, row_bytes: usize) {
+    let last = statements - 1;
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let (near, far) = (leader, (leader + 1) % 3);
     cluster.nodes[near].must("CREATE TABLE t (id INTEGER PRIMARY KEY, v)");
-    let results = done(&cluster.nodes[far], &inserts(100_000));
-    assert_eq!(results["results"].as_array().unwrap().len(), 100_000);
-    assert_eq!(results["results"][99_999]["last_insert_id"], 99_999);
+    let results = done(&cluster.nodes[far], &inserts(statements));
+    assert_eq!(results["results"].as_array().unwrap().len(), statements);
+    assert_eq!(results["results"][last]["last_insert_id"], last);
     assert_eq!(
         cluster.agree("SELECT count(*), max(v) FROM t"),
-        json!([[100_000, "row 99999"]])
+        json!([[statements, format!("row {last}")]])
     );
 
-    let text = "x".repeat(LARGE);
+    let text = "x".repeat(row_bytes);
     for (id, node) in [(200_000, far), (200_001, near)] {
         let body = format!("[[\"INSERT INTO t VALUES (?, ?)\",{id},\"{text}\"]]");
         done(&cluster.nodes[node], &body);
     }
     let lengths = cluster.agree("SELECT length(v) FROM t WHERE id >= 200000");
-    assert_eq!(lengths, json!([[LARGE], [LARGE]]));
+    assert_eq!(lengths, json!([[row_bytes], [row_bytes]]));
     let read = cluster.nodes[far].rows("SELECT v FROM t WHERE id = 200001", "weak");
     assert!(read.unwrap()[0][0] == text, "it is another text");
     cluster.agree_on_bytes();
@@ -64,7 +74,10 @@ fn a_hundred_thousand_statements_and_a_row_of_64_mb_are_requests_as_any() {
         node.kill();
     }
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[100_002]]));
+    assert_eq!(
+        cluster.agree("SELECT count(*) FROM t"),
+        json!([[statements + 2]])
+    );
     cluster.agree_on_bytes();
 }
 
@@ -160,7 +173,9 @@ fn who_sends_too_much_can_read_the_answer() {
 }
 
 test_in_both_modes!(
-    a_hundred_thousand_statements_and_a_row_of_64_mb_are_requests_as_any,
+    request_can_have_20_000_statements_or_a_row_of_18_mb,
+    #[ignore = "full size; run by `cargo xtask e2e`"]
+    request_can_have_100_000_statements_or_a_row_of_64_mb,
     a_cluster_s_limits_are_raised_while_it_serves,
     who_sends_too_much_can_read_the_answer,
 );

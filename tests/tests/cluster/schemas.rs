@@ -7,7 +7,10 @@ use serde_json::json;
 /// A row is written through another node than its table was made through, which may know an older schema. A longer run:
 /// `SQLREP_TEST_TABLES=5000`.
 fn the_first_write_to_a_table_may_go_through_any_node() {
-    let tables = std::env::var("SQLREP_TEST_TABLES").map_or(300, |count| count.parse().unwrap());
+    let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
+    let default = if is_full { 300 } else { 90 };
+    let tables =
+        std::env::var("SQLREP_TEST_TABLES").map_or(default, |count| count.parse().unwrap());
     let mut cluster = Cluster::of(3);
     cluster.start_all();
     for table in 0..tables {
