@@ -133,7 +133,7 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     node.must("UPDATE t SET name = name || 'x'");
     node.kill();
     let out = is_sound(copies.original());
-    assert!(!out.contains(" 0 entries of the log are applied"), "{out}");
+    assert!(!out.contains(" 0 log entries will be replayed"), "{out}");
 
     // A torn tail: bytes of a write that the crash cut short.
     let torn = copies.next();
@@ -214,7 +214,10 @@ fn a_directory_that_is_none_of_ours_is_refused() {
     fs::write(folder.path().join("notes.txt"), "mine").unwrap();
     let run = check(folder.path());
     assert_eq!((run.code, run.out.as_str()), (Some(3), ""), "{run:?}");
-    assert!(run.err.contains("no data directory of sqlrep"), "{run:?}");
+    assert!(
+        run.err.contains("is not a sqlrep data directory"),
+        "{run:?}"
+    );
     let run = sqlrep(&["check", "/nonexistent/never"], "");
     assert_eq!(run.code, Some(3), "{run:?}");
     assert!(run.err.contains("/nonexistent/never"), "{run:?}");
@@ -267,7 +270,7 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
     let run = compare(&cluster.nodes[leader], &[]);
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.out.contains("it isn't known"), "{run:?}");
-    assert!(run.out.contains("doesn't answer"), "{run:?}");
+    assert!(run.out.contains("did not respond"), "{run:?}");
 }
 
 test_in_both_modes!(

@@ -41,7 +41,7 @@ fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
     let run = cluster.nodes[0].refused(&founding);
     ends(&run, 3, &format!("node 1 belongs to cluster {theirs}"));
     ends(&run, 3, &format!("to cluster {ours}"));
-    ends(&run, 3, "put this node's own data directory back");
+    ends(&run, 3, "restore this node's own data directory");
 
     // Both directories are as they were.
     foreign.nodes[0].directory.clone_from(&own);
@@ -92,19 +92,19 @@ fn a_directory_that_cannot_be_written_is_refused_with_what_to_do() {
         ends(
             &run,
             3,
-            &format!("the data directory {directory} can't be used"),
+            &format!("cannot access the data directory {directory}"),
         );
         ends(&run, 3, says);
         ends(&run, 3, "Permission denied");
-        ends(&run, 3, "give it to the user that runs sqlrep");
+        ends(&run, 3, "make it owned by the user that runs sqlrep");
     };
     let locked = folder.path().join("locked");
     std::fs::create_dir(&locked).unwrap();
     allow(&locked, 0o555);
     node.directory.clone_from(&locked);
-    refused(&node, "can't open lock");
+    refused(&node, "failed to open lock");
     node.directory = locked.join("below");
-    refused(&node, "can't make the folder");
+    refused(&node, "failed to create the directory");
     assert_eq!(std::fs::read_dir(&locked).unwrap().count(), 0);
 
     // Once started by somebody else: its files are there and can't be used, which is no corruption.
@@ -116,6 +116,6 @@ fn a_directory_that_cannot_be_written_is_refused_with_what_to_do() {
         allow(&used.join(folder), 0o555);
     }
     node.directory = used;
-    refused(&node, "can't open");
+    refused(&node, "failed to open");
     allow(&locked, 0o755);
 }

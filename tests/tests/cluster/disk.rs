@@ -75,7 +75,7 @@ fn a_failed_write_ends_the_process_with_code_5_and_loses_nothing() {
 
     let again = run(command(node, &Before::Limited), "");
     assert_eq!(again.code, Some(5), "{again:?}");
-    assert!(again.err.contains("can't write log/"), "{again:?}");
+    assert!(again.err.contains("failed to write log/"), "{again:?}");
 
     cluster.start_all();
     let rows = cluster.agree("SELECT count(*), sum(length(x)) FROM t WHERE id < 5");
@@ -122,7 +122,7 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     let said = cluster.nodes[leader].said();
     assert_eq!(ended.code(), Some(5), "{said}");
     assert!(said.contains("the disk failed"), "{said}");
-    assert!(said.contains("the file is cut short"), "{said}");
+    assert!(said.contains("the file is truncated"), "{said}");
     until("the late one is told all", || {
         (shown(&cluster.nodes[late], "linearizable").ok()? == last).then_some(())
     });

@@ -90,7 +90,7 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
         let status = cluster.nodes[sick].status();
         let told = &status["sqlrep"]["in_doubt"];
         told.as_str()
-            .is_some_and(|why| why.contains("its checksum"))
+            .is_some_and(|why| why.contains("this node's checksum at entry"))
             .then_some(())
     });
     assert!(counted(&cluster.nodes[sick], "in_doubt") >= 1.0);
@@ -114,10 +114,10 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     assert!(counted(&cluster.nodes[sick], "state_trials_total") >= 1.0);
     let said = cluster.nodes[sick].said();
     for line in [
-        "this node's state may be wrong, it is compared with the others'",
-        "states were compared",
-        "this node's state is wrong, it serves nothing until it is repaired",
-        "this node's state was replaced by the leader's",
+        "this node's state may have diverged; comparing it with the other nodes",
+        "compared checksums with the voters",
+        "this node's state has diverged; out of service until it is repaired",
+        "replaced this node's state with the leader's",
     ] {
         assert!(said.contains(line), "no {line:?} in {said}");
     }
@@ -187,7 +187,10 @@ fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
     assert_eq!(counted(node, "state_repairs_total"), 1.0);
     assert_eq!(counted(node, "out_of_service"), 0.0);
     assert!(node.status()["sqlrep"]["out_of_service"].is_null());
-    for line in ["it serves nothing", "was replaced by the leader's"] {
+    for line in [
+        "out of service until it is repaired",
+        "replaced this node's state with the leader's",
+    ] {
         assert!(node.said().contains(line), "no {line:?} in {}", node.said());
     }
     let rows = cluster.agree(select);

@@ -9,7 +9,7 @@ fn warning(node: &NodeProcess) -> String {
     until("the node warns that it waits", || {
         let said = node.said();
         let mut warnings = said.lines().filter(|line| line.contains(" WARN "));
-        let found = warnings.find(|line| line.contains("waits to join or form a cluster"));
+        let found = warnings.find(|line| line.contains("waiting to join or bootstrap a cluster"));
         found.map(str::to_owned)
     })
 }
@@ -45,8 +45,8 @@ fn founders_that_lack_one_name_it_and_what_the_others_answered() {
         let told = warning(&cluster.nodes[at]);
         let (other, id) = (&cluster.nodes[other].raft, cluster.nodes[other].id);
         for answer in [
-            format!("{lacks} doesn't answer"),
-            format!("{other}: node {id}, of no cluster yet"),
+            format!("{lacks} is not responding"),
+            format!("{other}: node {id}, not in a cluster yet"),
             format!("{lacks}: can't reach {lacks}: Connection refused"),
         ] {
             assert!(told.contains(&answer), "no {answer:?} in {told}");

@@ -39,7 +39,7 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
             .as_f64()
             .unwrap()
     };
-    assert_eq!(figure("nodes with one checksum"), 3.0);
+    assert_eq!(figure("nodes with the same checksum"), 3.0);
     assert!(figure("database") >= MIB * 0.9);
     for statement in ["INSERT", "UPDATE", "VACUUM"] {
         let entries = figure(&format!("{statement}: log entries"));
@@ -48,7 +48,7 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
             _ => assert!(entries <= 4.0, "{statement}: {entries} entries"),
         }
         for node in 1..=3 {
-            let name = format!("{statement}: memory of node {node}, most until then");
+            let name = format!("{statement}: peak memory of node {node} so far");
             let most = figure(&name);
             assert!(most <= memory_mib_max(), "{name}: {most} MiB");
         }

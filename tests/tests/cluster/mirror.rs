@@ -221,12 +221,12 @@ fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
     until("the node is ready", || node.is_ready().then_some(()));
     node.must("CREATE TABLE t (a)");
     shows(node, "sqlrep_mirror_failing 1");
-    assert!(node.said().contains("the mirror stays behind"));
+    assert!(node.said().contains("failed to update the mirror"));
     // Somebody's own file is there first.
     std::fs::create_dir(path.parent().unwrap()).unwrap();
     std::fs::write(&path, "my notes").unwrap();
     until("it is refused", || {
-        node.said().contains("is no mirror").then_some(())
+        node.said().contains("is not a mirror").then_some(())
     });
     node.must("INSERT INTO t VALUES (1)");
     assert_eq!(std::fs::read(&path).unwrap(), b"my notes");

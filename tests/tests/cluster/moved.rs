@@ -43,16 +43,14 @@ fn a_node_without_a_leader_says_so_and_what_can_be_done() {
     let node = &cluster.nodes[0];
     let told = until("the node tells that it finds no leader", || {
         let said = node.said();
-        let told = said
-            .lines()
-            .find(|line| line.contains("no leader is found"));
+        let told = said.lines().find(|line| line.contains("no leader found"));
         told.map(str::to_owned)
     });
     for other in &cluster.nodes[1..] {
         let answer = format!("{0}: can't reach {0}: Connection refused", other.raft);
         assert!(told.contains(&answer), "no {answer:?} in {told}");
     }
-    let advice = "1 of 3 voters answer and 2 are needed: start node 2 or 3";
+    let advice = "1 of 3 voters are responding and 2 are needed: start node 2 or 3";
     assert!(told.contains(advice), "{told}");
 
     let (status, ready) = node.get("/readyz").unwrap();
@@ -78,6 +76,6 @@ fn a_node_without_a_leader_says_so_and_what_can_be_done() {
     cluster.start_all();
     until("and that there is one again", || {
         let said = cluster.nodes[0].said();
-        said.contains("there is a leader again").then_some(())
+        said.contains("a leader is available again").then_some(())
     });
 }

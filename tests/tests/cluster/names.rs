@@ -94,14 +94,14 @@ fn nodes_are_shown_by_the_names_that_they_were_given() {
 fn a_node_that_had_a_number_makes_its_name_known() {
     let mut cluster = Cluster::of(1);
     let name = NAMES[0];
-    let number = NodeId::called(name).unwrap().get().to_string();
+    let number = NodeId::from_name(name).unwrap().get().to_string();
     for given in [&number, name] {
         start_as(&mut cluster, 0, Some(given));
         cluster.ready();
         shown(&cluster.nodes[0], given, &[given]);
         until("it has told the members", || {
             let node = &cluster.nodes[0];
-            let told = node.said().matches("belongs to a cluster").count();
+            let told = node.said().matches("this node is a cluster member").count();
             (told == node.lives()).then_some(())
         });
         cluster.nodes[0].stop();

@@ -84,7 +84,7 @@ fn an_entry_that_ends_every_start_is_passed_over() {
     assert!(
         cluster.nodes[2]
             .said()
-            .contains("is passed over, by decision")
+            .contains("was skipped at the operator's request")
     );
     let again = sqlrep(&["recover", &folders[0]], "");
     assert_eq!(again.code, Some(3), "it runs: {again:?}");

@@ -125,11 +125,17 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
     assert!(!sent.is_empty());
 
     for (value, says) in [
-        ("page_bytes=8192", "for as long as the cluster lives"),
-        ("foreign_keys=true", "for as long as the cluster lives"),
-        ("statement_max=1", "is no cluster setting"),
-        ("statements_max=many", "give a number"),
-        ("request_bytes_max=1", "it lies between"),
+        (
+            "page_bytes=8192",
+            "cannot be changed after the cluster is formed",
+        ),
+        (
+            "foreign_keys=true",
+            "cannot be changed after the cluster is formed",
+        ),
+        ("statement_max=1", "unknown cluster setting"),
+        ("statements_max=many", "expected a number"),
+        ("request_bytes_max=1", "expected a value from"),
     ] {
         let told = settings(&cluster, follower, &[value]);
         assert_eq!(told.code, Some(1), "{value}: {told:?}");
@@ -166,7 +172,7 @@ fn who_sends_too_much_can_read_the_answer() {
     stream.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
     assert!(
-        answer.contains("the limit of a request; /db/load takes files"),
+        answer.contains("bytes; use /db/load for files of any size"),
         "{answer}"
     );
     cluster.nodes[0].must("CREATE TABLE t (x)");

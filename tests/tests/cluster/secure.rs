@@ -69,7 +69,7 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
     let at = cluster.leader();
     until("it is told of", || {
         let said = cluster.nodes[at].said();
-        said.contains("no TLS that is trusted").then_some(())
+        said.contains("TLS handshake failed").then_some(())
     });
     plain.kill();
     let (_, nodes) = cluster.nodes[at].get("/nodes?nonvoters&ver=2").unwrap();
@@ -121,9 +121,9 @@ fn who_joins_names_a_user_that_may() {
         ),
         (
             vec![&*auth, "--join-as=eve"],
-            "\"eve\", who isn't in the file",
+            "\"eve\": the --auth file has no such user",
         ),
-        (vec!["--join-as=ann"], "add that"),
+        (vec!["--join-as=ann"], "it requires --auth"),
     ] {
         let refused = newcomer.refused(&[&more[..], &[&*join]].concat());
         assert!(
@@ -233,7 +233,7 @@ fn a_secret_keeps_strangers_out_of_a_cluster() {
     join.retain(|flag| *flag != ours);
     stranger.spawn(&[join, vec![theirs]].concat());
     until("it is told of", || {
-        let told = |node: &NodeProcess| node.said().contains("no TLS that is trusted");
+        let told = |node: &NodeProcess| node.said().contains("TLS handshake failed");
         cluster.nodes.iter().any(told).then_some(())
     });
     assert!(!stranger.is_ready());

@@ -54,9 +54,9 @@ fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
     ends(
         &refused,
         3,
-        &format!("is of mode {}, not {}", other_mode(), mode()),
+        &format!("uses {} mode, not {}", other_mode(), mode()),
     );
-    ends(&refused, 3, "a cluster keeps its mode");
+    ends(&refused, 3, "the mode of a cluster cannot be changed");
     let refused = run(without_mode(node), "");
     assert_eq!(refused.code, Some(6), "{refused:?}");
     assert!(refused.err.contains("this release reads"), "{refused:?}");

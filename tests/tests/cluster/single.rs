@@ -60,7 +60,7 @@ fn a_directory_in_use_and_a_busy_port_are_refused_by_name() {
     third.client = cluster.nodes[0].client.clone();
     let ended = third.refused(&[]);
     assert_eq!(ended.code, Some(4), "{}", ended.err);
-    let told = format!("can't listen on --http-addr {}", third.http);
+    let told = format!("failed to listen on --http-addr {}", third.http);
     assert!(ended.err.contains(&told), "{}", ended.err);
     let mut fourth = cluster.newcomer(4);
     fourth.raft = cluster.nodes[0].raft.clone();
@@ -69,7 +69,7 @@ fn a_directory_in_use_and_a_busy_port_are_refused_by_name() {
     assert!(ended.err.contains(&fourth.raft), "{}", ended.err);
     for ended in [third, fourth].map(|node| node.refused(&[])) {
         let told = &ended.err;
-        assert!(told.contains("stop what uses it"), "{told}");
+        assert!(told.contains("stop the process that"), "{told}");
         assert!(told.contains("in use"), "{told}");
     }
 }

@@ -22,11 +22,11 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     let told = sqlrep(&["recover", "--new-cluster", folder(&cluster, 1)], "");
     assert_eq!(told.code, Some(0), "{told:?}");
     assert!(
-        told.out.contains("node 2") && told.out.contains("goes on alone"),
+        told.out.contains("node 2") && told.out.contains("is now the only member"),
         "{told:?}"
     );
     assert!(
-        told.out.contains("the newest request in it is of 20"),
+        told.out.contains("its newest request was made at 20"),
         "{told:?}"
     );
 
@@ -40,7 +40,7 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     cluster.nodes[0].spawn(&founding);
     until("it is refused", || {
         let said = cluster.nodes[0].said();
-        said.contains("a data directory of another cluster was put in place")
+        said.contains("a node is using a data directory of another cluster")
             .then_some(())
     });
     assert!(!cluster.nodes[0].is_ready());
@@ -62,7 +62,10 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     std::fs::write(raft.join("peers.json"), all).unwrap();
     let refused = cluster.nodes[0].refused(&[]);
     assert_eq!(refused.code, Some(3), "{refused:?}");
-    assert!(refused.err.contains("name this node alone"), "{refused:?}");
+    assert!(
+        refused.err.contains("must list only this node"),
+        "{refused:?}"
+    );
     std::fs::write(raft.join("peers.json"), r#"[{"id":"1","address":"a:1"}]"#).unwrap();
     cluster.nodes[0].spawn(&founding);
     until("the survivor serves", || {

@@ -96,7 +96,7 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
 /// They were numbers to it, which it goes on to show.
 fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     let names = ["db-0", "db-1", "db-2"];
-    let numbers = names.map(|name| NodeId::called(name).unwrap().get());
+    let numbers = names.map(|name| NodeId::from_name(name).unwrap().get());
     let mut cluster = Cluster::of(3);
     for (node, number) in cluster.nodes.iter_mut().zip(numbers) {
         node.id = number;

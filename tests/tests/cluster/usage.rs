@@ -11,19 +11,19 @@ fn wrong_flags_end_with_code_2_and_say_what_to_do() {
         (&["--bootstrap-expect=3"], "needs --join"),
         (
             &["--bootstrap-expect=3", "--join=a:1,b:1"],
-            "--join names 2",
+            "--join lists 2",
         ),
-        (&["--join=a:1,a:1"], "stands twice"),
+        (&["--join=a:1,a:1"], "appears twice"),
         (
             &["--bootstrap-expect=1", "--join=a:1", "--non-voter"],
-            "founding nodes vote",
+            "the initial members must be voters",
         ),
         (&["--node-id=9223372036854775808"], "9223372036854775807"),
         (&["--http-addr=localhost"], "add a port"),
         (&["--raft-addr=::1:4002"], "brackets"),
         (
             &["--log-retention-max=67108863"],
-            "--log-retention-bytes is 67108864",
+            "--log-retention-bytes, which is 67108864",
         ),
         (&["--no-such-flag"], "--no-such-flag"),
     ] {

@@ -64,7 +64,10 @@ fn a_body_that_is_no_request_is_refused_with_a_status_and_a_text() {
     let large = "POST /db/execute HTTP/1.1\r\nHost: n\r\nContent-Length: 201326593\r\n\r\n";
     let answer = by_hand(&node.http, large);
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
-    assert!(answer.contains("longer than 201326592 bytes"), "{answer}");
+    assert!(
+        answer.contains("longer than the limit of 201326592 bytes"),
+        "{answer}"
+    );
     node.must("CREATE TABLE t (x)");
 }
 
@@ -109,7 +112,7 @@ fn sql_that_cannot_be_is_refused_by_name_and_changes_nothing() {
         ("SELECT load_extension('x')", "can't reach outside"),
         (
             "PRAGMA encoding = 'UTF-16'",
-            "fixed when the database is made",
+            "fixed when the database is created",
         ),
         ("BEGIN", "transactions can't be begun or ended"),
         ("COMMIT", "transactions can't be begun or ended"),
@@ -174,9 +177,9 @@ fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
         std::fs::write(at.join("identity"), text.replace("node ", "node 1")).unwrap();
     });
     ends(&run, 6, "identity");
-    ends(&run, 6, "checksum differs");
+    ends(&run, 6, "checksum mismatch");
     let run = damaged(&|at| std::fs::remove_file(at.join("identity")).unwrap());
-    ends(&run, 6, "empty the directory and start the node again");
+    ends(&run, 6, "empty the directory and restart the node");
     let segment = |at: &Path| at.join("log/0000000000000001.seg");
     let cut = |path: &Path, bytes| {
         let file = std::fs::File::options().write(true).open(path).unwrap();
@@ -184,7 +187,7 @@ fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
     };
     let run = damaged(&|at| cut(&segment(at), 100));
     ends(&run, 6, "log/0000000000000001.seg");
-    ends(&run, 6, "cut short");
+    ends(&run, 6, "is truncated");
     let run = damaged(&|at| cut(&segment(at), 20_000));
     ends(
         &run,
@@ -201,10 +204,14 @@ fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
     std::fs::write(&node.directory, "a file").unwrap();
     ends(&node.refused(&[]), 3, "node-8");
     node.directory = node.directory.join("below");
-    ends(&node.refused(&[]), 3, "can't make the folder");
+    ends(&node.refused(&[]), 3, "failed to create the directory");
     let other = other_mode();
     let other_mode = cluster.nodes[0].refused(&[&format!("--mode={other}")]);
-    ends(&other_mode, 3, &format!("of mode {}, not {other}", mode()));
+    ends(
+        &other_mode,
+        3,
+        &format!("uses {} mode, not {other}", mode()),
+    );
 }
 
 /// Nobody votes under an id whose data is elsewhere or gone, and nobody takes another's place.
@@ -217,7 +224,7 @@ fn a_cluster_lets_nobody_in_who_is_not_who_it_says() {
 
     let settings = cluster.newcomer(4).refused(&with(&["--page-size=8192"]));
     ends(&settings, 3, "cluster setting page_bytes of the node at");
-    ends(&settings, 3, "is 4096, this node runs with 8192");
+    ends(&settings, 3, "is 4096, but this node uses 8192");
 
     let leader = cluster.leader();
     let (copied, wiped) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -232,7 +239,7 @@ fn a_cluster_lets_nobody_in_who_is_not_who_it_says() {
     let mut namesake = cluster.newcomer(id);
     namesake.directory = namesake.directory.with_file_name("namesake");
     let run = namesake.refused(&joining);
-    ends(&run, 3, &format!("has node id {id} too"));
+    ends(&run, 3, &format!("also has node id {id}"));
     cluster.nodes[wiped].kill();
     let mut thief = cluster.newcomer(7);
     thief.raft.clone_from(&cluster.nodes[wiped].raft);
@@ -251,8 +258,8 @@ fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
     cluster.start_all();
     let client_port = format!("--join={}", cluster.nodes[0].http);
     let lost = cluster.newcomer(2).refused(&[&client_port]);
-    ends(&lost, 3, "seems to serve HTTP");
-    ends(&lost, 3, "take raft addresses");
+    ends(&lost, 3, "appears to serve HTTP");
+    ends(&lost, 3, "must be Raft addresses");
     cluster.nodes[0].must("CREATE TABLE t (x)");
 
     let mut pair = Cluster::of(2);
@@ -286,7 +293,7 @@ fn a_pragma_that_cant_be_honoured_refuses_the_whole_request() {
             assert_eq!((status, &answer["error"]), (200, &json!(null)), "{answer}");
             assert_eq!(answer["results"].as_array().unwrap().len(), 1, "{answer}");
             let why = answer["results"][0]["error"].as_str().unwrap();
-            assert!(why.contains("fixed when the database is made"), "{why}");
+            assert!(why.contains("fixed when the database is created"), "{why}");
         }
     }
     let rows = node.rows("SELECT count(*) FROM t", "strong").unwrap();
