@@ -18,8 +18,8 @@ use sqlrep_env::{LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::Replica;
 use sqlrep_service::{
-    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, FileError, Health, Histogram,
-    LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, Pieces, RENAMED_METRICS,
+    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, FileError, Health,
+    Histogram, LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS,
     Role as ServiceRole, SqliteStatus, Status,
 };
 use sqlrep_store::Store;
@@ -568,7 +568,11 @@ impl Admin for NodeService {
         self.await_backup(index, wait_max).await
     }
 
-    async fn load(&self, file: Box<dyn Pieces>, options: LoadOptions) -> Result<Loaded, FileError> {
+    async fn load(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<Loaded, FileError> {
         Box::pin(self.load_upload(file, options)).await
     }
 }

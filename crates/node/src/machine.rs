@@ -5,8 +5,8 @@ use crate::shared_settings::SharedSettings;
 use crate::stored_settings::StoredSettings;
 use crate::{Mode, NodeError};
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, Epoch, EpochEnd, EpochId, Interactive, Interrupt, MachineError,
-    Mismatch, Retry, Sealed, StateMachine, Step,
+    Applied, AppliedState, Committed, Epoch, EpochEnd, EpochId, Interactive, Interrupt,
+    MachineError, Mismatch, Retry, Sealed, StateMachine, Step,
 };
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::{Replica, Sink};
@@ -170,7 +170,7 @@ impl sqlrep_replica::Mode for Machine {
         either!(kind of self, it => StateMachine::prepare(&**it, command))
     }
 
-    fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
+    fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
         either!(kind of self, it => StateMachine::finish(&**it, end))
     }
 

@@ -63,7 +63,7 @@ impl MembershipWatcher {
     fn update_transport(&self, cluster: &Cluster, name: ClusterId) {
         let directory = |(node, member): (&NodeId, &ClusterMember)| (*node, member.peer.directory);
         if let Some(tcp) = &self.tcp {
-            tcp.belongs_to(name, cluster.members.iter().map(directory).collect());
+            tcp.set_cluster(name, cluster.members.iter().map(directory).collect());
         }
     }
 
@@ -110,7 +110,7 @@ pub(crate) async fn join_cluster(
     settings: StoredSettings,
     state: watch::Sender<JoinState>,
 ) {
-    let entered = Box::pin(member.enter(plan)).await;
+    let entered = Box::pin(member.join_or_bootstrap(plan)).await;
     state.send_replace(match entered {
         Ok(how) => {
             tracing::info!(?how, "this node is a cluster member");

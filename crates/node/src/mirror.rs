@@ -48,7 +48,7 @@ impl MirrorStatus {
     }
 }
 
-/// Exposes a pinned entry end as the source of a mirror.
+/// Exposes a pinned applied state as the source of a mirror.
 struct Pinned<'a>(&'a Pin);
 
 fn number(page: u32) -> Result<PageNumber, SourceError> {

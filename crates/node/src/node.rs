@@ -28,7 +28,7 @@ use sqlrep_env::{Actor, Env};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::{LocalReader, Replica};
 use sqlrep_service::{
-    Admin, Answer, Database, QueryOptions, Session, SessionError, SessionOptions, Status,
+    Admin, Database, QueryOptions, Response, Session, SessionError, SessionOptions, Status,
     WriteOptions,
 };
 use sqlrep_sql::Request;
@@ -154,7 +154,7 @@ impl Node {
     /// # Errors
     ///
     /// See [`Database::execute`].
-    pub async fn execute(&self, request: Request) -> Result<Answer, WriteError> {
+    pub async fn execute(&self, request: Request) -> Result<Response, WriteError> {
         self.service.execute(request, WriteOptions::default()).await
     }
 
@@ -168,7 +168,7 @@ impl Node {
         &self,
         request: Request,
         key: IdempotencyKey,
-    ) -> Result<Answer, WriteError> {
+    ) -> Result<Response, WriteError> {
         let options = WriteOptions {
             key: Some(key),
             ..WriteOptions::default()
@@ -201,7 +201,7 @@ impl Node {
         &self,
         request: Request,
         options: QueryOptions,
-    ) -> Result<Answer, ReadError> {
+    ) -> Result<Response, ReadError> {
         self.service.query(request, options).await
     }
 

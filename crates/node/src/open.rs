@@ -194,7 +194,7 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
         node: if has_links {
             name
         } else {
-            name.of_directory(random())
+            name.for_directory(random())
         },
         directory: DirectoryId(random()),
         mode,

@@ -2,7 +2,7 @@
 
 use crate::{ContinuousBackup, NodeError};
 use async_trait::async_trait;
-use sqlrep_core::{NodeId, Settings, Transport, is_name};
+use sqlrep_core::{NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
 use sqlrep_replica::CheckpointPolicy;
@@ -399,7 +399,7 @@ impl NodeOptions {
                  {expect} nodes"
             ));
         }
-        let one_for_all = named == 1 && expect > 1 && is_name(&self.join[0]);
+        let one_for_all = named == 1 && expect > 1 && has_host_name(&self.join[0]);
         if usize::try_from(expect) != Ok(named) && !one_for_all {
             return Err(format!(
                 "--bootstrap-expect is {expect}, but --join lists {named}; list all {expect} \

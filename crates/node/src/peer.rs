@@ -9,7 +9,7 @@ use crate::machine::Member;
 use crate::session::{SessionCall, SessionResponse};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sqlrep_core::{AskError, EntryId, Lane, LogIndex, NodeId, ReadBound, ReadError, ReadLevel};
+use sqlrep_core::{EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel};
 use sqlrep_replica::codec;
 use sqlrep_service::{BackupStatus, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
@@ -82,22 +82,22 @@ pub(crate) async fn call(
     node: NodeId,
     request: &PeerRequest,
     wait_max: Duration,
-) -> Result<PeerResponse, AskError> {
-    let response = member.ask(node, encode(request), wait_max).await?;
+) -> Result<PeerResponse, PeerError> {
+    let response = member.call_peer(node, encode(request), wait_max).await?;
     decode_response(node, &response)
 }
 
 /// Decodes a response. A node that is starting or stopping did not execute the request, so it
 /// counts as unreachable.
-pub(crate) fn decode_response(node: NodeId, response: &[u8]) -> Result<PeerResponse, AskError> {
+pub(crate) fn decode_response(node: NodeId, response: &[u8]) -> Result<PeerResponse, PeerError> {
     match decode(response) {
         Ok(PeerResponse::Rejected(cause)) if cause == NOT_SERVING => {
-            Err(AskError::Unreachable { node, cause })
+            Err(PeerError::Unreachable { node, cause })
         }
         Ok(response) => Ok(response),
         Err(what) => {
             tracing::warn!(%node, %what, "failed to decode a peer's response");
-            Err(AskError::Mismatch { node })
+            Err(PeerError::Mismatch { node })
         }
     }
 }

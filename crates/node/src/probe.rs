@@ -7,7 +7,7 @@
 
 use crate::peer::{self, PeerRequest, PeerResponse};
 use crate::service::{NodeService, handle_read_failure};
-use sqlrep_core::{AskError, NodeId};
+use sqlrep_core::{NodeId, PeerError};
 use sqlrep_env::Actor;
 use sqlrep_replica::LocalReader;
 use sqlrep_sql::{ReadLimits, Request};
@@ -141,7 +141,7 @@ impl NodeService {
         check.start(async move {
             match peer::call(&member, leader, &PeerRequest::Describe, wait_max).await {
                 // An overloaded link is busy with forwarded statements, not broken.
-                Ok(PeerResponse::Describe(_)) | Err(AskError::Overloaded { .. }) => Ok(()),
+                Ok(PeerResponse::Describe(_)) | Err(PeerError::Overloaded { .. }) => Ok(()),
                 Ok(PeerResponse::Rejected(reason)) => Err(reason),
                 Ok(_) => Err("the leader sent an unexpected response".to_owned()),
                 Err(error) => Err(error.to_string()),

@@ -35,7 +35,7 @@ pub(crate) fn release_string(newest: Rules, sql_memory_bytes: u64) -> String {
 fn parse_rules(release: &str) -> Option<Rules> {
     let (_, number) = release.split_once(MARK)?;
     let number: u8 = number.parse().ok()?;
-    Rules::numbered(number.min(Rules::default().number()))
+    Rules::from_number(number.min(Rules::default().number()))
 }
 
 /// Returns whether a node of this release can apply load and settings entries.
@@ -95,7 +95,7 @@ pub(crate) fn follow(
     };
     let (cluster, tcp) = (member.membership(), tcp.map(Arc::downgrade));
     let this = member.status().node;
-    machine.rules_known_by_all(move || {
+    machine.set_rules_provider(move || {
         let Some(tcp) = &tcp else { return Some(own) };
         let tcp = tcp.upgrade()?;
         let cluster = cluster.borrow().clone();

@@ -21,13 +21,13 @@ use crate::session::{Registry, SessionContext};
 use crate::shared_settings::SharedSettings;
 use async_trait::async_trait;
 use sqlrep_core::{
-    AskError, EntryId, IdempotencyKey, NodeId, ReadBound, ReadError, ReadLevel, ReadPermit,
+    EntryId, IdempotencyKey, NodeId, PeerError, ReadBound, ReadError, ReadLevel, ReadPermit,
     WriteError,
 };
 use sqlrep_env::{Env, Latency};
 use sqlrep_replica::{QueryJob, ReadOnlyJob, Readers, ReplicaError};
 use sqlrep_service::{
-    Answer, Database, Executed, QueryOptions, Session, SessionError, SessionOptions, WriteOptions,
+    Database, Executed, QueryOptions, Response, Session, SessionError, SessionOptions, WriteOptions,
 };
 use sqlrep_sql::{ReadLimits, Reply, Request};
 use std::sync::Arc;
@@ -151,11 +151,11 @@ impl NodeService {
             ..ReadLimits::default()
         };
         if run_on == RunOn::Caller
-            && let Some(answer) =
+            && let Some(response) =
                 self.readers
                     .run_inline_limited(request, &limits, INLINE_MAX.with(|max| *max))
         {
-            return answer.map_err(|error| handle_read_failure(&self.member, error));
+            return response.map_err(|error| handle_read_failure(&self.member, error));
         }
         let (sender, receiver) = oneshot::channel();
         let job = QueryJob {
@@ -192,15 +192,15 @@ impl NodeService {
         let run_max = options.run_max.unwrap_or(QUERY_RUN_MAX);
         let permit_max = options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
         let wait_max = run_max + permit_max + FORWARD_GRACE;
-        let answer = peer::call(&self.member, leader, &request, wait_max).await;
-        let answer = answer.map_err(|error| match error {
+        let response = peer::call(&self.member, leader, &request, wait_max).await;
+        let response = response.map_err(|error| match error {
             // The leader is unreachable, and no new leader is known yet.
-            AskError::Unreachable { .. } => ReadError::NotLeader { leader: None },
+            PeerError::Unreachable { .. } => ReadError::NotLeader { leader: None },
             error => ReadError::Failed {
                 what: format!("the leader {leader} did not respond: {error}"),
             },
         })?;
-        match answer {
+        match response {
             PeerResponse::Query(outcome) => outcome,
             PeerResponse::Rejected(what) => Err(ReadError::Failed { what }),
             _ => Err(ReadError::Failed {
@@ -238,10 +238,14 @@ pub(crate) fn handle_read_failure(member: &Member, error: ReplicaError) -> ReadE
 
 #[async_trait]
 impl Database for NodeService {
-    async fn execute(&self, request: Request, options: WriteOptions) -> Result<Answer, WriteError> {
-        let mut answer = self.write(request, options).await?;
-        answer.reply.take_partly_applied();
-        Ok(answer)
+    async fn execute(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
+        let mut response = self.write(request, options).await?;
+        response.reply.take_partly_applied();
+        Ok(response)
     }
 
     async fn execute_with_effect(
@@ -250,8 +254,8 @@ impl Database for NodeService {
         options: WriteOptions,
     ) -> Result<Executed, WriteError> {
         let transaction = request.is_transaction();
-        let answer = self.write(request, options).await?;
-        Ok(Executed::new(answer, transaction))
+        let response = self.write(request, options).await?;
+        Ok(Executed::new(response, transaction))
     }
 
     async fn execute_batch(
@@ -266,7 +270,7 @@ impl Database for NodeService {
         self.check_statement_count(request)
     }
 
-    async fn query(&self, request: Request, options: QueryOptions) -> Result<Answer, ReadError> {
+    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
         let (level, bound, run_max) = (options.level, options.bound, options.run_max);
         let since = self.env.clock.now();
         let here = self.query_locally(&request, level, bound, run_max, RunOn::Caller);
@@ -279,7 +283,7 @@ impl Database for NodeService {
             }
         };
         self.queries.observe(self.env.clock.now().since(since));
-        Ok(Answer {
+        Ok(Response {
             reply,
             entry,
             served_by,

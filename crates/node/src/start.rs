@@ -25,9 +25,9 @@ use sqlrep_core::{
     BootstrapPlan, Genesis, LogStore, MemberError, NodeId, Parts, Peer, PeerService, ReadError,
     Transport,
 };
-use sqlrep_env::{Latency, Room};
+use sqlrep_env::{Latency, MemoryBudget};
 use sqlrep_replica::{ReaderOptions, Readers};
-use sqlrep_transport_tcp::{Encrypted, Sockets, TcpTransport};
+use sqlrep_transport_tcp::{Sockets, TcpTransport, TlsSockets};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -252,7 +252,7 @@ fn build_service(
         env,
         shared_settings.clone(),
         opened.identity.mode,
-        Room::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
+        MemoryBudget::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
     );
     Ok(NodeService {
         member,
@@ -428,7 +428,7 @@ async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, Node
         http: options.http_advertised.clone(),
         directory: opened.identity.directory,
     }
-    .of(opened.identity.node);
+    .with_node_name(opened.identity.node);
     Ok(Network {
         tcp,
         transport,
@@ -459,23 +459,23 @@ async fn listen(
     };
     let sockets = match network {
         Some(Net::Sockets(sockets)) => sockets.clone(),
-        _ => sqlrep_transport_tcp::machine(&limits),
+        _ => sqlrep_transport_tcp::system_sockets(&limits),
     };
     let sockets: Arc<dyn Sockets> = match &options.tls {
-        Some(tls) => Arc::new(Encrypted::over(sockets, tls.clone())),
+        Some(tls) => Arc::new(TlsSockets::over(sockets, tls.clone())),
         None => sockets,
     };
     let listener = sockets.listen(address).await.map_err(listen_error)?;
-    let tcp = TcpTransport::on(sockets, listener, identity, limits);
+    let tcp = TcpTransport::with_sockets(sockets, listener, identity, limits);
     // The cluster ID is known from the identity file, but the members only once the log is read.
-    tcp.belongs_to(opened.identity.cluster, BTreeMap::new());
+    tcp.set_cluster(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sqlrep_core::AskError;
+    use sqlrep_core::PeerError;
 
     #[tokio::test]
     async fn starting_node_counts_as_unreachable() {
@@ -484,10 +484,10 @@ mod tests {
             .call(node, peer::encode(&PeerRequest::Describe))
             .await;
         let error = peer::decode_response(node, &response).unwrap_err();
-        assert!(matches!(error, AskError::Unreachable { .. }), "{error}");
+        assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
         // That is safe to retry, whereas an undecodable response may mean that the request ran.
         assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
         let error = peer::decode_response(node, &[2, 1]).unwrap_err();
-        assert_eq!(error, AskError::Mismatch { node });
+        assert_eq!(error, PeerError::Mismatch { node });
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::service::{NodeService, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
-use sqlrep_service::{Answer, Executed, WriteOptions};
+use sqlrep_service::{Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl NodeService {
         &self,
         request: Request,
         options: WriteOptions,
-    ) -> Result<Answer, WriteError> {
+    ) -> Result<Response, WriteError> {
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         let since = self.env.clock.now();
@@ -103,9 +103,9 @@ impl NodeService {
             .await;
         let latency = self.env.clock.now().since(since);
         let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
-            let answer = self.to_response(result?);
+            let response = self.to_response(result?);
             self.writes.observe(latency);
-            Ok(Executed::new(answer, transaction))
+            Ok(Executed::new(response, transaction))
         };
         results
             .into_iter()
@@ -114,8 +114,8 @@ impl NodeService {
             .collect()
     }
 
-    fn to_response(&self, written: Written<Reply>) -> Answer {
-        Answer {
+    fn to_response(&self, written: Written<Reply>) -> Response {
+        Response {
             reply: written.reply,
             entry: Some(written.at),
             served_by: self.address(written.by),

@@ -13,7 +13,7 @@
 use crate::chunk::{self, Header};
 use crate::{ReplicaError, entry_end};
 use bytes::{BufMut, Bytes, BytesMut};
-use sqlrep_core::EntryEnd;
+use sqlrep_core::AppliedState;
 use sqlrep_store::{
     Checksum, PageCount, PageNumber, PageSize, Pin, PinKind, ScratchFile, Store, page_hash,
 };
@@ -41,9 +41,9 @@ impl DatabaseImage {
         }
     }
 
-    /// Returns the entry end that the file represents.
+    /// Returns the applied state that the file represents.
     #[must_use]
-    pub fn end(&self) -> EntryEnd {
+    pub fn end(&self) -> AppliedState {
         entry_end(self.pin.end())
     }
 

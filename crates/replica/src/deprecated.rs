@@ -6,7 +6,7 @@
 
 use crate::{ContextGenerator, DatabaseImage, Readers, Replica, ReplicaError, Sink};
 use bytes::Bytes;
-use sqlrep_sql::{ReadLimits, Reply, Request, Scene};
+use sqlrep_sql::{ExecutionContext, ReadLimits, Reply, Request};
 
 /// Renamed to [`ContextGenerator`].
 #[deprecated(note = "renamed to `ContextGenerator`")]
@@ -15,7 +15,7 @@ pub type Scenes = ContextGenerator;
 impl ContextGenerator {
     /// Renamed to [`generate`](Self::generate).
     #[deprecated(note = "renamed to `generate`")]
-    pub fn draw(&mut self) -> Scene {
+    pub fn draw(&mut self) -> ExecutionContext {
         self.generate()
     }
 }

@@ -2,11 +2,11 @@
 //! runs the session.
 //!
 //! Timestamps follow the same rule as those of log entries: they do not decrease within a session,
-//! nor fall below the timestamp of the version that it started on (safety rule 39: time stamps).
+//! nor fall below the timestamp of the version that it started on (safety rule 39: timestamps).
 
 use crate::stamp::stamp;
 use sqlrep_env::{Env, UnixMillis};
-use sqlrep_sql::Scene;
+use sqlrep_sql::ExecutionContext;
 
 /// Generates the execution context (time and random seed) of each statement in a session.
 #[derive(Clone, Debug)]
@@ -24,9 +24,9 @@ impl ContextGenerator {
     }
 
     /// Returns the execution context for the next statement.
-    pub fn generate(&mut self) -> Scene {
+    pub fn generate(&mut self) -> ExecutionContext {
         self.last = stamp(self.env.clock.wall(), self.last).at;
-        Scene {
+        ExecutionContext {
             now: self.last,
             seed: self.env.entropy.next(),
         }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  SQLite commits     ─► Store::publish             a version, private to the apply worker
-//!  entry is applied   ─► Replica::finish            an entry end, visible to readers
+//!  entry is applied   ─► Replica::finish            an applied state, visible to readers
 //!  checkpoint is due  ─► Replica::checkpoint_step   a new durable position for restarts
 //!  a peer lags        ─► Replica::snapshot          a stream of the pages that the peer lacks
 //!  this node lags     ─► Replica::receive, install  a new generation, activated atomically
@@ -15,8 +15,8 @@
 //! 1. Metadata is written together with the version that it belongs to (safety rule 5: versioned
 //!    metadata).
 //! 2. A checkpoint step never overlaps a snapshot install, and an install first cancels any
-//!    checkpoint in progress (safety rule 2: old journals).
-//! 3. Readers see only entry ends, and never an older entry end than they saw before.
+//!    checkpoint in progress (safety rule 2: stale journals).
+//! 3. Readers see only applied states, and never an older applied state than they saw before.
 //!
 //! This crate does not know which mode produced a version, what a command contains, or which node
 //! is the leader.
@@ -62,7 +62,7 @@ pub use snapshot::{Sink, Source};
 pub use sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SQL_MEMORY_BYTES_MIN, SqlMemory};
 pub use stamp::leader_stamp;
 
-use sqlrep_core::{EntryEnd, EntryId, KeyTable, LogIndex, Term};
+use sqlrep_core::{AppliedState, EntryId, KeyTable, LogIndex, Term};
 use sqlrep_store::{Position, Table};
 
 /// Converts a log entry ID into a store position.
@@ -80,9 +80,9 @@ pub(crate) fn table(keys: &KeyTable) -> Table {
     Table::new(keys.encoder().cloned())
 }
 
-/// Converts an entry end of the store into `core`'s representation.
-pub(crate) fn entry_end(end: &sqlrep_store::EntryEnd) -> EntryEnd {
-    EntryEnd {
+/// Converts an applied state of the store into `core`'s representation.
+pub(crate) fn entry_end(end: &sqlrep_store::EntryEnd) -> AppliedState {
+    AppliedState {
         id: end.position.map(entry_id),
         side: end.side.core.clone(),
         keys: KeyTable::new(end.side.table.encoder().cloned()),

@@ -63,7 +63,10 @@ impl LocalPages {
     }
 
     fn pages(&self) -> u32 {
-        let partial = self.partial.as_ref().map_or(0, |partial| partial.came().0);
+        let partial = self
+            .partial
+            .as_ref()
+            .map_or(0, |partial| partial.received_pages().0);
         partial.max(self.own.end().pages.0)
     }
 

@@ -8,7 +8,7 @@
 
 use crate::{Replica, Sink};
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, Epoch, EpochId, Interrupt, MachineError, Mismatch,
+    Applied, AppliedState, Committed, Epoch, EpochId, Interrupt, MachineError, Mismatch,
 };
 use sqlrep_sql::{Reply, Request};
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub trait Mode: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns only failures that are local to this node.
-    fn finish(&self, end: EntryEnd) -> Result<(), Self::Error>;
+    fn finish(&self, end: AppliedState) -> Result<(), Self::Error>;
 
     /// Replaces the state with a completely received snapshot.
     ///
@@ -95,8 +95,8 @@ macro_rules! state_machine {
         const _: () = {
             use ::bytes::Bytes;
             use ::sqlrep_core::{
-                Applied, CheckpointStep, Committed, EntryEnd, EntryId, EpochId, Interrupt,
-                LogIndex, MachineError, Mismatch, StateMachine, Which,
+                Applied, AppliedState, CheckpointStep, Committed, EntryId, EpochId, Interrupt,
+                LogIndex, MachineError, Mismatch, SnapshotKind, StateMachine,
             };
             use ::sqlrep_sql::{Reply, Request};
             use $crate::{Mode, Sink, Source, codec, messages};
@@ -141,13 +141,13 @@ macro_rules! state_machine {
                 fn prepare(&self, it: Committed<'_>) -> Result<Applied<Reply>, MachineError> {
                     Mode::prepare(self, it).map_err(Into::into)
                 }
-                fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
+                fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
                     Mode::finish(self, end).map_err(Into::into)
                 }
-                fn applied(&self) -> EntryEnd {
+                fn applied(&self) -> AppliedState {
                     Mode::replica(self).applied()
                 }
-                fn durable(&self) -> EntryEnd {
+                fn durable(&self) -> AppliedState {
                     Mode::replica(self).durable()
                 }
                 fn checkpoint_step(
@@ -157,10 +157,10 @@ macro_rules! state_machine {
                 ) -> Result<CheckpointStep, MachineError> {
                     Ok(Mode::replica(self).checkpoint_step(log_durable, now)?)
                 }
-                fn snapshot(&self, which: Which) -> Result<Option<Source>, MachineError> {
+                fn snapshot(&self, which: SnapshotKind) -> Result<Option<Source>, MachineError> {
                     Ok(Mode::replica(self).snapshot(which))
                 }
-                fn receive(&self, end: EntryEnd) -> Result<Sink, MachineError> {
+                fn receive(&self, end: AppliedState) -> Result<Sink, MachineError> {
                     Ok(Mode::replica(self).receive(end))
                 }
                 fn install(&self, sink: Sink) -> Result<(), MachineError> {

@@ -14,7 +14,7 @@ use sqlrep_vfs::MemoryPool;
 use sqlrep_vfs::rusqlite::InterruptHandle;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Reads the newest entry end, on the caller's thread.
+/// Reads the newest applied state, on the caller's thread.
 pub struct LocalReader {
     store: Arc<Store>,
     env: Env,
@@ -76,7 +76,7 @@ impl LocalReader {
         self.stop.clone()
     }
 
-    /// Runs a read-only request. All of its statements see the same entry end.
+    /// Runs a read-only request. All of its statements see the same applied state.
     ///
     /// # Errors
     ///

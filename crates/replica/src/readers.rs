@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Any idle worker takes the next job, so a long query blocks only its own connection. Readers see
-//! the newest entry end and never wait for the writer. Waking a worker costs more than a short
+//! the newest applied state and never wait for the writer. Waking a worker costs more than a short
 //! query, so workers are woken one at a time: a worker that takes a job wakes the next worker if
 //! more jobs are queued.
 //!

@@ -8,10 +8,10 @@ use crate::{
     Sink, Source, entry_end, position, table,
 };
 use bytes::Bytes;
-use sqlrep_core::{CheckpointStep, EntryEnd, EntryId, LogIndex, Which};
+use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind};
 use sqlrep_env::{Env, LatencyCounts, Moment};
 use sqlrep_sql::{Functions, SqlSettings};
-use sqlrep_store::{Checkpoint, Finish, PinKind, Progress, Side, Store, StoreError, Version};
+use sqlrep_store::{Checkpoint, Finish, Metadata, PinKind, Progress, Store, StoreError, Version};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -22,11 +22,11 @@ pub struct Finished {
     /// The last version that the entry created, or `None` if it changed no page.
     pub version: Option<Version>,
     /// The entry's ID, and `core`'s metadata after the entry.
-    pub end: EntryEnd,
+    pub end: AppliedState,
     /// The mode's metadata after the entry.
     pub mode: Bytes,
-    /// Whether this entry end may be checkpointed or sent as a snapshot (safety rules 15 (snapshot
-    /// position) and 33 (reset points)).
+    /// Whether this applied state may be checkpointed or sent as a snapshot (safety rules 15
+    /// (snapshot position) and 33 (reset points)).
     pub anchor: bool,
     /// Time spent applying the entry.
     pub took: Duration,
@@ -45,8 +45,8 @@ pub struct Replica {
     functions: Functions,
     sql_memory: SqlMemory,
     internal_errors: AtomicU64,
-    /// Whether a replacement database is being loaded through the log. No entry end is an anchor
-    /// during a load.
+    /// Whether a replacement database is being loaded through the log. No applied state is an
+    /// anchor during a load.
     staged: AtomicBool,
     settings: SharedSettings,
 }
@@ -153,7 +153,7 @@ impl Replica {
         self.settings.set(settings);
     }
 
-    /// Creates a reader that queries the newest entry end on the caller's thread.
+    /// Creates a reader that queries the newest applied state on the caller's thread.
     #[must_use]
     pub fn reader(&self, settings: &SqlSettings) -> LocalReader {
         let settings = self.settings.or(settings);
@@ -171,7 +171,7 @@ impl Replica {
         let version = finished
             .version
             .unwrap_or_else(|| self.store.committed().version);
-        let side = Side {
+        let side = Metadata {
             table: table(&finished.end.keys),
             core: finished.end.side,
             mode: finished.mode,
@@ -195,13 +195,13 @@ impl Replica {
 
     /// Returns the state after the last applied entry.
     #[must_use]
-    pub fn applied(&self) -> EntryEnd {
+    pub fn applied(&self) -> AppliedState {
         entry_end(&self.store.committed())
     }
 
     /// Returns the checkpointed state from which a restart begins.
     #[must_use]
-    pub fn durable(&self) -> EntryEnd {
+    pub fn durable(&self) -> AppliedState {
         entry_end(&self.store.durable())
     }
 
@@ -263,7 +263,7 @@ impl Replica {
     }
 
     fn begin(&self, log_durable: EntryId, now: bool) -> Option<RunningCheckpoint> {
-        if !now && !self.store.hold() && !self.policy.due(&self.pressure()) {
+        if !now && !self.store.is_memory_full() && !self.policy.due(&self.pressure()) {
             return None;
         }
         let replay = self.accumulated().replay;
@@ -315,7 +315,7 @@ impl Replica {
     /// entries while this is true (safety rule 11: pins and spilling).
     #[must_use]
     pub fn waits_for_checkpoint(&self) -> bool {
-        self.store.hold() && self.store.anchor().position > self.store.durable().position
+        self.store.is_memory_full() && self.store.anchor().position > self.store.durable().position
     }
 
     /// Returns the work that has accumulated since the durable position.
@@ -339,14 +339,14 @@ impl Replica {
 
     /// Opens a snapshot, or returns `None` if there is no anchor yet. A snapshot of the durable
     /// state has readable pages only while that state is also the newest anchor.
-    pub fn snapshot(&self, which: Which) -> Option<Source> {
+    pub fn snapshot(&self, which: SnapshotKind) -> Option<Source> {
         let pin = self.store.pin_anchor(PinKind::Snapshot);
         match which {
-            Which::Newest => {
+            SnapshotKind::Newest => {
                 pin.end().position?;
                 Some(Source::of(self.store.clone(), pin))
             }
-            Which::Durable => {
+            SnapshotKind::Durable => {
                 let durable = self.store.durable();
                 durable.position?;
                 if pin.end().position == durable.position {
@@ -403,7 +403,7 @@ impl Replica {
 
     /// Starts receiving a snapshot of the state at `end`.
     #[must_use]
-    pub fn receive(&self, end: EntryEnd) -> Sink {
+    pub fn receive(&self, end: AppliedState) -> Sink {
         Sink::new(self.store.clone(), self.env.executor.clone(), end)
     }
 

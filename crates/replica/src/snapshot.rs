@@ -1,9 +1,9 @@
 //! Sends and receives snapshots page by page.
 //!
-//! A source reads from a pinned entry end, so it blocks no writer and does not buffer the database
-//! in memory. A corrupt page aborts the transfer (safety rule 7: page hashes). A sink writes into
-//! its own generation directory, which is deleted if the sink is dropped. Only
-//! [`Replica::install`](crate::Replica::install) makes that generation live (safety rule 3: whole
+//! A source reads from a pinned applied state, so it blocks no writer and does not buffer the
+//! database in memory. A corrupt page aborts the transfer (safety rule 7: page hashes). A sink
+//! writes into its own generation directory, which is deleted if the sink is dropped. Only
+//! [`Replica::install`](crate::Replica::install) makes that generation live (safety rule 3: atomic
 //! installs).
 //!
 //! A sink offers the hashes of the pages that it already has, and the source omits matching pages.
@@ -15,16 +15,16 @@ use crate::local_pages::LocalPages;
 use crate::offer::Offered;
 use crate::{ReplicaError, entry_end, position, table};
 use bytes::{BufMut, Bytes, BytesMut};
-use sqlrep_core::{EntryEnd, KeyTable, MachineError, SnapshotSink, SnapshotSource};
+use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
 use sqlrep_env::Executor;
 use sqlrep_store::{
-    InstallEnd, Installer, PageNumber, Pin, PinKind, Side, Store, Table, TableChunks,
+    InstallEnd, Installer, Metadata, PageNumber, Pin, PinKind, Store, Table, TableChunks,
 };
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The sending side of a snapshot transfer, which reads from a pinned entry end.
+/// The sending side of a snapshot transfer, which reads from a pinned applied state.
 pub struct Source {
-    end: EntryEnd,
+    end: AppliedState,
     pages: Option<Pages>,
 }
 
@@ -66,13 +66,13 @@ impl Source {
     }
 
     /// Creates a source that only describes `end`, whose pages are no longer available.
-    pub(crate) fn description(end: EntryEnd) -> Self {
+    pub(crate) fn description(end: AppliedState) -> Self {
         Self { end, pages: None }
     }
 }
 
 impl SnapshotSource for Source {
-    fn end(&self) -> EntryEnd {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
@@ -237,7 +237,7 @@ fn table_bytes(table: &Table) -> u64 {
 
 /// The receiving side of a snapshot transfer.
 pub struct Sink {
-    end: EntryEnd,
+    end: AppliedState,
     /// The mode's metadata. Empty until the header is received.
     mode: Bytes,
     store: Arc<Store>,
@@ -258,7 +258,7 @@ enum Receiving {
 }
 
 impl Sink {
-    pub(crate) fn new(store: Arc<Store>, executor: Arc<dyn Executor>, end: EntryEnd) -> Self {
+    pub(crate) fn new(store: Arc<Store>, executor: Arc<dyn Executor>, end: AppliedState) -> Self {
         Self {
             end,
             mode: Bytes::new(),
@@ -331,7 +331,7 @@ impl Sink {
         };
         self.end.keys = KeyTable::new(Table::of(bytes).encoder().cloned());
         let id = self.end.id.ok_or_else(|| damaged("missing log entry ID"))?;
-        let side = Side {
+        let side = Metadata {
             core: self.end.side.clone(),
             mode: header.mode.clone(),
             table: table(&self.end.keys),
@@ -372,15 +372,15 @@ impl Sink {
         Ok(())
     }
 
-    fn set_end(&mut self, end: EntryEnd) -> Result<(), ReplicaError> {
+    fn set_end(&mut self, end: AppliedState) -> Result<(), ReplicaError> {
         let id = end.id.ok_or_else(|| damaged("missing log entry ID"))?;
-        let side = Side {
+        let side = Metadata {
             core: end.side.clone(),
             mode: self.store.committed().side.mode.clone(),
             table: table(&end.keys),
         };
         let mode = side.mode.clone();
-        active_installer(&mut self.state)?.becomes(position(id), side)?;
+        active_installer(&mut self.state)?.set_position(position(id), side)?;
         (self.end, self.mode) = (end, mode);
         Ok(())
     }
@@ -415,14 +415,14 @@ impl Sink {
         received
             .into_iter()
             .chain(inherited)
-            .max_by_key(|installer| installer.came().0)
+            .max_by_key(|installer| installer.received_pages().0)
     }
 
     /// Returns the next expected page, or `None` if the transfer is complete.
     fn next_page(&self) -> Option<u32> {
         match &self.state {
             Receiving::Nothing | Receiving::Table(..) => Some(1),
-            Receiving::Pages(installer) => Some(installer.came().0 + 1),
+            Receiving::Pages(installer) => Some(installer.received_pages().0 + 1),
             Receiving::Complete(_) => None,
         }
     }
@@ -453,7 +453,7 @@ fn damaged(what: impl Into<String>) -> ReplicaError {
 }
 
 impl SnapshotSink for Sink {
-    fn end(&self) -> EntryEnd {
+    fn end(&self) -> AppliedState {
         self.end.clone()
     }
 
@@ -461,7 +461,7 @@ impl SnapshotSink for Sink {
         Ok(self.take(chunk)?)
     }
 
-    fn becomes(&mut self, end: EntryEnd) -> Result<(), MachineError> {
+    fn becomes(&mut self, end: AppliedState) -> Result<(), MachineError> {
         Ok(self.set_end(end)?)
     }
 

@@ -3,7 +3,7 @@
 //! Applying an entry never reads a clock. The leader timestamps the entry once, and `'now'`
 //! evaluates to that timestamp on every node. Clients do not see time run backwards when leadership
 //! moves to a node with a slower clock, unless the previous timestamp is so far ahead that a clock
-//! must have been wrong (safety rule 39: time stamps).
+//! must have been wrong (safety rule 39: timestamps).
 
 use sqlrep_env::UnixMillis;
 

@@ -24,7 +24,10 @@ use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_replica::{Replica, leader_stamp, request_seed};
-use sqlrep_sql::{Counters, Reply, Request, Scene, Shared, SqlFailure, SqlSettings, Stop, Writer};
+use sqlrep_sql::{
+    Counters, ExecutionContext, Reply, Request, SharedOutcome, SqlFailure, SqlSettings, Stop,
+    Writer,
+};
 use sqlrep_store::{Delta, PageNumber, Version};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -95,16 +98,15 @@ impl Interrupt for StopHandle {
     }
 }
 
-/// Returns the timestamp for the next request and stores it in `last` (safety rule 39: time
-/// stamps).
+/// Returns the timestamp for the next request and stores it in `last` (safety rule 39: timestamps).
 fn next_timestamp(env: &Env, last: &mut UnixMillis) -> UnixMillis {
     *last = leader_stamp(env.clock.wall(), *last);
     *last
 }
 
 /// Returns the timestamp and a fresh random seed for a statement of an interactive transaction.
-pub(crate) fn scene(env: &Env, last: &mut UnixMillis) -> Scene {
-    Scene {
+pub(crate) fn next_context(env: &Env, last: &mut UnixMillis) -> ExecutionContext {
+    ExecutionContext {
         now: next_timestamp(env, last),
         seed: env.entropy.next(),
     }
@@ -185,16 +187,16 @@ impl PageEpoch {
     /// Runs a request. Returns its reply and whether it changed anything.
     fn execute(&mut self, request: &Request) -> Result<(Reply, bool), SqlFailure> {
         self.batch_writer()?;
-        let scene = Scene {
+        let context = ExecutionContext {
             now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
             seed: request_seed(self.seed, self.batched),
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
-        let reply = writer.run_marked(request, scene, &mut self.counters)?;
+        let reply = writer.run_marked(request, context, &mut self.counters)?;
         // An internal error cannot cause divergence here: only the leader runs the request, and the
         // failed request changes no pages.
-        if let Some(what) = writer.take_unforeseen() {
+        if let Some(what) = writer.take_internal_error() {
             self.lead.replica.record_internal_error(&what);
         }
         let changed = writer.take_published().is_some() || self.counters != before;
@@ -231,23 +233,23 @@ impl PageEpoch {
 
     /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether
     /// that changed anything.
-    fn run_shared_prefix(&mut self, requests: &[Request]) -> (Shared, bool) {
+    fn run_shared_prefix(&mut self, requests: &[Request]) -> (SharedOutcome, bool) {
         if self.rejection().is_some() {
-            return (Shared::Apart(1), false);
+            return (SharedOutcome::Apart(1), false);
         }
         if let Err(failure) = self.batch_writer() {
-            return (Shared::Failed { place: 0, failure }, false);
+            return (SharedOutcome::Failed { place: 0, failure }, false);
         }
-        let scene = |_| {
+        let context = |_| {
             self.batched += 1;
-            Scene {
+            ExecutionContext {
                 now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
                 seed: request_seed(self.seed, self.batched),
             }
         };
         let writer = self.writer.as_mut().expect("the writer was opened above");
         let before = self.counters;
-        let shared = writer.run_shared(requests, scene, &mut self.counters);
+        let shared = writer.run_shared(requests, context, &mut self.counters);
         let changed = writer.take_published().is_some() || self.counters != before;
         (shared, changed)
     }
@@ -255,11 +257,11 @@ impl PageEpoch {
     /// Runs a non-empty prefix of `requests` and returns the outcome of each request in it.
     fn steps(&mut self, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
         match self.run_shared_prefix(requests) {
-            (Shared::Done(replies), changed) => {
+            (SharedOutcome::Done(replies), changed) => {
                 let done = |(reply, keyed): (_, &bool)| self.record_step(reply, changed || *keyed);
                 replies.into_iter().zip(keyed).map(done).collect()
             }
-            (Shared::Apart(count), _) => {
+            (SharedOutcome::Apart(count), _) => {
                 let mut overloaded = false;
                 let step = |(request, keyed): (_, &bool)| {
                     let step = match overloaded {
@@ -271,7 +273,7 @@ impl PageEpoch {
                 };
                 requests[..count].iter().zip(keyed).map(step).collect()
             }
-            (Shared::Failed { place, failure }, _) => {
+            (SharedOutcome::Failed { place, failure }, _) => {
                 let errors = std::iter::repeat_n(WriteError::NotDone, place);
                 let errors = errors.chain([self.fail_request(failure)]);
                 errors.map(Step::Refused).collect()

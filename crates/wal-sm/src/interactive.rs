@@ -10,16 +10,17 @@
 //! appear in a page set before then. After the commit, the next page set contains only this
 //! transaction. Admission and timeouts are handled by higher layers.
 
-use crate::epoch::{PageEpoch, StopHandle, scene};
-use sqlrep_core::{Closing, EpochEnd, Interactive, Interrupt, Step, Stepped, WriteError};
+use crate::epoch::{PageEpoch, StopHandle, next_context};
+use sqlrep_core::{CommitStep, EpochEnd, Interactive, Interrupt, Step, StepOutcome, WriteError};
 use sqlrep_sql::{
-    Counters, Drafted, Held, Outcome, Reply, Request, SqlError, SqlFailure, Stop, Written,
+    Counters, OpenTransaction, Outcome, Reply, Request, SqlError, SqlFailure, Stop,
+    TransactionReply, Written,
 };
 use std::sync::Arc;
 
 /// An open interactive transaction.
 pub(crate) struct InteractiveTransaction {
-    held: Held,
+    held: OpenTransaction,
     /// Interrupts this transaction without ending the epoch.
     stop: Stop,
 }
@@ -27,7 +28,7 @@ pub(crate) struct InteractiveTransaction {
 impl PageEpoch {
     fn begin_transaction(&mut self, stop: Stop) -> Result<(), SqlFailure> {
         let writer = self.batch_writer()?;
-        let held = Held::begin(writer, stop.clone())?;
+        let held = OpenTransaction::begin(writer, stop.clone())?;
         self.transaction = Some(InteractiveTransaction { held, stop });
         Ok(())
     }
@@ -36,14 +37,16 @@ impl PageEpoch {
         &mut self,
         transaction: &mut InteractiveTransaction,
         request: &Request,
-    ) -> Result<Drafted, SqlFailure> {
+    ) -> Result<TransactionReply, SqlFailure> {
         let (env, last) = (self.lead.replica.env().clone(), &mut self.last_stamp);
         let writer = self
             .writer
             .as_mut()
             .expect("an open transaction has a writer");
-        let result = transaction.held.run(writer, request, || scene(&env, last));
-        if let Some(what) = writer.take_unforeseen() {
+        let result = transaction
+            .held
+            .run(writer, request, || next_context(&env, last));
+        if let Some(what) = writer.take_internal_error() {
             self.lead.replica.record_internal_error(&what);
         }
         result
@@ -135,23 +138,23 @@ impl Interactive for PageEpoch {
         }
     }
 
-    fn step(&mut self, request: Request) -> Result<Stepped<Reply>, WriteError> {
+    fn step(&mut self, request: Request) -> Result<StepOutcome<Reply>, WriteError> {
         let mut transaction = self.transaction.take().ok_or(WriteError::NotDone)?;
         match self.run_in_transaction(&mut transaction, &request) {
             Ok(_) if self.stop.is_stopped() => Err(self.end_interrupted()),
-            Ok(Drafted { reply, open }) => {
+            Ok(TransactionReply { reply, open }) => {
                 self.transaction = open.then_some(transaction);
-                Ok(Stepped { reply, open })
+                Ok(StepOutcome { reply, open })
             }
             Err(failure) => Err(self.handle_failure(transaction, failure)),
         }
     }
 
-    fn commit(&mut self) -> Closing<Reply> {
+    fn commit(&mut self) -> CommitStep<Reply> {
         let Some(mut transaction) = self.transaction.take() else {
-            return Closing::Over(Step::Refused(WriteError::NotDone));
+            return CommitStep::Over(Step::Refused(WriteError::NotDone));
         };
-        Closing::Over(match self.commit_transaction(&mut transaction) {
+        CommitStep::Over(match self.commit_transaction(&mut transaction) {
             Ok(_) if self.stop.is_stopped() => Step::Refused(self.end_interrupted()),
             Ok(Ok(true)) => {
                 self.needs_set = true;
@@ -162,7 +165,7 @@ impl Interactive for PageEpoch {
             Ok(Ok(false)) => Step::Answered(Reply::default()),
             Ok(Err(error)) if transaction.held.is_open() => {
                 self.transaction = Some(transaction);
-                return Closing::Open(error_reply(error));
+                return CommitStep::Open(error_reply(error));
             }
             Ok(Err(SqlError { message, .. })) => {
                 Step::Refused(WriteError::Unsupported { what: message })

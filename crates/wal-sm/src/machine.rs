@@ -4,7 +4,7 @@ use crate::epoch::{EpochConfig, PageEpoch, SharedState, lock};
 use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
-use sqlrep_core::{Applied, Committed, EntryEnd, EpochId, Interrupt, Mismatch};
+use sqlrep_core::{Applied, AppliedState, Committed, EpochId, Interrupt, Mismatch};
 use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -112,7 +112,7 @@ impl Mode for PageMachine {
         self.apply(|state| state.prepare(&command))
     }
 
-    fn finish(&self, end: EntryEnd) -> Result<(), PageModeError> {
+    fn finish(&self, end: AppliedState) -> Result<(), PageModeError> {
         self.apply(|state| state.finish(end))
     }
 

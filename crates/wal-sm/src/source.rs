@@ -1,4 +1,4 @@
-//! Exposes a store's newest entry end as the [`PageSource`] that page sets are applied to.
+//! Exposes a store's newest applied state as the [`PageSource`] that page sets are applied to.
 
 use crate::PageSource;
 use sqlrep_store::{Checksum, EntryEnd, Image, PageCount, PageNumber, PageSize, Store, StoreError};

@@ -7,7 +7,7 @@
 //!                ├─ sealed by the current local epoch ─► its version already exists
 //!                └─ any other set ─► copied, one uncommitted version per part
 //!   finish  ─► last or only part: committed, the tail advances, replies are released
-//!              earlier part: invisible, and its entry end is not checkpointed or sent
+//!              earlier part: invisible, and its applied state is not checkpointed or sent
 //! ```
 //!
 //! # Invariants
@@ -30,7 +30,7 @@ use crate::error::malformed;
 use crate::metadata::Metadata;
 use crate::source::CommittedPages;
 use crate::{AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeader, Part, Tail};
-use sqlrep_core::{Applied, Committed, EntryEnd, LogIndex, Mismatch, Term};
+use sqlrep_core::{Applied, AppliedState, Committed, LogIndex, Mismatch, Term};
 use sqlrep_env::Moment;
 use sqlrep_replica::{Finished, Replica, Sink};
 use sqlrep_store::{Change, PageCount, Store, Version};
@@ -382,7 +382,7 @@ impl State {
     /// Marks an entry as applied. An entry without a page set changes nothing, unless its term is
     /// newer than that of the staged set. That set is then discarded, because its remaining parts
     /// will be rejected.
-    pub(crate) fn finish(&mut self, end: EntryEnd) -> Result<(), PageModeError> {
+    pub(crate) fn finish(&mut self, end: AppliedState) -> Result<(), PageModeError> {
         let term = end.id.map(|id| id.term);
         let before = self.replica.applied().id.map(|id| id.index);
         let around = (before, end.id.map(|id| id.index));

@@ -5,7 +5,7 @@ use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN, BackupManager};
-use sqlrep_backup::{BackupError, Grant, Lease, Provenance, Upkeep, Writer};
+use sqlrep_backup::{BackupError, Compactor, Grant, Lease, Provenance, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use std::convert::Infallible;
@@ -89,7 +89,7 @@ impl BackupManager {
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
         let (mut chain, mut grant) = self.open(cluster).await?;
-        let mut upkeep = Upkeep::new(store.clone(), self.backup.levels.clone());
+        let mut compactor = Compactor::new(store.clone(), self.backup.levels.clone());
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         loop {
             applied.borrow_and_update();
@@ -115,15 +115,16 @@ impl BackupManager {
                 audited = clock.now();
                 self.audit(&chain).await?;
             }
-            self.monitor(&mut upkeep, &chain);
+            self.monitor(&mut compactor, &chain);
             // Retention must not delete files of a chain that this cluster hasn't continued.
             if chain.index().is_some() {
-                self.maintain(&mut upkeep, &chain, &mut verifications).await;
+                self.maintain(&mut compactor, &chain, &mut verifications)
+                    .await;
             }
             let interval = self.backup.interval;
             let remaining = interval.saturating_sub(clock.now().since(stored));
             let wait = async {
-                self.idle(&mut upkeep, &chain, remaining).await;
+                self.idle(&mut compactor, &chain, remaining).await;
                 timeout(TICK, applied.changed()).await.ok();
             };
             tokio::select! {
@@ -135,19 +136,19 @@ impl BackupManager {
     }
 
     /// Waits for the rest of the upload interval, and keeps monitoring the destination meanwhile.
-    async fn idle(&self, upkeep: &mut Upkeep, chain: &BackupChain, mut remaining: Duration) {
+    async fn idle(&self, compactor: &mut Compactor, chain: &BackupChain, mut remaining: Duration) {
         while remaining > TICK {
             sleep(TICK).await;
             remaining -= TICK;
-            self.monitor(upkeep, chain);
+            self.monitor(compactor, chain);
         }
         sleep(remaining.max(POLL_MIN)).await;
     }
 
     /// Reports a broken chain, which wakes the upload loop.
-    fn monitor(&self, upkeep: &mut Upkeep, chain: &BackupChain) {
+    fn monitor(&self, compactor: &mut Compactor, chain: &BackupChain) {
         if chain.index().is_some()
-            && let Some(damage) = upkeep.poll_damage(chain.newest(), self.now_ms())
+            && let Some(damage) = compactor.poll_damage(chain.newest(), self.now_ms())
         {
             self.shared.report_damage(&damage, None);
         }
@@ -197,12 +198,12 @@ impl BackupManager {
     /// Runs one job at a time: a verification, a snapshot, or compaction and retention.
     async fn maintain(
         &self,
-        upkeep: &mut Upkeep,
+        compactor: &mut Compactor,
         chain: &BackupChain,
         verifications: &mut VerificationSchedule,
     ) {
         let now_ms = self.now_ms();
-        if upkeep.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
+        if compactor.is_busy() || !self.is_trusted() || self.shared.damage().is_some() {
             return;
         }
         if verifications.is_next(self) {
@@ -213,11 +214,11 @@ impl BackupManager {
                 shared: self.shared.clone(),
                 chain: chain.clone(),
             };
-            upkeep.begin(verifier.run());
-        } else if upkeep.is_time_for_snapshot(chain.newest(), now_ms).await {
+            compactor.begin(verifier.run());
+        } else if compactor.is_time_for_snapshot(chain.newest(), now_ms).await {
             let (mut chain, tracker) = (chain.clone(), self.tracker.clone());
             let (state, _) = tracker.since(None);
-            upkeep.begin(async move {
+            compactor.begin(async move {
                 if let Err(error) = chain.put_whole(&tracker, state, now_ms).await {
                     tracing::warn!(%error, "failed to store a snapshot");
                 }

@@ -8,7 +8,7 @@ use super::chain::BackupChain;
 use super::status::BackupState;
 use super::tracker::Tracker;
 use serde::{Deserialize, Serialize};
-use sqlrep_backup::{BackupError, Goal, Plan, Store, Unproven, read_back, stamp_at};
+use sqlrep_backup::{BackupError, Goal, Plan, Store, VerifyError, read_back, stamp_at};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Clock, Moment, Retry};
 use sqlrep_store::{PageNumber, page_hash};
@@ -59,10 +59,10 @@ impl Verifier {
     }
 
     /// Reads the files that a plain restore would pick, and returns the log index of their state.
-    async fn verify(&self) -> Result<u64, Unproven> {
+    async fn verify(&self) -> Result<u64, VerifyError> {
         let mismatch = |problem: String| {
             let what = format!("{}: {problem}", self.store.name());
-            Unproven::from(BackupError::Unknown { what })
+            VerifyError::from(BackupError::Unknown { what })
         };
         // The upload loop keeps adding files, so the plan and its stamp are found by TXID.
         let plan = Plan::find(&self.store, Goal::Newest).await?;
@@ -107,7 +107,7 @@ impl Verifier {
 }
 
 /// Returns whether the error indicates damage rather than a transient failure.
-fn is_damage(why: &Unproven) -> bool {
+fn is_damage(why: &VerifyError) -> bool {
     why.error.retry() != Retry::Safe
 }
 

@@ -23,7 +23,7 @@ use crate::identity::Identity;
 use serde::Serialize;
 use sqlrep_disk::{Disk, DiskError, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
-use sqlrep_raft_log::{LogError, LogFound, LogIdentity, VoteFound};
+use sqlrep_raft_log::{LogError, LogIdentity, LogSummary, VoteSummary};
 use sqlrep_store::{Inspection, Options, Store, StoreError};
 use sqlrep_vfs::{Connection, Kind};
 use std::path::Path;
@@ -179,7 +179,7 @@ fn log(
     disk: &dyn Disk,
     identity: Option<&Identity>,
     report: &mut Report,
-) -> Option<(LogFound, VoteFound)> {
+) -> Option<(LogSummary, VoteSummary)> {
     let Some(identity) = identity else {
         let text = "not checked: verifying its checksums requires the identity file";
         report.add("log", Verdict::Unknown, text);
@@ -206,7 +206,7 @@ fn report_log_error(part: &str, error: &LogError, report: &mut Report) {
     report.add(part, verdict_for_error(unreadable), error.to_string());
 }
 
-fn report_vote(found: &VoteFound, report: &mut Report) {
+fn report_vote(found: &VoteSummary, report: &mut Report) {
     let text = match &found.vote {
         None => "never voted".to_owned(),
         Some(vote) => match vote.node {
@@ -223,7 +223,7 @@ fn report_vote(found: &VoteFound, report: &mut Report) {
     }
 }
 
-fn report_log(found: &LogFound, report: &mut Report) {
+fn report_log(found: &LogSummary, report: &mut Report) {
     let entries = match (found.first, found.last) {
         (Some(first), Some(last)) => {
             format!("entries {first} to {}, term {}", last.index, last.term)
@@ -279,7 +279,7 @@ fn database(found: &Inspection, report: &mut Report) {
 
 /// Checks that the log and the database are consistent: together they must cover every entry.
 fn check_consistency(
-    (log, vote): &(LogFound, VoteFound),
+    (log, vote): &(LogSummary, VoteSummary),
     found: &Inspection,
     is_member: bool,
     report: &mut Report,

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use sqlrep_core::{LogIndex, ReadBound, ReadLevel};
 use sqlrep_env::Actor;
 use sqlrep_replica::DatabaseImage;
-use sqlrep_service::{Backup, BackupFormat, BackupOptions, FileError, Pieces};
+use sqlrep_service::{Backup, BackupFormat, BackupOptions, ByteStream, FileError};
 use sqlrep_sql::Functions;
 use std::io::{self, Write};
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ type Chunk = Result<Bytes, String>;
 struct ChunkStream(mpsc::Receiver<Chunk>);
 
 #[async_trait]
-impl Pieces for ChunkStream {
+impl ByteStream for ChunkStream {
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         match self.0.recv().await {
             Some(Ok(end)) if end.is_empty() => Ok(None),

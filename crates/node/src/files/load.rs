@@ -21,7 +21,9 @@ use flate2::read::MultiGzDecoder;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_replica::{DatabaseChunks, Replica};
-use sqlrep_service::{Answer, Database, FileError, LoadOptions, Loaded, Pieces, WriteOptions};
+use sqlrep_service::{
+    ByteStream, Database, FileError, LoadOptions, Loaded, Response, WriteOptions,
+};
 use sqlrep_sql::{Outcome, SqlSettings};
 use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
@@ -52,7 +54,7 @@ struct Replacement {
 impl NodeService {
     pub(crate) async fn load_upload(
         &self,
-        mut pieces: Box<dyn Pieces>,
+        mut pieces: Box<dyn ByteStream>,
         options: LoadOptions,
     ) -> Result<Loaded, FileError> {
         let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
@@ -157,9 +159,9 @@ impl NodeService {
 
 /// Returns the entry that committed a text's request, or `None` if the request certainly changed
 /// nothing (invariant 2).
-fn committed_at(result: Result<Answer, WriteError>) -> Result<Option<EntryId>, FileError> {
+fn committed_at(result: Result<Response, WriteError>) -> Result<Option<EntryId>, FileError> {
     match result {
-        Ok(Answer { reply, entry, .. }) => {
+        Ok(Response { reply, entry, .. }) => {
             let is_failure = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
             if reply.outcomes.iter().any(is_failure) {
                 return Ok(None);

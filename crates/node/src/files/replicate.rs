@@ -9,7 +9,7 @@ use crate::peer::{self, PeerRequest, PeerResponse};
 use crate::service::NodeService;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sqlrep_core::{AskError, EntryId, NodeId, Retry, WriteError};
+use sqlrep_core::{EntryId, NodeId, PeerError, Retry, WriteError};
 use sqlrep_env::Actor;
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
 use sqlrep_service::FileError;
@@ -103,7 +103,7 @@ impl Attempts {
 }
 
 /// Translates the response of another node. A missing response is an unknown outcome.
-fn step_result(response: Result<PeerResponse, AskError>, is_last: bool) -> StepResult {
+fn step_result(response: Result<PeerResponse, PeerError>, is_last: bool) -> StepResult {
     let unknown = |cause: String| Err(WriteError::Unknown { cause });
     match response {
         // Unlike a shutdown of this node, a shutdown of the leader doesn't end the load.
@@ -113,7 +113,7 @@ fn step_result(response: Result<PeerResponse, AskError>, is_last: bool) -> StepR
         Ok(PeerResponse::Loaded(stepped)) => stepped,
         Ok(PeerResponse::Rejected(what)) => Err(WriteError::Unsupported { what }),
         Ok(_) => unknown("the leader sent an unexpected response".to_owned()),
-        Err(error @ AskError::Mismatch { .. }) if !is_last => Err(WriteError::Unsupported {
+        Err(error @ PeerError::Mismatch { .. }) if !is_last => Err(WriteError::Unsupported {
             what: error.to_string(),
         }),
         Err(error) if error.retry() == Retry::Ambiguous => unknown(error.to_string()),
@@ -310,13 +310,13 @@ mod tests {
     }
 
     /// Returns the responses after which the step may have been executed.
-    fn lost_responses() -> [Result<PeerResponse, AskError>; 4] {
+    fn lost_responses() -> [Result<PeerResponse, PeerError>; 4] {
         let (node, cause) = (NodeId::new(2).unwrap(), "reset".to_owned());
         let waited = STEP_MAX;
         [
-            Err(AskError::Lost { node, cause }),
-            Err(AskError::Timeout { node, waited }),
-            Err(AskError::Mismatch { node }),
+            Err(PeerError::Lost { node, cause }),
+            Err(PeerError::Timeout { node, waited }),
+            Err(PeerError::Mismatch { node }),
             Ok(PeerResponse::Loaded(Err(WriteError::Stopped))),
         ]
     }
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_load_that_is_certainly_not_committed_starts_over() {
         let (node, cause) = (NodeId::new(2).unwrap(), "refused".to_owned());
-        let unsent = step_result(Err(AskError::Unreachable { node, cause }), true);
+        let unsent = step_result(Err(PeerError::Unreachable { node, cause }), true);
         let mut attempts = last_step();
         assert_eq!(attempts.record(&unsent.unwrap_err(), false), Next::Retry);
         assert_eq!(attempts.give_up(FileError::NoLeader), FileError::NoLeader);

@@ -3,7 +3,7 @@
 use crate::{Mode, Node};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_service::{BackupFormat, BackupOptions, FileError, LoadOptions, Loaded, Pieces};
+use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 use sqlrep_sql::{Request, Value};
 use sqlrep_vfs::rusqlite::{Connection, types};
 use std::path::Path;
@@ -18,7 +18,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 struct Upload(Option<Bytes>);
 
 #[async_trait]
-impl Pieces for Upload {
+impl ByteStream for Upload {
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         Ok(self.0.take())
     }

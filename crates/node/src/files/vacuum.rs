@@ -51,7 +51,7 @@ impl NodeService {
     async fn vacuum_in_place(&self) -> Result<(), FileError> {
         let request = Request::execute("VACUUM");
         match self.execute(request, WriteOptions::default()).await {
-            Ok(mut answer) => match answer.reply.outcomes.pop() {
+            Ok(mut response) => match response.reply.outcomes.pop() {
                 Some(Outcome::Failed(error)) => Err(failed(error)),
                 _ => Ok(()),
             },

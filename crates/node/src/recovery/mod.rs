@@ -117,7 +117,7 @@ pub(crate) fn follow(
         );
     }
     let recorder = ReplayRecorder::until(disk.clone(), last, machine.durable().id);
-    statement.ask_before_each(move |id| {
+    statement.set_entry_filter(move |id| {
         recorder.record(id);
         !skipped.has(id)
     });

@@ -13,7 +13,7 @@ use crate::machine::last_stamp;
 use crate::{Lineage, Mode, NodeError};
 use serde::Deserialize;
 use sqlrep_core::{
-    ClusterId, Entry, EntryId, LogIndex, LogStore, NodeId, Peer, alone, place_at, place_in,
+    ClusterId, Entry, EntryId, LogIndex, LogStore, NodeId, Peer, peer_in_metadata, peer_in_payload,
 };
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
 use sqlrep_env::{Env, UnixMillis};
@@ -127,7 +127,7 @@ fn recover(
     let state = log.state();
     let LastKnown { written, peer } = find_last_known(&log, identity, disk)?;
     let cluster = Lineage(identity.cluster).new_survivor(env.entropy.next());
-    let (vote, entries) = alone(node, peer, cluster, &state);
+    let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &state);
     wait(|done| log.save_vote(vote, done))?;
     wait(|done| log.append(entries, done))?;
     let (sender, closed) = mpsc::channel();
@@ -180,7 +180,7 @@ fn find_last_known(
         let Some(Entry { payload, .. }) = found.first() else {
             continue;
         };
-        peer = peer.or_else(|| place_in(payload, node));
+        peer = peer.or_else(|| peer_in_payload(payload, node));
         written = written.or_else(|| {
             let body = payload.requests()?;
             match mode {
@@ -190,7 +190,7 @@ fn find_last_known(
         });
     }
     let stamp = last_stamp(mode, &durable.side.mode).map_err(NodeError::database)?;
-    let peer = peer.or_else(|| place_at(&durable.side.core, node));
+    let peer = peer.or_else(|| peer_in_metadata(&durable.side.core, node));
     Ok(LastKnown {
         written: written.or_else(|| (stamp.0 > 0).then_some(stamp)),
         peer: peer.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?,

@@ -5,7 +5,7 @@ use crate::machine::Member;
 use crate::shared_settings::SharedSettings;
 use crate::{Mode, QUERY_RUN_MAX};
 use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
-use sqlrep_env::{Env, Pool, Room};
+use sqlrep_env::{Env, MemoryBudget, Pool};
 use sqlrep_replica::{Replica, ReplicaError};
 use sqlrep_service::{End, SessionError, SessionOptions};
 use sqlrep_sql::SqlFailure;
@@ -28,7 +28,7 @@ pub(crate) struct SessionContext {
     pub(crate) shared_settings: SharedSettings,
     pub(crate) mode: Mode,
     /// The memory budget for the rows that queries and sessions read.
-    pub(crate) read_budget: Arc<Room>,
+    pub(crate) read_budget: Arc<MemoryBudget>,
     pool: Pool,
 }
 
@@ -53,7 +53,7 @@ impl SessionContext {
         env: Env,
         shared_settings: SharedSettings,
         mode: Mode,
-        read_budget: Arc<Room>,
+        read_budget: Arc<MemoryBudget>,
     ) -> Self {
         let pool = Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX);
         Self {

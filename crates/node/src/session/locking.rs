@@ -21,7 +21,7 @@ use crate::WRITE_WAIT_MAX;
 use crate::machine::Machine;
 use async_trait::async_trait;
 use sqlrep_core::{
-    Committing, IdempotencyKey, Leadership, LogIndex, Reserved, Stepped, WriteError, Written,
+    CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,
 };
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WRITER_WAIT_MAX};
 use sqlrep_sql::{Outcome, Reader, Reply, Request, Statement};
@@ -177,7 +177,8 @@ impl Transaction for LockingTransaction {
             .statements
             .splice(..0, self.deferred_pragmas.drain(..));
         let ran = writer.run(request).await;
-        let Stepped { mut reply, open } = ran.map_err(|error| SessionError::Ended(lost(error)))?;
+        let StepOutcome { mut reply, open } =
+            ran.map_err(|error| SessionError::Ended(lost(error)))?;
         // Hide the results of the deferred pragmas, unless one failed: its error is then the
         // response.
         let is_done = |one: &Outcome| !matches!(one, Outcome::Failed(_));
@@ -202,8 +203,8 @@ impl Transaction for LockingTransaction {
             State::Writing(writer) => {
                 let committing = writer.commit_keyed(key.as_ref(), WRITE_WAIT_MAX);
                 match committing.await.map_err(session_error)? {
-                    Committing::Done(written) => Ok(committed(written)),
-                    Committing::Open(reply) => Err(commit_error(reply)),
+                    CommitOutcome::Done(written) => Ok(committed(written)),
+                    CommitOutcome::Open(reply) => Err(commit_error(reply)),
                 }
             }
         }

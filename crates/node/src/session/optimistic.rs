@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError};
 use sqlrep_replica::ContextGenerator;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
-use sqlrep_sql::{Draft, Drafted, Request, SqlFailure};
+use sqlrep_sql::{Draft, Request, SqlFailure, TransactionReply};
 use sqlrep_vfs::rusqlite::InterruptHandle;
 use std::sync::Arc;
 
@@ -192,11 +192,11 @@ impl Transaction for OptimisticTransaction {
         let job = move || (open.draft.run(&request, || open.contexts.generate()), open);
         let (ran, open) = self.context.on_worker(job).await?;
         match ran {
-            Ok(Drafted { reply, open: true }) => {
+            Ok(TransactionReply { reply, open: true }) => {
                 self.state = State::Open(open);
                 Ok(RunResult { reply, over: None })
             }
-            Ok(Drafted { reply, open: false }) => Ok(RunResult {
+            Ok(TransactionReply { reply, open: false }) => Ok(RunResult {
                 reply,
                 over: Some(End::Statement),
             }),

@@ -13,7 +13,7 @@ use crate::service::{NodeService, QUERY_WAIT_MAX};
 use crate::{Mode, WRITE_WAIT_MAX};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use sqlrep_core::{AskError, NodeId, WriteError};
+use sqlrep_core::{NodeId, PeerError, WriteError};
 use sqlrep_service::{
     CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
     SessionOptions, Sessions, WRITER_WAIT_MAX,
@@ -335,12 +335,12 @@ fn unknown(cause: &str) -> SessionError {
 }
 
 /// Converts a failed peer request into a session error.
-fn peer_error(error: AskError) -> SessionError {
+fn peer_error(error: PeerError) -> SessionError {
     match error {
-        AskError::Unreachable { .. } => SessionError::Unreachable(error.to_string()),
-        AskError::Overloaded { .. } => WriteError::Overloaded.into(),
-        AskError::Stopped => WriteError::Stopped.into(),
-        AskError::TooLarge { bytes, limit_bytes } => {
+        PeerError::Unreachable { .. } => SessionError::Unreachable(error.to_string()),
+        PeerError::Overloaded { .. } => WriteError::Overloaded.into(),
+        PeerError::Stopped => WriteError::Stopped.into(),
+        PeerError::TooLarge { bytes, limit_bytes } => {
             WriteError::TooLarge { bytes, limit_bytes }.into()
         }
         error => unknown(&error.to_string()),

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use sqlrep_core::{
-    CheckpointStep, EncodeTable, EntryEnd, EntryId, KeyTable, LogIndex, SnapshotSink,
+    AppliedState, CheckpointStep, EncodeTable, EntryId, KeyTable, LogIndex, SnapshotSink,
     SnapshotSource, TableChunks, Term,
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
@@ -117,7 +117,7 @@ impl Node {
         self.replica
             .finish(Finished {
                 version: self.writer.as_ref().and_then(Connection::take_published),
-                end: EntryEnd {
+                end: AppliedState {
                     id: Some(id(index)),
                     side: format!("core {index}").into(),
                     keys: keys(index),
@@ -176,7 +176,7 @@ impl Node {
         self.one("SELECT count(*) || '/' || ifnull(max(a), 0) FROM t")
     }
 
-    pub(crate) fn checkpoint(&self) -> EntryEnd {
+    pub(crate) fn checkpoint(&self) -> AppliedState {
         self.run_checkpoint(id(u64::MAX), true).unwrap()
     }
 
@@ -184,7 +184,7 @@ impl Node {
         &self,
         log_durable: EntryId,
         now: bool,
-    ) -> Result<EntryEnd, ReplicaError> {
+    ) -> Result<AppliedState, ReplicaError> {
         run_checkpoint(&self.replica, log_durable, now)
     }
 
@@ -222,7 +222,7 @@ pub(crate) fn run_checkpoint(
     replica: &Replica,
     log_durable: EntryId,
     now: bool,
-) -> Result<EntryEnd, ReplicaError> {
+) -> Result<AppliedState, ReplicaError> {
     loop {
         if let CheckpointStep::Done(end) = replica.checkpoint_step(log_durable, now)? {
             return Ok(end);
@@ -289,7 +289,10 @@ pub(crate) fn exchange(
 
 /// Sends `from`'s newest snapshot to `to`, with offers.
 pub(crate) fn transfer_with_offers(from: &Node, to: &Node) -> Result<Sent, String> {
-    let mut source = from.replica.snapshot(sqlrep_core::Which::Newest).unwrap();
+    let mut source = from
+        .replica
+        .snapshot(sqlrep_core::SnapshotKind::Newest)
+        .unwrap();
     let mut sink = to.replica.receive(source.end());
     let sent = exchange(&mut source, &mut sink, |_| true)?;
     sink.complete().map_err(|error| error.to_string())?;
@@ -300,7 +303,10 @@ pub(crate) fn transfer_with_offers(from: &Node, to: &Node) -> Result<Sent, Strin
 
 /// Sends `from`'s newest snapshot to `to`, without offers.
 pub(crate) fn transfer(from: &Node, to: &Node) -> Result<(), ReplicaError> {
-    let mut source = from.replica.snapshot(sqlrep_core::Which::Newest).unwrap();
+    let mut source = from
+        .replica
+        .snapshot(sqlrep_core::SnapshotKind::Newest)
+        .unwrap();
     let mut sink = to.replica.receive(source.end());
     fill(&mut sink, &chunks(&mut source)).unwrap();
     to.replica.install(sink)

@@ -1,7 +1,7 @@
-//! Tests of a version's lifecycle: private, entry end, anchor and durable.
+//! Tests of a version's lifecycle: private, applied state, anchor and durable.
 
 use super::fixture::*;
-use sqlrep_core::{CheckpointStep, Which};
+use sqlrep_core::{CheckpointStep, SnapshotKind};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_env::Retry;
 use sqlrep_replica::{CheckpointPolicy, entry_id};
@@ -107,31 +107,31 @@ fn a_checkpoint_waits_for_the_log() {
 fn the_durable_snapshot_is_the_durable_position_and_the_newest_one_is_sent() {
     use sqlrep_core::SnapshotSource;
     let mut node = Node::new(6);
-    assert!(node.replica.snapshot(Which::Durable).is_none());
-    assert!(node.replica.snapshot(Which::Newest).is_none());
+    assert!(node.replica.snapshot(SnapshotKind::Durable).is_none());
+    assert!(node.replica.snapshot(SnapshotKind::Newest).is_none());
     node.entry(1, "CREATE TABLE t(a INTEGER PRIMARY KEY, b)", true);
     assert!(
-        node.replica.snapshot(Which::Durable).is_none(),
+        node.replica.snapshot(SnapshotKind::Durable).is_none(),
         "nothing is durable yet"
     );
     node.checkpoint();
     node.entry(2, "INSERT INTO t VALUES (1, 1)", true);
     node.entry(3, "INSERT INTO t VALUES (2, 2)", false);
-    let mut durable = node.replica.snapshot(Which::Durable).unwrap();
+    let mut durable = node.replica.snapshot(SnapshotKind::Durable).unwrap();
     assert_eq!(
         (durable.end().id, &durable.end().side[..]),
         (Some(id(1)), &b"core 1"[..])
     );
     let error = durable.next().unwrap_err();
     assert_eq!(error.retry, Retry::Safe, "{error}");
-    let newest = node.replica.snapshot(Which::Newest).unwrap();
+    let newest = node.replica.snapshot(SnapshotKind::Newest).unwrap();
     assert_eq!(
         (newest.end().id, &newest.end().side[..]),
         (Some(id(2)), &b"core 2"[..])
     );
 }
 
-/// Rules 1 and 5: a power loss at any call of a checkpoint leaves the old or the new entry end,
+/// Rules 1 and 5: a power loss at any call of a checkpoint leaves the old or the new applied state,
 /// each with its own metadata.
 #[test]
 fn crash_at_any_call_of_a_checkpoint_leaves_a_consistent_state() {
@@ -209,7 +209,7 @@ fn patience_of_a_checkpoint_follows_the_version_memory() {
 }
 
 /// Rule 12: entries and reads proceed between checkpoint steps. A forced checkpoint covers the
-/// newest entry end, even if an older checkpoint is in progress.
+/// newest applied state, even if an older checkpoint is in progress.
 #[test]
 fn entries_are_applied_between_checkpoint_steps() {
     let mut pauses = 0;

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use super::snapshot::LOSSES;
-use sqlrep_core::{EntryEnd, SnapshotSink, SnapshotSource, Which};
+use sqlrep_core::{AppliedState, SnapshotKind, SnapshotSink, SnapshotSource};
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use sqlrep_replica::{CheckpointPolicy, Sink, Source};
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 const OVERHEAD_BYTES: usize = 1000;
 
 fn open_transfer(from: &Node, to: &Node) -> (Source, Sink) {
-    let source = from.replica.snapshot(Which::Newest).unwrap();
+    let source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let sink = to.replica.receive(source.end());
     (source, sink)
 }
@@ -197,7 +197,7 @@ fn pages_that_were_not_offered_are_not_copied() {
 #[test]
 fn malformed_offer_is_rejected() {
     let from = large(1);
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let error = source.offered(b"nonsense").unwrap_err();
     assert!(error.to_string().contains("invalid page offer"), "{error}");
     assert_eq!(
@@ -250,7 +250,7 @@ fn partial_sink(from: &Node, to: &Node, positions: usize) -> Sink {
 
 /// Returns the number of chunks in a snapshot of `node`, including the header.
 fn chunk_count(node: &Node) -> usize {
-    chunks(&mut node.replica.snapshot(Which::Newest).unwrap()).len()
+    chunks(&mut node.replica.snapshot(SnapshotKind::Newest).unwrap()).len()
 }
 
 /// Rule 11: pages received by an abandoned transfer are not sent again if they are unchanged in the
@@ -446,5 +446,5 @@ fn transfer_releases_its_pin() {
     assert_eq!(to.store().stats().pins, 1);
     sink.complete().unwrap();
     assert_eq!(to.store().stats().pins, 0);
-    assert_ne!(to.replica.applied(), EntryEnd::default());
+    assert_ne!(to.replica.applied(), AppliedState::default());
 }

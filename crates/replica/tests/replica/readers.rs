@@ -147,7 +147,7 @@ fn until_known(readers: &Readers, sql: &str) {
     assert!((0..1000).any(|time| known(&time)));
 }
 
-/// Rule 4: readers see only entry ends, and always the newest.
+/// Rule 4: readers see only applied states, and always the newest.
 #[test]
 fn readers_see_the_newest_entry_end() {
     let mut node = Node::filled(1);

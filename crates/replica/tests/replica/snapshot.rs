@@ -1,7 +1,9 @@
 //! Tests of snapshot transfers between two nodes.
 
 use super::fixture::*;
-use sqlrep_core::{CheckpointStep, EntryEnd, KeyTable, SnapshotSink, SnapshotSource, Which};
+use sqlrep_core::{
+    AppliedState, CheckpointStep, KeyTable, SnapshotKind, SnapshotSink, SnapshotSource,
+};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_env::Retry;
 use sqlrep_store::PinKind;
@@ -38,7 +40,7 @@ fn snapshot_is_isolated_from_concurrent_writes() {
     let mut from = Node::filled(3);
     from.checkpoint();
     let (pages, end) = (from.anchor_pages(), from.replica.applied());
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let to = Node::new(4);
     let mut sink = to.replica.receive(source.end());
     let mut index = 1;
@@ -79,7 +81,7 @@ fn replicas_stay_equal_after_an_install() {
 /// Returns a node with a small database and its snapshot chunks: the header, then the pages.
 fn sent() -> (Node, Vec<Vec<u8>>) {
     let from = Node::filled(7);
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let chunks = chunks(&mut source);
     (from, chunks)
 }
@@ -115,26 +117,26 @@ fn corrupt_truncated_missing_and_duplicate_chunks_are_rejected() {
     assert!(rejection(|chunks| chunks[1].truncate(1000)).contains("hash"));
     assert!(rejection(|chunks| chunks[1].clear()).contains("too short to contain a hash"));
     assert!(rejection(|chunks| drop(chunks.remove(0))).contains("before the header"));
-    assert!(rejection(|chunks| drop(chunks.pop())).contains("pages came"));
+    assert!(rejection(|chunks| drop(chunks.pop())).contains("received only"));
     assert!(rejection(|chunks| chunks.insert(1, chunks[0].clone())).contains("second header"));
-    assert!(rejection(|chunks| chunks.push(chunks[1].clone())).contains("came where page"));
+    assert!(rejection(|chunks| chunks.push(chunks[1].clone())).contains("but expected page"));
     assert!(rejection(|chunks| chunks.truncate(1)).contains("0 of"));
     assert!(rejection(Vec::clear).contains("before the header"));
 }
 
-/// Rules 5 and 29: the idempotency keys of the snapshot's entry end are sent before its pages, and
-/// become durable with them.
+/// Rules 5 and 29: the idempotency keys of the snapshot's applied state are sent before its pages,
+/// and become durable with them.
 #[test]
 fn keys_are_installed_atomically_with_the_pages() {
     let mut from = Node::filled(11);
     from.entry(5, "UPDATE t SET b = 'five' WHERE a = 1", true);
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     from.entry(6, "UPDATE t SET b = 'six' WHERE a = 1", true);
     let (end, sent) = (source.end(), chunks(&mut source));
     assert_eq!(end.keys, keys(5));
     let received = |chunks: &[Vec<u8>]| {
         let to = Node::new(12);
-        let mut sink = to.replica.receive(EntryEnd {
+        let mut sink = to.replica.receive(AppliedState {
             keys: KeyTable::default(),
             ..end.clone()
         });
@@ -181,7 +183,7 @@ fn long() -> Node {
 #[test]
 fn source_resumes_after_any_chunk() {
     let mut from = long();
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let whole = chunks(&mut source);
     assert!(whole.len() > 5, "{} chunks", whole.len());
     for position in 0..=whole.len() {
@@ -201,11 +203,11 @@ fn source_resumes_after_any_chunk() {
 #[test]
 fn sink_resumes_after_any_chunk() {
     let from = long();
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let whole = chunks(&mut source);
     for position in 0..=whole.len() {
         let to = Node::new(12);
-        let mut sink = to.replica.receive(EntryEnd {
+        let mut sink = to.replica.receive(AppliedState {
             keys: KeyTable::default(),
             ..source.end()
         });
@@ -213,7 +215,7 @@ fn sink_resumes_after_any_chunk() {
             sink.write(chunk).unwrap();
         }
         sink.verify().unwrap();
-        assert_eq!(to.replica.applied(), EntryEnd::default());
+        assert_eq!(to.replica.applied(), AppliedState::default());
         fill(&mut sink, &whole[position..]).unwrap();
         to.replica.install(sink).unwrap();
         let after = to.crashed(Loss::Everything);
@@ -226,7 +228,7 @@ fn sink_resumes_after_any_chunk() {
 #[test]
 fn corrupt_sink_does_not_resume() {
     let from = long();
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let whole = chunks(&mut source);
     let to = Node::new(12);
     let before = to.disk.list_all();
@@ -242,12 +244,13 @@ fn corrupt_sink_does_not_resume() {
     };
     to.disk.flip(staged, 7 * u64::from(PAGE_BYTES) + 99, 1);
     let error = sink.verify().unwrap_err().to_string();
-    assert!(error.contains("page 8 was written"), "{error}");
+    assert!(error.contains("page 8 on disk differs"), "{error}");
     drop(sink);
     assert_eq!(to.disk.list_all(), before, "received data must be deleted");
 }
 
-/// Rule 5: a restart restores the idempotency keys of the durable entry end, not of a later entry.
+/// Rule 5: a restart restores the idempotency keys of the durable applied state, not of a later
+/// entry.
 #[test]
 fn restart_restores_the_keys_of_the_durable_position() {
     let mut node = Node::filled(13);
@@ -274,7 +277,7 @@ fn pages_of_another_state_are_rejected() {
     let other = Node::filled(9);
     let mut longer = Node::filled(9);
     longer.entry(2, "UPDATE t SET b = 'else' WHERE a = 1", true);
-    let of = |node: &Node| chunks(&mut node.replica.snapshot(Which::Newest).unwrap());
+    let of = |node: &Node| chunks(&mut node.replica.snapshot(SnapshotKind::Newest).unwrap());
     let (head, pages) = (of(&other), of(&longer));
     let error = rejection(|chunks| *chunks = [vec![head[0].clone()], pages[1..].to_vec()].concat());
     assert!(error.contains("checksum"), "{error}");
@@ -304,7 +307,7 @@ fn corrupt_page_aborts_the_snapshot() {
         .find(|path| path.ends_with("/main.db"));
     disk.flip(&path.unwrap(), 7 * u64::from(PAGE_BYTES) + 99, 1);
     let corrupt = Node::on(disk, sqlrep_replica::CheckpointPolicy::default());
-    let mut source = corrupt.replica.snapshot(Which::Newest).unwrap();
+    let mut source = corrupt.replica.snapshot(SnapshotKind::Newest).unwrap();
     let mut pages = 0;
     let error = loop {
         match source.next() {
@@ -322,7 +325,7 @@ fn corrupt_page_aborts_the_snapshot() {
 #[test]
 fn install_concurrent_with_checkpoints_ends_in_the_installed_state() {
     let from = Node::filled(11);
-    let mut source = from.replica.snapshot(Which::Newest).unwrap();
+    let mut source = from.replica.snapshot(SnapshotKind::Newest).unwrap();
     let (end, chunks) = (source.end(), chunks(&mut source));
     for round in 0..20 {
         let mut to = Node::new(round);
@@ -455,7 +458,7 @@ fn failed_call_of_an_install_leaves_old_or_new_state() {
 fn failed_read_aborts_the_snapshot_but_not_the_node() {
     let filled = Node::filled(14);
     filled.checkpoint();
-    let whole = chunks(&mut filled.replica.snapshot(Which::Newest).unwrap());
+    let whole = chunks(&mut filled.replica.snapshot(SnapshotKind::Newest).unwrap());
     let pages = filled.anchor_pages();
     let disk = filled.disk.crash(Loss::Nothing);
     let mut states = 0;
@@ -463,7 +466,7 @@ fn failed_read_aborts_the_snapshot_but_not_the_node() {
         for nth in 1.. {
             let policy = sqlrep_replica::CheckpointPolicy::default();
             let mut node = Node::on(disk.crash(Loss::Nothing), policy);
-            let mut source = node.replica.snapshot(Which::Newest).unwrap();
+            let mut source = node.replica.snapshot(SnapshotKind::Newest).unwrap();
             let fault = Fault::io(nth).only(Operation::Read);
             node.disk
                 .inject(if forever { fault.forever() } else { fault });

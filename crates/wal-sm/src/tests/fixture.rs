@@ -3,8 +3,8 @@
 use crate::{PageEpoch, PageMachine};
 use bytes::Bytes;
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, EntryId, Epoch, EpochId, Interrupt, LogIndex, NodeId, Sealed,
-    SnapshotSink, SnapshotSource, StateMachine, Step, Term, Which,
+    Applied, AppliedState, Committed, EntryId, Epoch, EpochId, Interrupt, LogIndex, NodeId, Sealed,
+    SnapshotKind, SnapshotSink, SnapshotSource, StateMachine, Step, Term,
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
@@ -82,10 +82,10 @@ impl Fixture {
     }
 
     pub(super) fn finish(&self, id: EntryId) {
-        let end = EntryEnd {
+        let end = AppliedState {
             id: Some(id),
             side: format!("core {id}").into(),
-            ..EntryEnd::default()
+            ..AppliedState::default()
         };
         self.machine.finish(end).unwrap();
     }
@@ -113,7 +113,7 @@ impl Fixture {
 
     /// Installs `from`'s newest snapshot if it is ahead of this node.
     pub(super) fn install(&self, from: &Self) {
-        let Some(mut source) = from.machine.snapshot(Which::Newest).unwrap() else {
+        let Some(mut source) = from.machine.snapshot(SnapshotKind::Newest).unwrap() else {
             return;
         };
         if source.end().id <= self.machine.applied().id {

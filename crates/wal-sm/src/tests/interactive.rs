@@ -4,7 +4,7 @@ use super::fixture::{Entry, Fixture, Payload, change, id, seal};
 use super::speculation::{IDS, assert_equal, pair};
 use crate::PageEpoch;
 use sqlrep_core::{
-    Applied, Closing, Epoch, EpochEnd, Interactive, Interrupt, Step, Stepped, WriteError,
+    Applied, CommitStep, Epoch, EpochEnd, Interactive, Interrupt, Step, StepOutcome, WriteError,
 };
 use sqlrep_sql::{Outcome, Reply, Request};
 use std::sync::Arc;
@@ -14,13 +14,13 @@ fn begin(epoch: &mut PageEpoch) -> Arc<dyn Interrupt> {
     epoch.begin(None).unwrap()
 }
 
-fn step(epoch: &mut PageEpoch, sql: &str) -> Stepped<Reply> {
+fn step(epoch: &mut PageEpoch, sql: &str) -> StepOutcome<Reply> {
     epoch.step(Request::execute(sql)).unwrap()
 }
 
 /// Runs a statement that must succeed and leave the transaction open.
 fn done(epoch: &mut PageEpoch, sql: &str) {
-    let Stepped { reply, open } = step(epoch, sql);
+    let StepOutcome { reply, open } = step(epoch, sql);
     let failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
     assert!(
         open && !reply.outcomes.iter().any(failed),
@@ -30,7 +30,7 @@ fn done(epoch: &mut PageEpoch, sql: &str) {
 
 /// Runs a statement that must fail. Returns whether the transaction is still open.
 fn fails(epoch: &mut PageEpoch, sql: &str) -> bool {
-    let Stepped { reply, open } = step(epoch, sql);
+    let StepOutcome { reply, open } = step(epoch, sql);
     assert!(
         matches!(reply.outcomes[..], [Outcome::Failed(_)]),
         "{reply:?}"
@@ -40,7 +40,7 @@ fn fails(epoch: &mut PageEpoch, sql: &str) -> bool {
 
 fn committed(epoch: &mut PageEpoch) -> Payload {
     match epoch.commit() {
-        Closing::Over(Step::Executed { .. }) => seal(epoch),
+        CommitStep::Over(Step::Executed { .. }) => seal(epoch),
         other => panic!("{other:?}"),
     }
 }
@@ -64,7 +64,7 @@ fn commit_is_one_set_after_those_in_flight() {
     done(&mut epoch, "SAVEPOINT a");
     done(&mut epoch, "DELETE FROM t");
     done(&mut epoch, "ROLLBACK TO a");
-    let Closing::Open(reply) = epoch.commit() else {
+    let CommitStep::Open(reply) = epoch.commit() else {
         panic!("the commit must fail while a savepoint is open");
     };
     assert!(
@@ -111,7 +111,7 @@ fn rollback_leaves_no_trace() {
                 done(&mut epoch, "SELECT * FROM t");
                 let commit = epoch.commit();
                 assert!(
-                    matches!(commit, Closing::Over(Step::Answered(_))),
+                    matches!(commit, CommitStep::Over(Step::Answered(_))),
                     "{commit:?}"
                 );
             }
@@ -170,7 +170,7 @@ fn abort_rolls_back_the_open_transaction() {
     done(&mut epoch, "INSERT INTO t VALUES (3, 3)");
     stop.interrupt();
     let commit = epoch.commit();
-    let rejected = matches!(commit, Closing::Over(Step::Refused(WriteError::NotDone)));
+    let rejected = matches!(commit, CommitStep::Over(Step::Refused(WriteError::NotDone)));
     assert!(rejected, "{commit:?}");
     assert!(matches!(epoch.ended(), Some(EpochEnd::Interrupted)));
     drop(epoch);
@@ -211,7 +211,7 @@ fn counters_are_private_until_commit() {
     epoch.roll_back();
     begin(&mut epoch);
     done(&mut epoch, "UPDATE t SET x = 0");
-    let Closing::Over(Step::Executed { reply, .. }) = epoch.commit() else {
+    let CommitStep::Over(Step::Executed { reply, .. }) = epoch.commit() else {
         panic!("the commit must report a change");
     };
     let [Outcome::Written(written)] = &reply.outcomes[..] else {

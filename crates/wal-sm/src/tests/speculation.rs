@@ -3,7 +3,7 @@
 use super::fixture::{Entry, Fixture, Payload, change, id, parts, seal};
 use crate::metadata::Metadata;
 use sqlrep_core::{
-    Applied, EntryEnd, Epoch, EpochEnd, LogIndex, Mismatch, StateMachine, Step, WriteError,
+    Applied, AppliedState, Epoch, EpochEnd, LogIndex, Mismatch, StateMachine, Step, WriteError,
 };
 use sqlrep_disk::Loss;
 use sqlrep_replica::Finished;
@@ -333,9 +333,9 @@ fn diverged_database_reports_a_mismatch_but_accepts_the_set() {
     });
     let blank = (id(1, 3), Payload::Blank);
     leader.apply(&blank);
-    let end = EntryEnd {
+    let end = AppliedState {
         id: Some(id(1, 3)),
-        ..EntryEnd::default()
+        ..AppliedState::default()
     };
     let altered = Finished {
         version: Some(version.unwrap()),
@@ -403,9 +403,9 @@ fn pair_of_two_tails() -> (Fixture, Fixture, crate::PageEpoch) {
     metadata.tail.as_mut().unwrap().epoch += 7;
     let altered = Finished {
         version: None,
-        end: EntryEnd {
+        end: AppliedState {
             id: Some(id(1, 3)),
-            ..EntryEnd::default()
+            ..AppliedState::default()
         },
         mode: metadata.encode(),
         anchor: true,
