@@ -43,8 +43,7 @@ pub const METRICS: [(&str, &str); 76] = [
     ("raft_last_log_index", "Index of the last entry in this node's log"),
     ("raft_commit_index", "Index of the last entry known to be committed"),
     ("raft_applied_index", "Index of the last entry applied to the database"),
-    ("raft_durable_index", "Index of the last entry checkpointed to the database file; a restart replays later \
-         entries"),
+    ("raft_durable_index", "Index of the last entry checkpointed to the database file; a restart replays later entries"),
     ("raft_purged_index", "Index of the last entry deleted from the log"),
     ("raft_log_bytes", "Size of the Raft log files in bytes"),
     ("raft_last_contact_seconds", "Time since the last contact with the leader; 0 on the leader"),
@@ -110,8 +109,7 @@ pub const METRICS: [(&str, &str); 76] = [
     ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),
     ("backup_proof_age_seconds", "Time since the backup was last read back and verified"),
     ("backup_failing", "1 while uploads to the continuous backup are failing; the node logs the cause"),
-    ("auto_backup_failing", "1 on the leader while --auto-backup uploads are failing or rejected; /status shows the \
-         cause"),
+    ("auto_backup_failing", "1 on the leader while --auto-backup uploads are failing or rejected; /status shows the cause"),
     ("queue_waiting_requests", "Queued write requests that this node has accepted but not yet executed"),
     ("queue_failures_total", "Queued statements and requests that failed; the node logs their errors"),
 ];

@@ -83,7 +83,7 @@ impl Credentials {
     }
 
     /// Parses the value of an `Authorization: Bearer …` header (RFC 6750) that contains a
-    /// [token](Self::of_token).
+    /// [token](Self::from_token).
     #[must_use]
     pub fn from_bearer_header(value: &[u8]) -> Option<Self> {
         let (scheme, token) = std::str::from_utf8(value).ok()?.split_once(' ')?;
