@@ -53,7 +53,7 @@ pub enum WriteError {
     #[error("the idempotency key belongs to another request")]
     KeyReused,
     /// The request was already executed under this key, but its reply was not stored (safety rule
-    /// 29: kept replies).
+    /// 29: stored replies).
     // The HTTP API documents this text and clients may match it, so it must not change.
     #[error("done at index {}, reply not kept", at.index)]
     ReplyNotKept {

@@ -66,7 +66,7 @@ pub struct Settings {
     /// Maximum size in bytes of the entries in one append request. A larger entry is sent alone.
     pub replication_bytes_max: usize,
     /// Time in milliseconds without an acknowledgement after which a snapshot transfer is aborted
-    /// (safety rule 18: snapshot time-outs).
+    /// (safety rule 18: snapshot timeouts).
     pub snapshot_stall_ms: u64,
     /// Time in milliseconds since its last progress during which an interrupted snapshot transfer
     /// can resume. Until then the sender keeps the snapshot pinned and the receiver keeps the

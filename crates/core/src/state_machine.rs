@@ -41,7 +41,7 @@ pub enum Step<R> {
         /// The reply for the client.
         reply: R,
         /// The encoded reply for retries with the same idempotency key, at most 1 KiB (safety rule
-        /// 29: kept replies).
+        /// 29: stored replies).
         key_reply: Option<Bytes>,
     },
     /// The request needs no entry. Its reply may be sent once all previously sealed commands are
@@ -107,8 +107,8 @@ pub trait Epoch: Send {
     /// Processes one request.
     fn run(&mut self, request: Self::Request) -> Step<Self::Reply>;
 
-    /// Processes one request whose reply is stored for retries (safety rule 29: kept replies). The
-    /// request must be part of a command even if it changes nothing, so the result is never
+    /// Processes one request whose reply is stored for retries (safety rule 29: stored replies).
+    /// The request must be part of a command even if it changes nothing, so the result is never
     /// [`Step::Answered`] unless the request is empty.
     fn run_keyed(&mut self, request: Self::Request) -> Step<Self::Reply> {
         self.run(request)
@@ -290,7 +290,7 @@ pub struct Mismatch {
 ///    if the entry has no command. An entry that is not after the last applied entry causes a
 ///    panic.
 /// 2. No effect of an entry is visible, pinned, checkpointed or sent before its `finish` (safety
-///    rule 4: whole entries).
+///    rule 4: entry boundaries).
 /// 3. The result depends only on the log and the metadata.
 /// 4. An `Err` is local to this node. It takes the node out of service and is never turned into a
 ///    reply.
@@ -338,7 +338,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// As for [`decode_request`](Self::decode_request).
     fn decode_reply(&self, bytes: &[u8]) -> Result<Self::Reply, MachineError>;
 
-    /// Returns the reply to store for retries with the same idempotency key (safety rule 29: kept
+    /// Returns the reply to store for retries with the same idempotency key (safety rule 29: stored
     /// replies), or `None` if this reply is not stored, for example because it contains rows. The
     /// result is replicated state and must be identical on every node that executed the request.
     fn key_reply(&self, reply: &Self::Reply) -> Option<Bytes> {
@@ -436,7 +436,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Errors are local to this node, and a full disk is [`Retry::Safe`].
     fn receive(&self, end: AppliedState) -> Result<Self::Sink, MachineError>;
 
-    /// Switches to a complete snapshot atomically and durably (safety rule 3: whole installs). Any
+    /// Switches to a complete snapshot atomically and durably (safety rule 3: atomic installs). Any
     /// epoch has already been dropped.
     ///
     /// # Errors

@@ -7,7 +7,7 @@
 //! 1. If a valid frame of a later batch appears anywhere after the invalid frame, the invalid frame
 //!    was once durable. It is reported as corruption, with its file and offset.
 //! 2. Otherwise it starts a torn tail, which is zeroed and synced before anything is appended
-//!    (safety rules 13 (torn tails) and 14 (cut tails)). The valid frames of b are kept, and a
+//!    (safety rules 13 (torn tails) and 14 (erased tails)). The valid frames of b are kept, and a
 //!    close frame ends b.
 //! 3. The last batch is rewritten unchanged and synced, because the previous process may have
 //!    exited after a failed sync.

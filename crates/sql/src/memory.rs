@@ -1,5 +1,4 @@
-//! The SQL error of a statement that exceeded a memory limit (safety rule 45: memory of
-//! statements).
+//! The SQL error of a statement that exceeded a memory limit (safety rule 45: statement memory).
 //!
 //! A real allocation failure doesn't pass through here: it remains a failure of this node.
 

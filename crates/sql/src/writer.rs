@@ -4,7 +4,7 @@
 //! Each request has a fixed time, a random seed, counters that start at zero, and a step budget.
 //! Everything else depends only on the database and on what has run on this connection since it was
 //! opened (safety rules 33 (reset points), 34 (random numbers), 35 (local values), 36 (replies and
-//! failures), 37 (step budget), 38 (counters), 39 (time stamps) and 40 (transaction control)).
+//! failures), 37 (step budget), 38 (counters), 39 (timestamps) and 40 (transaction control)).
 //!
 //! 1. Every statement runs in a transaction that the server opens, so that its effects can be
 //!    checked before the commit. The exception is VACUUM, which needs no such check. Requests that

@@ -15,14 +15,14 @@
 //!
 //! | possible difference | prevention |
 //! | --- | --- |
-//! | `'now'` | the entry records the time (safety rule 39: time stamps) |
+//! | `'now'` | the entry records the time (safety rule 39: timestamps) |
 //! | `random()`, `randomblob()` | seeded from the entry's seed and the request's index |
 //! | `last_insert_rowid()`, `changes()` | reset per request; reply counters are replicated state |
 //! | transaction boundaries | determined by the entry (safety rule 44: shared transactions) |
 //! | connection history | every node reopens the connection (safety rule 33: reset points) |
 //! | SQLite's version in page 1 | written as a constant (safety rule 32: SQLite versions) |
 //! | limits and budgets | cluster settings, which change only between two entries |
-//! | the memory limit | recorded in the entry (safety rule 45: memory of statements) |
+//! | the memory limit | recorded in the entry (safety rule 45: statement memory) |
 //!
 //! The grouping of requests into transactions affects the bytes of the database. It depends only on
 //! the entry, the database and the cluster settings, so it is the same on every node. Restarts and

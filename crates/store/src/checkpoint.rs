@@ -1,4 +1,4 @@
-//! Checkpoints: writing the state of an entry end into the base file.
+//! Checkpoints: writing the state of an applied state into the base file.
 //!
 //! ```text
 //!   allocate … ─► table … ─► journal … ─► journal synced (commit point)
@@ -58,7 +58,7 @@ pub(crate) struct CheckpointState {
     phase: Phase,
     /// Number of dirty bytes when the checkpoint started.
     dirty_bytes: u64,
-    /// Number of entry ends after the durable position when the checkpoint started.
+    /// Number of applied states after the durable position when the checkpoint started.
     entries: u64,
     slice_bytes: usize,
     written: Written,
@@ -87,7 +87,7 @@ enum Phase {
 pub enum Progress {
     /// More steps are needed.
     More,
-    /// The checkpoint is complete, and this entry end is the durable position.
+    /// The checkpoint is complete, and this applied state is the durable position.
     Done(Arc<EntryEnd>),
 }
 
@@ -281,7 +281,7 @@ impl CheckpointState {
         let index = self
             .end
             .position
-            .expect("an entry end with a table has a position")
+            .expect("an applied state with a table has a position")
             .index;
         let writer = TableWriter::begin(disk, &generation.directory, index, new)?;
         self.phase = Phase::Table(Box::new(writer));
@@ -289,7 +289,7 @@ impl CheckpointState {
     }
 
     /// Durably removes the leftovers of an earlier checkpoint before a new journal is created
-    /// (safety rule 2: old journals).
+    /// (safety rule 2: stale journals).
     fn clear(&self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         disk.remove(&journal_path(&generation.directory))?;
         let file = generation.state().table;

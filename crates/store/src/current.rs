@@ -1,7 +1,7 @@
 //! The file `db/current`, which identifies the live generation.
 //!
 //! It is a two-slot file (see `slots`) whose body is the generation number as 8 little-endian
-//! bytes. Updating it is the atomic commit point of an install (safety rule 3: whole installs).
+//! bytes. Updating it is the atomic commit point of an install (safety rule 3: atomic installs).
 
 use crate::StoreError;
 use crate::slots::{SlotKind, Slots};

@@ -1,4 +1,4 @@
-//! Entry ends: the state of a database immediately after one log entry.
+//! Applied states: the state of a database immediately after one log entry.
 
 use crate::{Checksum, PageCount, Position, Table, Version};
 use bytes::Bytes;

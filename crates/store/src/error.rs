@@ -57,7 +57,7 @@ pub enum StoreError {
          --spill-limit"
     )]
     PinEnded,
-    /// The metadata of an entry end doesn't fit in the position record.
+    /// The metadata of an applied state doesn't fit in the position record.
     #[error("the replicated metadata is too large: {bytes} bytes, the limit is {limit_bytes}")]
     SideTooLarge {
         /// Size of the metadata.

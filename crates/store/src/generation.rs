@@ -3,8 +3,8 @@
 //! ```text
 //!   newest version      private to the writer
 //!   …                   published, not committed
-//!   committed           the entry end that a new reader pins
-//!   anchor              newest entry end that may be checkpointed or sent
+//!   committed           the applied state that a new reader pins
+//!   anchor              newest applied state that may be checkpointed or sent
 //!   base                the contents of main.db: the durable position
 //! ```
 //!
@@ -86,7 +86,7 @@ pub(crate) struct State {
     pub(crate) table: Option<TableFile>,
     /// Recent checksums by log index, oldest first.
     checksums: VecDeque<(u64, Checksum)>,
-    /// Number of entry ends since the durable position.
+    /// Number of applied states since the durable position.
     pub(crate) entries: u64,
     /// The version that a checkpoint in progress is writing. Its images are not pruned.
     pub(crate) target: Option<Version>,
@@ -509,7 +509,8 @@ impl Generation {
         }
     }
 
-    /// Commits all versions up to `finish.version` as an entry end (safety rule 4: whole entries).
+    /// Commits all versions up to `finish.version` as an applied state (safety rule 4: entry
+    /// boundaries).
     pub(crate) fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
         let limit_bytes = crate::position::METADATA_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! Receives a complete database into a new generation (safety rule 3: whole installs).
+//! Receives a complete database into a new generation (safety rule 3: atomic installs).
 //!
 //! The live generation is not touched. An installer that is dropped removes its directory, and
 //! after a crash the next open removes it. Pages must arrive in ascending order, which rules out

@@ -19,7 +19,8 @@
 //! # Invariants
 //!
 //! 1. base <= anchor <= committed <= newest, as versions.
-//! 2. Only entry ends are committed, pinned, checkpointed or sent (safety rule 4: whole entries).
+//! 2. Only applied states are committed, pinned, checkpointed or sent (safety rule 4: entry
+//!    boundaries).
 //! 3. The metadata on disk belongs to the same version as the pages on disk (safety rule 5:
 //!    versioned metadata).
 //! 4. No page newer than `committed` reaches the base file or a reader.

@@ -175,7 +175,7 @@ pub(crate) fn open_generation(
 }
 
 /// Replays a complete journal and discards any other (safety rules 1 (checkpoint journal) and 2
-/// (old journals)).
+/// (stale journals)).
 pub(crate) fn recover(
     disk: &dyn Disk,
     at: &str,

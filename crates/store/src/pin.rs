@@ -1,4 +1,4 @@
-//! [`Pin`], through which readers access the pages of one entry end.
+//! [`Pin`], through which readers access the pages of one applied state.
 
 use crate::generation::{Generation, numbers};
 use crate::pin_registry::{PinHandle, PinKind};
@@ -6,7 +6,7 @@ use crate::{EntryEnd, PageNumber, PageSize, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A read snapshot of one entry end. Dropping the pin releases its page versions.
+/// A read snapshot of one applied state. Dropping the pin releases its page versions.
 pub struct Pin {
     pub(crate) generation: Arc<Generation>,
     pub(crate) end: Arc<EntryEnd>,
@@ -34,7 +34,7 @@ impl Pin {
         }
     }
 
-    /// Returns the pinned entry end.
+    /// Returns the pinned applied state.
     #[must_use]
     pub fn end(&self) -> &Arc<EntryEnd> {
         &self.end
@@ -87,8 +87,8 @@ impl Pin {
         Ok(hash.expect("a page within a pinned size has an image"))
     }
 
-    /// Returns the pages of this entry end that were written or added since `earlier`, in ascending
-    /// order and without the lock page.
+    /// Returns the pages of this applied state that were written or added since `earlier`, in
+    /// ascending order and without the lock page.
     ///
     /// Returns `None` if `earlier` is newer or belongs to another generation, or if either pin was
     /// revoked.

@@ -7,7 +7,7 @@
 //! harmless.
 //!
 //! Invariant 2: the marker belongs to one generation, so switching to another generation (safety
-//! rule 3: whole installs) clears it in the same atomic step.
+//! rule 3: atomic installs) clears it in the same atomic step.
 
 use crate::StoreError;
 use sqlrep_disk::{Disk, DiskError, OpenMode};

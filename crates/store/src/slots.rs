@@ -279,8 +279,8 @@ mod tests {
         panic!("the update never completed");
     }
 
-    /// Checks the byte layout documented in `docs/formats.md`, "Two slots". Releases must be able
-    /// to read each other's files.
+    /// Checks the byte layout documented in `docs/formats.md`, "Two-slot files". Releases must be
+    /// able to read each other's files.
     #[test]
     fn encoding_is_stable() {
         let disk = SimulatedDisk::new(1);

@@ -92,7 +92,7 @@ pub struct Delta {
     pub pages: Vec<PageNumber>,
 }
 
-/// The arguments of [`Store::finish`], which describe a new entry end.
+/// The arguments of [`Store::finish`], which describe a new applied state.
 #[derive(Clone, Debug)]
 pub struct Finish {
     /// The log position of the entry. It must be after the last finished entry.
@@ -110,7 +110,7 @@ pub struct Finish {
 pub struct CheckpointBacklog {
     /// Total size of the published page images.
     pub image_bytes: u64,
-    /// Number of entry ends.
+    /// Number of applied states.
     pub entries: u64,
 }
 
@@ -123,7 +123,7 @@ pub struct Stats {
     pub spill_bytes: u64,
     /// Number of active pins.
     pub pins: usize,
-    /// Number of pages at the newest entry end.
+    /// Number of pages at the newest applied state.
     pub pages: u32,
     /// The live generation.
     pub generation: u64,
@@ -321,7 +321,7 @@ impl Store {
         Ok(())
     }
 
-    /// Commits all versions up to `finish.version` as an entry end, which makes them visible to
+    /// Commits all versions up to `finish.version` as an applied state, which makes them visible to
     /// readers.
     ///
     /// # Errors
@@ -371,26 +371,26 @@ impl Store {
         self.live().hash(page, at)
     }
 
-    /// Returns the newest entry end.
+    /// Returns the newest applied state.
     #[must_use]
     pub fn committed(&self) -> Arc<EntryEnd> {
         self.live().state().committed.clone()
     }
 
-    /// Returns the newest entry end that may be checkpointed or sent.
+    /// Returns the newest applied state that may be checkpointed or sent.
     #[must_use]
     pub fn anchor(&self) -> Arc<EntryEnd> {
         self.live().state().anchor.clone()
     }
 
-    /// Returns the entry end from which a restart would begin.
+    /// Returns the applied state from which a restart would begin.
     #[must_use]
     pub fn durable(&self) -> Arc<EntryEnd> {
         self.live().state().durable.clone()
     }
 
-    /// Returns the checksum at a log index, if it is among the last 4,096 entry ends (safety rule
-    /// 31: divergence).
+    /// Returns the checksum at a log index, if it is among the last 4,096 applied states (safety
+    /// rule 31: divergence).
     #[must_use]
     pub fn checksum_at(&self, index: u64) -> Option<Checksum> {
         self.live().checksum_at(index)
@@ -410,13 +410,13 @@ impl Store {
         self.live().read(page, Version(u64::MAX), offset, into)
     }
 
-    /// Pins the newest entry end.
+    /// Pins the newest applied state.
     #[must_use]
     pub fn pin(&self, kind: PinKind) -> Pin {
         Pin::new(self.live(), kind, |state| state.committed.clone())
     }
 
-    /// Pins the newest entry end that may be sent.
+    /// Pins the newest applied state that may be sent.
     #[must_use]
     pub fn pin_anchor(&self, kind: PinKind) -> Pin {
         Pin::new(self.live(), kind, |state| state.anchor.clone())

@@ -1,6 +1,6 @@
-//! The table: the part of the metadata that can grow large. Entry ends share an unchanged table,
-//! and it is encoded only when it is written or sent (safety rules 5 (versioned metadata) and 29
-//! (kept replies)).
+//! The table: the part of the metadata that can grow large. Applied states share an unchanged
+//! table, and it is encoded only when it is written or sent (safety rules 5 (versioned metadata)
+//! and 29 (stored replies)).
 //!
 //! Layout of `main.keys.<index>`, where `<index>` is the log index that the table belongs to:
 //!

@@ -194,7 +194,7 @@ mod tests {
         })
     }
 
-    /// Checks the byte layout documented in `docs/formats.md`, "Frames on TCP".
+    /// Checks the byte layout documented in `docs/formats.md`, "TCP framing".
     #[test]
     fn encoding_is_stable() {
         let frames = [b"ab".to_vec(), Vec::new(), vec![7; 258]];

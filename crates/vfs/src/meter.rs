@@ -8,7 +8,7 @@
 //!
 //! - The *request limit* bounds the growth since [`Meter::begin_request`]. It depends only on the
 //!   sizes that SQLite requests, so connections with the same history reach it at the same
-//!   allocation on every node (safety rule 45: memory of statements).
+//!   allocation on every node (safety rule 45: statement memory).
 //! - The [`MemoryPool`] is shared with other connections, and is never used for a replicated
 //!   statement.
 

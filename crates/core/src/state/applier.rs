@@ -448,7 +448,7 @@ impl<M: StateMachine> Applier<M> {
         let Start { id, metadata, keys } = Start::at(&end).map_err(malformed)?;
         self.state.machine.install(sink)?;
         self.configure(&metadata)?;
-        // Raft purges the log after an installation, which is durable (safety rule 3: whole
+        // Raft purges the log after an installation, which is durable (safety rule 3: atomic
         // installs). Raise the floor first.
         self.state.retention.durable(id.map(|id| id.index));
         self.publish_metadata(metadata, end.side);

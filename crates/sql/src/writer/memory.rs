@@ -1,5 +1,5 @@
-//! Limits the memory of a request that writes, from [`Rules::V5`] on (safety rule 45: memory of
-//! statements).
+//! Limits the memory of a request that writes, from [`Rules::V5`] on (safety rule 45: statement
+//! memory).
 //!
 //! The limit applies while a client's statement is compiled, bound and executed. What SQLite
 //! allocates depends on the connection's caches, which are equal on all nodes because the

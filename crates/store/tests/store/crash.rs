@@ -9,8 +9,8 @@ use std::io::Write;
 
 type Ends = BTreeMap<u64, (crate::model::Pages, bool)>;
 
-/// The outcome of a workload: every entry end that it created, and the index that was reported as
-/// durable.
+/// The outcome of a workload: every applied state that it created, and the index that was reported
+/// as durable.
 struct Outcome {
     ends: Ends,
     durable: u64,
@@ -75,7 +75,8 @@ fn report_states(states: u64, label: &str) {
 }
 
 /// Rules 1, 2 and 3: after a crash at any call of an open, a checkpoint or an install, the store
-/// recovers to a recorded entry end. The same holds for a second crash at any call of the recovery.
+/// recovers to a recorded applied state. The same holds for a second crash at any call of the
+/// recovery.
 #[test]
 fn store_recovers_from_a_crash_at_any_call_including_during_recovery() {
     let mut states = 0;

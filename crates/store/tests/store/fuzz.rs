@@ -1,5 +1,5 @@
-//! Runs random transactions, entry ends, aborts, pins, checkpoint steps, installs and restarts, and
-//! compares the store with a model.
+//! Runs random transactions, applied states, aborts, pins, checkpoint steps, installs and restarts,
+//! and compares the store with a model.
 
 use crate::model::{Model, Random, check_reopened, install, options};
 use proptest::prelude::*;
@@ -87,7 +87,7 @@ fn run(seed: u64, steps: u32, memory: u64, spill: u64) -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Rules 4 and 5: readers and restarts see entry ends only, each with its own metadata.
+    /// Rules 4 and 5: readers and restarts see applied states only, each with its own metadata.
     #[test]
     fn store_matches_the_model(seed: u64) {
         run(seed, 300, 1 << 20, 1 << 20);

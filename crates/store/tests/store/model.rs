@@ -93,7 +93,7 @@ pub(crate) struct Model {
     pub(crate) store: Arc<Store>,
     /// The pages of the newest version.
     pub(crate) newest: Pages,
-    /// The pages of every entry end and whether it is an anchor, by log index.
+    /// The pages of every applied state and whether it is an anchor, by log index.
     pub(crate) ends: BTreeMap<u64, (Pages, bool)>,
     pub(crate) index: u64,
     pub(crate) version: Version,
@@ -161,7 +161,7 @@ impl Model {
         self.check_newest();
     }
 
-    /// Merges transactions into one version until the next entry end or abort.
+    /// Merges transactions into one version until the next applied state or abort.
     pub(crate) fn open(&self) {
         self.store.open_version();
     }
@@ -271,8 +271,8 @@ pub(crate) fn checkpoint(store: &Store) -> Result<Option<Arc<EntryEnd>>, StoreEr
     }
 }
 
-/// Checks that a reopened store is at a recorded entry end, at or after index `at_least`, with the
-/// matching metadata.
+/// Checks that a reopened store is at a recorded applied state, at or after index `at_least`, with
+/// the matching metadata.
 pub(crate) fn check_reopened(
     store: &Store,
     ends: &BTreeMap<u64, (Pages, bool)>,
@@ -286,7 +286,7 @@ pub(crate) fn check_reopened(
     );
     let (pages, anchor) = ends
         .get(&index)
-        .unwrap_or_else(|| panic!("{index} is not a recorded entry end"));
+        .unwrap_or_else(|| panic!("{index} is not a recorded applied state"));
     assert!(anchor, "{index} is not an anchor");
     assert_eq!(end.checksum, checksum(pages));
     assert_eq!(

@@ -267,7 +267,7 @@ fn assert_recovers(disk: &SimulatedDisk, loss: Loss, model: &Model, at_least: u6
 }
 
 /// Rules 1, 2 and 12: reads, writes, installs and a power loss may occur between any two slices. A
-/// restart recovers a recorded entry end at or after the durable position. Without a crash, the
+/// restart recovers a recorded applied state at or after the durable position. Without a crash, the
 /// checkpoint completes.
 #[test]
 fn concurrent_work_and_crashes_are_safe_between_any_two_slices() {

@@ -20,7 +20,7 @@
 //! the format of an offer.
 //!
 //! An attempt ends when openraft cancels it or when acknowledgements stall (safety rule 18:
-//! snapshot time-outs). Openraft's overall timeout is not used, because no fixed limit suits every
+//! snapshot timeouts). Openraft's overall timeout is not used, because no fixed limit suits every
 //! database size.
 //!
 //! [`Settings::snapshot_resume_ms`]: crate::Settings::snapshot_resume_ms

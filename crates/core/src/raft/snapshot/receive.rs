@@ -1,8 +1,8 @@
 //! The follower's side of a snapshot transfer.
 //!
-//! Installation is all or nothing (safety rule 3: whole installs). Partial data from an interrupted
-//! transfer is read back and verified before the transfer resumes, and the transfer restarts if
-//! that data is corrupt. Partial data does not survive a process restart.
+//! Installation is all or nothing (safety rule 3: atomic installs). Partial data from an
+//! interrupted transfer is read back and verified before the transfer resumes, and the transfer
+//! restarts if that data is corrupt. Partial data does not survive a process restart.
 //!
 //! A new transfer offers existing data, including the remains of another snapshot. After a failed
 //! transfer, the next one offers nothing.

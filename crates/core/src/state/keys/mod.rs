@@ -1,5 +1,5 @@
 //! Idempotency keys, which ensure that a repeated request is executed only once (safety rules 27
-//! (keys in flight), 28 (key expiry), 29 (kept replies) and 30 (internal retries)).
+//! (keys in flight), 28 (key expiry), 29 (stored replies) and 30 (internal retries)).
 //!
 //! ```text
 //!   request + key ─► entry ─► plan:  new key ─────► execute, and store the reply
@@ -41,7 +41,7 @@ use crate::{EntryId, KeyTable, LogIndex};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Maximum size of a stored reply (safety rule 29: kept replies).
+/// Maximum size of a stored reply (safety rule 29: stored replies).
 pub(crate) const REPLY_BYTES_MAX: usize = 1 << 10;
 
 /// Size limit of the gateway table. It holds about 40,000 requests, or a few seconds at peak
