@@ -20,7 +20,10 @@ pub(crate) fn read_password(prompt: &str) -> io::Result<String> {
 pub(crate) fn run() -> Exit {
     let hashed = read_password("Password: ").and_then(|password| match password.as_str() {
         "" => Err(io::Error::other("the password is empty")),
-        password => Ok(sqlrep_access::hashed(password, &*Env::real().entropy)),
+        password => Ok(sqlrep_access::hash_password(
+            password,
+            &*Env::real().entropy,
+        )),
     });
     terminal::print_result(hashed.map(|hash| format!("{hash}\n")))
 }

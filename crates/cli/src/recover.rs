@@ -11,7 +11,7 @@ use crate::terminal::{self, escape_control};
 use clap::Args;
 use jiff::Timestamp;
 use sqlrep_core::LogIndex;
-use sqlrep_node::recovery::{Survivor, Suspect, named, pass_over, survive};
+use sqlrep_node::recovery::{Survivor, Suspect, crashing_entry, force_new_cluster, skip_entry};
 use std::fmt::Write;
 use std::path::PathBuf;
 
@@ -41,10 +41,12 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     let directory = &arguments.directory;
     let done = match arguments.pass_over {
         None if arguments.new_cluster => {
-            survive(directory).map(|survivor| describe_new_cluster(&survivor))
+            force_new_cluster(directory).map(|survivor| describe_new_cluster(&survivor))
         }
-        Some(index) => pass_over(directory, LogIndex(index)).map(|suspect| describe_skip(&suspect)),
-        None => named(directory).map(|suspect| describe_crash(suspect.as_ref())),
+        Some(index) => {
+            skip_entry(directory, LogIndex(index)).map(|suspect| describe_skip(&suspect))
+        }
+        None => crashing_entry(directory).map(|suspect| describe_crash(suspect.as_ref())),
     };
     let printed = match done {
         Ok(text) => terminal::out(&text).map_err(|error| (Exit::Failed, error.to_string())),

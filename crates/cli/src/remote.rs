@@ -114,7 +114,7 @@ impl NodeAddress {
             (Err(_), None) => password::read_password(&format!("Password for {user}: "))
                 .map_err(|error| format!("failed to read the password for {user}: {error}"))?,
         };
-        Credentials::of_pair(&format!("{user}:{password}"))
+        Credentials::from_pair(&format!("{user}:{password}"))
             .ok_or_else(|| "invalid user name".to_owned())
     }
 }

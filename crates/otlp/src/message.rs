@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
     NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
-use sqlrep_service::{Measured, Metric};
+use sqlrep_service::{Metric, MetricValue};
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
@@ -103,15 +103,15 @@ fn series(metric: Metric, span: Span) -> Series {
     };
     let cumulative = AggregationTemporality::Cumulative.into();
     let data = match metric.value {
-        Measured::Gauge(value) => Data::Gauge(Gauge {
+        MetricValue::Gauge(value) => Data::Gauge(Gauge {
             data_points: vec![number(value)],
         }),
-        Measured::Total(value) => Data::Sum(Sum {
+        MetricValue::Total(value) => Data::Sum(Sum {
             data_points: vec![number(value)],
             aggregation_temporality: cumulative,
             is_monotonic: true,
         }),
-        Measured::Times(times) => Data::Histogram(Histogram {
+        MetricValue::Times(times) => Data::Histogram(Histogram {
             data_points: vec![histogram(times, span)],
             aggregation_temporality: cumulative,
         }),
@@ -154,7 +154,7 @@ mod tests {
         let gauge = |state: &'static str, value| Metric {
             name: "raft_state".to_owned(),
             label: Some(("state", state)),
-            value: Measured::Gauge(value),
+            value: MetricValue::Gauge(value),
         };
         let metric = |name: &str, value| Metric {
             name: name.to_owned(),
@@ -169,8 +169,8 @@ mod tests {
         let metrics = vec![
             gauge("leader", 1.0),
             gauge("follower", 0.0),
-            metric("queue_failures_total", Measured::Total(5.0)),
-            metric("write_seconds", Measured::Times(times)),
+            metric("queue_failures_total", MetricValue::Total(5.0)),
+            metric("write_seconds", MetricValue::Times(times)),
         ];
         let source = Source {
             node: "db-0".to_owned(),

@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, KeyPair};
 use sqlrep_access::{Connector, Trust};
 use sqlrep_env::Env;
 use sqlrep_otlp::{Collector, Source};
-use sqlrep_service::{Measured, Metric};
+use sqlrep_service::{Metric, MetricValue};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -109,7 +109,7 @@ async fn export_three_times(certificate: Option<&Path>) {
         let metric = Metric {
             name: format!("m{}", sent.replace(sent.get() + 1)),
             label: None,
-            value: Measured::Gauge(1.5),
+            value: MetricValue::Gauge(1.5),
         };
         vec![metric]
     };

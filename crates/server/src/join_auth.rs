@@ -6,7 +6,7 @@ use crate::error::ServerError;
 use async_trait::async_trait;
 use sqlrep_access::{Credentials, Users};
 use sqlrep_core::NodeId;
-use sqlrep_node::Door;
+use sqlrep_node::JoinAuthorizer;
 use std::sync::Arc;
 
 /// The join authorizer of a server that has users.
@@ -27,7 +27,7 @@ impl UserJoinAuthorizer {
         trusts_peers: bool,
     ) -> Result<Self, ServerError> {
         let find = |name: &str| {
-            users.pass(name).ok_or_else(|| {
+            users.join_credentials(name).ok_or_else(|| {
                 ServerError::Options(format!(
                     "invalid --join-as {name:?}: the --auth file has no such user"
                 ))
@@ -42,7 +42,7 @@ impl UserJoinAuthorizer {
 }
 
 #[async_trait]
-impl Door for UserJoinAuthorizer {
+impl JoinAuthorizer for UserJoinAuthorizer {
     fn pass(&self) -> Vec<u8> {
         let pair = self.credentials.as_ref().map(Credentials::pair);
         pair.unwrap_or_default().into_bytes()
@@ -50,7 +50,7 @@ impl Door for UserJoinAuthorizer {
 
     async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String> {
         let pair = std::str::from_utf8(pass).ok();
-        let credentials = pair.and_then(Credentials::of_pair);
+        let credentials = pair.and_then(Credentials::from_pair);
         if self.trusts_peers || self.users.admit(credentials.as_ref(), voter).await {
             return Ok(());
         }

@@ -32,7 +32,7 @@ impl MetricsExporter {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             since_unix_ms: clock.wall().0.saturating_sub(uptime_ms),
         };
-        let collect = || http.measured();
+        let collect = || http.metrics();
         let export = self
             .collector
             .follow(self.interval, &source, &*clock, collect);

@@ -5,7 +5,7 @@ use crate::error::ServerError;
 use crate::memory::MemoryLimit;
 use crate::metrics_exporter::MetricsExporter;
 use crate::protocol::{Protocol, Registration};
-use sqlrep_backup::Place;
+use sqlrep_backup::Destination;
 use sqlrep_node::NodeOptions;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub enum Seed {
     /// The newest state of a continuous backup.
     Backup {
         /// The location of the backup.
-        source: Box<Place>,
+        source: Box<Destination>,
         /// Whether to start with an empty database if there is no backup yet. Set this if the
         /// cluster backs up to the same location, so that its first start needs no special options.
         may_be_empty: bool,

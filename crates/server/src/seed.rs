@@ -9,10 +9,10 @@ use crate::options::{Seed, ServerOptions};
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_backup::{BackupError, Goal, Place, Plan, Restored, restore};
+use sqlrep_backup::{BackupError, Destination, Goal, Plan, Restored, restore};
 use sqlrep_core::Retry;
 use sqlrep_node::Node;
-use sqlrep_service::{LoadOptions, Pieces};
+use sqlrep_service::{ByteStream, LoadOptions};
 use std::error::Error;
 use std::io::Read;
 use std::path::Path;
@@ -31,7 +31,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 struct FileChunks(Option<LocalFile>);
 
 #[async_trait]
-impl Pieces for FileChunks {
+impl ByteStream for FileChunks {
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         let Some(local) = self.0.take() else {
             return Ok(None);
@@ -113,7 +113,7 @@ async fn fetch<'a>(seed: &'a Seed, directory: &Path) -> Result<Option<Fetched<'a
 }
 
 async fn restore_newest(
-    source: &Place,
+    source: &Destination,
     may_be_empty: bool,
     directory: &Path,
 ) -> Result<Option<Fetched<'static>>, BackupError> {

@@ -250,6 +250,7 @@ mod tests {
             let Command::Node(node) = Program::try_parse_from(line).unwrap().command else {
                 panic!("expected the node subcommand");
             };
+            let node = node.merge().unwrap();
             assert_eq!((node.join.len(), node.bootstrap_expect), (3, Some(3)));
             assert_eq!(node.http_addr, Some(ports.http().parse().unwrap()));
             assert_eq!(node.mode, Some(Mode::Page));

@@ -2,7 +2,7 @@
 
 use super::arguments::NodeArguments;
 use crate::replicas::variable;
-use sqlrep_backup::{BackupError, Levels, Owner, Place};
+use sqlrep_backup::{BackupError, Destination, Levels, Owner};
 use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{AutoBackup, AutoRestore, Seed, ServerOptions};
 use std::time::Duration;
@@ -25,8 +25,8 @@ pub(super) fn configure(
     Ok(())
 }
 
-fn parse_url(url: &str) -> Result<Place, BackupError> {
-    Place::parse(url, &variable)
+fn parse_url(url: &str) -> Result<Destination, BackupError> {
+    Destination::parse(url, &variable)
 }
 
 /// Returns `None` without `--backup`.

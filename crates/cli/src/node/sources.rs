@@ -14,7 +14,7 @@ pub(crate) struct NodeCommand(ArgMatches);
 impl NodeCommand {
     /// Reads the configuration file, if there is one, and overrides each of its settings that a
     /// flag or an environment variable also sets.
-    pub(super) fn merge(&self) -> Result<NodeArguments, String> {
+    pub(crate) fn merge(&self) -> Result<NodeArguments, String> {
         let mut arguments = match self.0.get_one::<PathBuf>("config") {
             Some(path) => file::read(path)?,
             None => NodeArguments::default(),

@@ -9,10 +9,10 @@ use sqlrep_server::MemoryLimit;
 use std::str::FromStr;
 
 /// The default port for clients, as in rqlite.
-pub(super) const HTTP_PORT: u16 = 4001;
+pub(crate) const HTTP_PORT: u16 = 4001;
 
 /// The default port for other nodes, as in rqlite.
-pub(super) const RAFT_PORT: u16 = 4002;
+pub(crate) const RAFT_PORT: u16 = 4002;
 
 /// The replication mode of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
@@ -37,7 +37,7 @@ impl Mode {
 /// A set of heartbeat and election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Profile {
+pub(crate) enum Profile {
     /// For hosts with a shared disk or network; failover takes about 1.5 s
     Standard,
     /// For dedicated hosts with fast disks; failover takes up to 0.5 s
@@ -59,7 +59,7 @@ impl From<Profile> for sqlrep_node::Profile {
 /// The kind of DNS lookup that discovers the nodes to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum DiscoMode {
+pub(crate) enum DiscoMode {
     /// Use all addresses of a host name, with one port
     Dns,
     /// Use the SRV records of a service
@@ -68,7 +68,7 @@ pub(super) enum DiscoMode {
 
 /// The value of `--memory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Memory(pub(super) MemoryLimit);
+pub(crate) struct Memory(pub(super) MemoryLimit);
 
 impl FromStr for Memory {
     type Err = String;
@@ -87,12 +87,12 @@ impl<'de> Deserialize<'de> for Memory {
     }
 }
 
-pub(super) fn parse_node_id(text: &str) -> Result<NodeId, String> {
+pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
     NodeId::named(text).map_err(|error| error.to_string())
 }
 
 /// Reads a node ID from the configuration file, with the same errors as [`parse_node_id`].
-pub(super) fn deserialize_node_id<'de, D: Deserializer<'de>>(
+pub(crate) fn deserialize_node_id<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<NodeId>, D::Error> {
     let text = deserialize_number_or_text(deserializer)?;
@@ -104,9 +104,9 @@ pub(super) fn deserialize_node_id<'de, D: Deserializer<'de>>(
 /// One `NAME=VALUE` of `--setting`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Setting {
-    pub(super) name: String,
-    pub(super) value: String,
+pub(crate) struct Setting {
+    pub(crate) name: String,
+    pub(crate) value: String,
 }
 
 from_text!(Setting);

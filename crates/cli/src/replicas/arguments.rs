@@ -9,15 +9,15 @@ use std::path::PathBuf;
 
 /// An argument that may be a URL with secrets, which `Debug` hides.
 #[derive(Clone)]
-pub(crate) struct Destination(pub(super) String);
+pub(crate) struct SecretUrl(pub(super) String);
 
-impl From<String> for Destination {
+impl From<String> for SecretUrl {
     fn from(text: String) -> Self {
         Self(text)
     }
 }
 
-impl fmt::Debug for Destination {
+impl fmt::Debug for SecretUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         redact_url(&self.0).fmt(f)
     }
@@ -28,7 +28,7 @@ impl fmt::Debug for Destination {
 pub(crate) struct ReplicaAddress {
     /// URL or directory of the backup, or the path of a database in the configuration file
     #[arg(value_name = "URL|DB")]
-    pub(crate) replica: Destination,
+    pub(crate) replica: SecretUrl,
 
     /// Litestream configuration file. Default: /etc/litestream.yml if it exists
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
@@ -146,7 +146,7 @@ pub(crate) struct ReplicateArguments {
 
     /// Destination of the backup, as a URL or a directory
     #[arg(value_name = "URL")]
-    pub(crate) replica: Option<Destination>,
+    pub(crate) replica: Option<SecretUrl>,
 
     /// Litestream configuration file. Default: /etc/litestream.yml if it exists
     #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]

@@ -8,7 +8,7 @@ use crate::exit::Exit;
 use crate::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
-use sqlrep_backup::{BackupError, Database, Monitor, Txid, known, redact_url};
+use sqlrep_backup::{BackupError, Database, Monitor, Txid, list_files, redact_url};
 use std::path::Path;
 
 /// Lists the databases with their backup destinations.
@@ -87,7 +87,11 @@ async fn status_row(database: &Database) -> Row<4> {
 /// backup can be restored.
 async fn check_replica(database: &Database) -> Result<(String, Option<Txid>), BackupError> {
     let store = database.place.open()?;
-    let newest = known(&*store).await?.iter().map(|file| file.id.max).max();
+    let newest = list_files(&*store)
+        .await?
+        .iter()
+        .map(|file| file.id.max)
+        .max();
     let state = match Monitor::new(store).check(Txid(0)).await? {
         Some(damage) => format!("error: {damage}"),
         None if newest.is_none() => "not initialized".to_owned(),
@@ -125,7 +129,7 @@ fn print_rows<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sqlrep_backup::{Levels, Place};
+    use sqlrep_backup::{Destination, Levels};
     use std::fs;
 
     #[tokio::test]
@@ -133,7 +137,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let database = Database {
             path: directory.path().join("app.db"),
-            place: Place::parse(directory.path().to_str().unwrap(), &|_| None).unwrap(),
+            place: Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap(),
             sync_interval: None,
             levels: Levels::default(),
         };

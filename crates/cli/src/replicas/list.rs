@@ -7,7 +7,7 @@ use crate::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use sqlrep_backup::{Stored, known};
+use sqlrep_backup::{StoredFile, list_files};
 
 /// Runs `sqlrep backups`.
 pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
@@ -16,7 +16,7 @@ pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
         Err(error) => return report_error(&error),
     };
     let listed = block_on(async {
-        let mut files = known(&*place.open()?).await?;
+        let mut files = list_files(&*place.open()?).await?;
         files.retain(|file| arguments.level.has(file.id.level.0));
         Ok(files)
     });
@@ -42,8 +42,8 @@ pub(super) fn time(unix_ms: i64) -> String {
 }
 
 /// Formats the files as JSON, with the same keys as Litestream.
-fn objects(files: &[Stored]) -> Value {
-    let object = |file: &Stored| {
+fn objects(files: &[StoredFile]) -> Value {
+    let object = |file: &StoredFile| {
         json!({
             "level": file.id.level.0,
             "min_txid": file.id.min.to_string(),
@@ -56,7 +56,7 @@ fn objects(files: &[Stored]) -> Value {
 }
 
 /// Formats one line for each file.
-pub(super) fn table(files: &[Stored]) -> String {
+pub(super) fn table(files: &[StoredFile]) -> String {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)

@@ -7,7 +7,9 @@ use crate::exit::Exit;
 use crate::logging::{self, LogFormat};
 use crate::signals::Signals;
 use crate::terminal;
-use sqlrep_backup::{BackupError, Config, Database, Levels, Place, Replicating, replicate};
+use sqlrep_backup::{
+    BackupError, Config, Database, Destination, Levels, ReplicateOptions, replicate,
+};
 use sqlrep_env::Env;
 use std::io;
 use std::process::ExitStatus;
@@ -41,14 +43,14 @@ pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
 
 fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
     if let (Some(path), Some(url)) = (&arguments.database, &arguments.replica) {
-        if Place::is_url(&path.to_string_lossy()) {
+        if Destination::is_url(&path.to_string_lossy()) {
             let what =
                 "the database must be a file, not a URL: specify FILE first, then URL".into();
             return Err(BackupError::Settings { what });
         }
         let database = Database {
             path: path.clone(),
-            place: Place::parse(&url.0, &resolve::variable)?,
+            place: Destination::parse(&url.0, &resolve::variable)?,
             sync_interval: None,
             levels: Levels::default(),
         };
@@ -76,7 +78,7 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
     let mut signals = Signals::listen().map_err(os_error)?;
     let (stop, stops) = watch::channel(false);
     let all = job.databases.iter().map(|database| async {
-        let settings = Replicating {
+        let settings = ReplicateOptions {
             interval: arguments
                 .sync_interval
                 .map(|delay| delay.0)

@@ -1,7 +1,7 @@
 //! Resolves a command-line argument to the location of a backup.
 
 use super::arguments::ReplicaAddress;
-use sqlrep_backup::{BackupError, Config, Place, redact_url};
+use sqlrep_backup::{BackupError, Config, Destination, redact_url};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ const CONFIG: &str = "/etc/litestream.yml";
 
 /// The location of a backup, and the path of its database if the configuration file has one.
 pub(super) struct BackupLocation {
-    pub(super) place: Place,
+    pub(super) place: Destination,
     pub(super) database: Option<PathBuf>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError
 /// Resolves a URL, the path of a database in the configuration file, or a backup directory.
 pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, BackupError> {
     let name = &address.replica.0;
-    if !Place::is_url(name) {
+    if !Destination::is_url(name) {
         let path = PathBuf::from(name);
         let config = config(address.config.as_deref())?;
         if let Some(database) = config.as_ref().and_then(|config| config.database(&path)) {
@@ -56,7 +56,7 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, Backup
             return Err(BackupError::Settings { what });
         }
     }
-    let place = Place::parse(name, &variable)?;
+    let place = Destination::parse(name, &variable)?;
     let database = None;
     Ok(BackupLocation { place, database })
 }

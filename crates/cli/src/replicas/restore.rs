@@ -66,7 +66,7 @@ fn finish(
 ) -> Result<String, BackupError> {
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
-    restored.place(arguments.force)?;
+    restored.persist(arguments.force)?;
     let name = escape_control(&to.display().to_string());
     Ok(format!(
         "{name}: {bytes} bytes, transaction {txid} from {time}\n"

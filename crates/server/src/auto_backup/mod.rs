@@ -10,7 +10,7 @@ use crate::error::ServerError;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use sqlrep_access::read_text;
-use sqlrep_backup::{BackupError, Owner, Place, Single};
+use sqlrep_backup::{BackupError, Destination, FullBackup, Owner};
 use sqlrep_env::expand_variables;
 use sqlrep_http_api::duration;
 use std::path::Path;
@@ -58,7 +58,7 @@ pub struct AutoBackup {
     compress: bool,
     timestamp: bool,
     vacuum: bool,
-    destination: Single,
+    destination: FullBackup,
     /// Owners whose upload the operator allows this cluster to replace.
     takeover: Vec<Owner>,
 }
@@ -68,7 +68,7 @@ pub struct AutoBackup {
 pub struct AutoRestore {
     timeout: Duration,
     continue_on_failure: bool,
-    source: Single,
+    source: FullBackup,
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
@@ -87,7 +87,11 @@ fn parse_time(name: &str, text: &str) -> Result<Duration, String> {
 
 /// Converts rqlite's `sub` object to the location of the backup file. For S3 and GCS, the file name
 /// is the last component of the configured path.
-fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Result<Single, String> {
+fn parse_location(
+    version: u32,
+    kind: &str,
+    mut sub: Map<String, Value>,
+) -> Result<FullBackup, String> {
     if version > 1 {
         return Err(format!("unsupported version {version}: expected 1"));
     }
@@ -136,8 +140,8 @@ fn parse_location(version: u32, kind: &str, mut sub: Map<String, Value>) -> Resu
         }
         _ => std::env::var(name).ok(),
     };
-    let place = Place::named(&settings, &variables);
-    let single = place.and_then(|place| Single::new(place, name));
+    let place = Destination::from_settings(&settings, &variables);
+    let single = place.and_then(|place| FullBackup::new(place, name));
     single.map_err(|error| error.to_string())
 }
 

@@ -203,7 +203,7 @@ impl AutoBackup {
         // If the writer is dropped without `end`, the destination discards the partial upload.
         let send = async move {
             while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {
-                if writer.pass(chunk).await.is_err() {
+                if writer.send_chunk(chunk).await.is_err() {
                     // The upload request has failed, and `put` returns the cause.
                     return Ok(());
                 }
@@ -270,7 +270,7 @@ async fn descends_from(
 mod tests {
     use super::*;
     use rusqlite::Connection;
-    use sqlrep_backup::{Place, Single};
+    use sqlrep_backup::{Destination, FullBackup};
     use sqlrep_node::{Mode, Profile};
     use sqlrep_sql::Request;
     use std::path::Path;
@@ -280,13 +280,13 @@ mod tests {
     const ROWS: &str = "INSERT INTO t VALUES (1), (2), (3)";
 
     fn auto_backup(directory: &Path) -> AutoBackup {
-        let place = Place::parse(directory.to_str().unwrap(), &|_| None).unwrap();
+        let place = Destination::parse(directory.to_str().unwrap(), &|_| None).unwrap();
         AutoBackup {
             interval: Duration::from_secs(1),
             compress: true,
             timestamp: false,
             vacuum: false,
-            destination: Single::new(place, "app.db").unwrap(),
+            destination: FullBackup::new(place, "app.db").unwrap(),
             takeover: Vec::new(),
         }
     }

@@ -55,13 +55,13 @@ fn invalid_settings_are_rejected_with_advice() {
         (&["--bootstrap-expect=3"][..], "needs --join"),
         (
             &["--bootstrap-expect=3", "--join=a:1,b:1"],
-            "--join names 2",
+            "--join lists 2",
         ),
-        (&["--bootstrap-expect=1", "--join=a:1,b:1"], "name all 1"),
-        (&["--join=a:1,b:1,a:1"], "a:1 stands twice"),
+        (&["--bootstrap-expect=1", "--join=a:1,b:1"], "list all 1"),
+        (&["--join=a:1,b:1,a:1"], "a:1 appears twice"),
         (
             &["--bootstrap-expect=1", "--join=a:1", "--non-voter"],
-            "founding nodes vote",
+            "must be voters",
         ),
         (&["--http-addr=a:1", "--raft-addr=a:1"], "its own port"),
         (&["--raft-addr=0.0.0.0:4002"], "add --raft-adv-addr"),
