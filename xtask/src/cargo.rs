@@ -5,7 +5,7 @@
 //! cargo call would rebuild all users of ring, and the next call from a shell would rebuild them
 //! again.
 
-use crate::cluster::Outcome;
+use crate::task::TaskResult;
 use crate::tree::Tree;
 use serde_json::Value;
 use std::path::Path;
@@ -32,7 +32,7 @@ pub(crate) fn cargo(directory: &Path) -> Command {
 }
 
 /// Returns the output of `cargo metadata` for the workspace, without its dependencies.
-pub(crate) fn workspace_metadata(root: &Path) -> Outcome<Value> {
+pub(crate) fn workspace_metadata(root: &Path) -> TaskResult<Value> {
     let output = cargo(root)
         .args(["metadata", "--format-version=1", "--no-deps", "--locked"])
         .output()

@@ -4,7 +4,8 @@
 //! Requires npm and `chromium` on the PATH (Debian: `apt-get install npm chromium`). If a file name
 //! is given, a screenshot is saved there.
 
-use crate::cluster::{Cluster, Outcome, build, done, ended, temporary_directory};
+use crate::cluster::Cluster;
+use crate::task::{TaskResult, build_sqlrep, exit_code, run_command, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -12,37 +13,37 @@ use std::process::{Command, ExitCode};
 const PACKAGES: [&str; 3] = ["playwright-core@1.64.1", "typescript@5.9", "@types/node@20"];
 
 pub(crate) fn run(tree: &Tree, screenshot: Option<&str>) -> ExitCode {
-    ended("console", run_test(&tree.root, screenshot))
+    exit_code("console", run_test(&tree.root, screenshot))
 }
 
-fn run_test(root: &Path, screenshot: Option<&str>) -> Outcome<()> {
+fn run_test(root: &Path, screenshot: Option<&str>) -> TaskResult<()> {
     let directory = temporary_directory()?;
     let mut npm = Command::new("npm");
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
-    done("npm install", npm.arg(directory.path()).args(PACKAGES))?;
+    run_command("npm install", npm.arg(directory.path()).args(PACKAGES))?;
     let modules = directory.path().join("node_modules");
     check_types(root, &modules)?;
     let chromium = find_on_path("chromium").ok_or(
         "chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned(),
     )?;
-    let cluster = Cluster::start(&mut Command::new(build(root)?), directory.path())?;
+    let cluster = Cluster::start(&mut Command::new(build_sqlrep(root)?), directory.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tests/console/story.mjs"))
         .args(&cluster.addresses)
         .args(screenshot)
         .env("NODE_PATH", &modules)
         .env("CHROMIUM", chromium);
-    done("tests/console/story.mjs", &mut node)?;
+    run_command("tests/console/story.mjs", &mut node)?;
     cluster.stop()
 }
 
 /// Type-checks the scripts. The compiler finds the packages through a temporary symlink.
-fn check_types(root: &Path, modules: &Path) -> Outcome<()> {
+fn check_types(root: &Path, modules: &Path) -> TaskResult<()> {
     let link = root.join("node_modules");
     std::os::unix::fs::symlink(modules, &link)
         .map_err(|error| format!("{}: {error}", link.display()))?;
     let mut tsc = Command::new(modules.join(".bin/tsc"));
-    let checked = done(
+    let checked = run_command(
         "tsc",
         tsc.arg("--project")
             .arg(root.join("tests/console/tsconfig.json")),

@@ -14,7 +14,9 @@
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::PendingBuild;
-use crate::cluster::{Outcome, build, done, ended, target, temporary_directory};
+use crate::task::{
+    TaskResult, build_sqlrep, exit_code, run_command, target_dir, temporary_directory,
+};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -138,11 +140,11 @@ print(asyncio.run(ClusterClient(MemoryNodeStore(sys.argv[1:]), timeout=5.0).find
 /// Runs all suites and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let ran = suites(&tree.root);
-    ended("dqlite", ran.inspect(|()| println!("dqlite: ok")))
+    exit_code("dqlite", ran.inspect(|()| println!("dqlite: ok")))
 }
 
-fn suites(root: &Path) -> Outcome<()> {
-    let program = build(root)?;
+fn suites(root: &Path) -> TaskResult<()> {
+    let program = build_sqlrep(root)?;
     let directory = temporary_directory()?;
     let directory = directory.path();
     let go_test = ("go-dqlite", "go_dqlite_story.go");
@@ -151,7 +153,7 @@ fn suites(root: &Path) -> Outcome<()> {
         go_test,
         GO,
         directory,
-        &target(root)?,
+        &target_dir(root)?,
     )?;
     let python = install(directory);
     let go = go.wait()?;
@@ -163,7 +165,7 @@ fn suites(root: &Path) -> Outcome<()> {
         println!("  --mode={mode}:");
         run_suite(&python, directory, &COMPLIANCE, &ADDRESSES)?;
         let what = "go-dqlite";
-        done(what, go.command().args(ADDRESSES))?;
+        run_command(what, go.command().args(ADDRESSES))?;
         println!("  {what}: ok");
         let suites = if mode == "page" { SUITES.len() } else { 1 };
         for suite in &SUITES[..suites] {
@@ -176,11 +178,11 @@ fn suites(root: &Path) -> Outcome<()> {
 
 /// Installs the packages in a virtual environment and unpacks their sources, which contain the
 /// tests. Returns the path of the environment's Python interpreter.
-fn install(directory: &Path) -> Outcome<PathBuf> {
+fn install(directory: &Path) -> TaskResult<PathBuf> {
     let base = python(directory)?;
     let environment = directory.join("venv");
     let mut venv = Command::new(base);
-    done(
+    run_command(
         "python -m venv",
         venv.args(["-m", "venv"]).arg(&environment),
     )?;
@@ -191,7 +193,7 @@ fn install(directory: &Path) -> Outcome<PathBuf> {
             .args(arguments)
             .args(packages)
             .current_dir(directory);
-        done("pip", &mut pip)
+        run_command("pip", &mut pip)
     };
     pip(&["install"], &[&PACKAGES[..], &TOOLS].concat())?;
     let sources = ["download", "--no-deps", "--no-binary=:all:", "--dest=."];
@@ -202,18 +204,18 @@ fn install(directory: &Path) -> Outcome<PathBuf> {
             .args(["-m", "tarfile", "--filter=data", "-e"])
             .arg(format!("{}.tar.gz", suite.package))
             .current_dir(directory);
-        done("python -m tarfile", unpack)?;
+        run_command("python -m tarfile", unpack)?;
     }
     Ok(python)
 }
 
 /// Finds or installs a Python interpreter that is new enough for the packages.
-fn python(directory: &Path) -> Outcome<PathBuf> {
+fn python(directory: &Path) -> TaskResult<PathBuf> {
     const NEW_ENOUGH: &str = "import sys; sys.exit(sys.version_info < (3, 13))";
     for name in ["python3", "python3.14", "python3.13"] {
         let mut command = Command::new(name);
         command.args(["-c", NEW_ENOUGH]).stderr(Stdio::null());
-        if done(name, &mut command).is_ok() {
+        if run_command(name, &mut command).is_ok() {
             return Ok(name.into());
         }
     }
@@ -226,14 +228,14 @@ fn python(directory: &Path) -> Outcome<PathBuf> {
         "--channel=conda-forge",
         "python=3.13",
     ]);
-    done("micromamba", micromamba.arg("--prefix").arg(&own)).map_err(|problem| {
+    run_command("micromamba", micromamba.arg("--prefix").arg(&own)).map_err(|problem| {
         format!("CPython 3.13 or newer was not found, and {problem}; install one of the two")
     })?;
     Ok(own.join("bin/python"))
 }
 
 /// Runs a suite and prints its summary line.
-fn run_suite(python: &Path, directory: &Path, suite: &Suite, addresses: &[&str]) -> Outcome<()> {
+fn run_suite(python: &Path, directory: &Path, suite: &Suite, addresses: &[&str]) -> TaskResult<()> {
     let mut pytest = Command::new(python);
     pytest
         .args(["-m", "pytest", "-q", "-rfE", "--tb=short", "--no-header"])
@@ -273,7 +275,7 @@ fn run_suite(python: &Path, directory: &Path, suite: &Suite, addresses: &[&str])
     }
 }
 
-fn leader(python: &Path, addresses: &[&str]) -> Outcome<String> {
+fn leader(python: &Path, addresses: &[&str]) -> TaskResult<String> {
     let mut command = Command::new(python);
     let command = command.args(["-c", LEADER]).args(addresses).output();
     let output = command.map_err(|error| format!("failed to run python: {error}"))?;

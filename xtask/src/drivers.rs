@@ -13,7 +13,9 @@
 use crate::clients::access::{Access, PASSWORD, USER};
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::{Client, ClientTest, PendingBuild, javascript, python};
-use crate::cluster::{Outcome, build, done, ended, read_line, target, temporary_directory};
+use crate::task::{
+    TaskResult, build_sqlrep, exit_code, read_line, run_command, target_dir, temporary_directory,
+};
 use crate::tree::Tree;
 use sqlrep_launcher::Process;
 use std::path::Path;
@@ -86,10 +88,10 @@ const FOLLOWER: &str = "a follower";
 /// Runs all driver tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let result = run_tests(&tree.root);
-    ended("drivers", result.inspect(|()| println!("drivers: ok")))
+    exit_code("drivers", result.inspect(|()| println!("drivers: ok")))
 }
 
-fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> Outcome<Vec<Client>> {
+fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> TaskResult<Vec<Client>> {
     let go = PendingBuild::go(scripts_dir, GO_TEST, GO, directory, target)?;
     let rust = PendingBuild::cargo(scripts_dir, RUST_TEST, RUST, directory, target)?;
     let others = javascript(scripts_dir, directory, &JAVASCRIPT, &JAVASCRIPT_TESTS).and_then(
@@ -106,11 +108,11 @@ fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> Outcome<Vec<C
     Ok(drivers)
 }
 
-fn run_tests(root: &Path) -> Outcome<()> {
-    let program = build(root)?;
+fn run_tests(root: &Path) -> TaskResult<()> {
+    let program = build_sqlrep(root)?;
     let directory = temporary_directory()?;
     let scripts_dir = root.join("tests/drivers");
-    let drivers = install(&scripts_dir, directory.path(), &target(root)?)?;
+    let drivers = install(&scripts_dir, directory.path(), &target_dir(root)?)?;
     let access = Access::new(directory.path())?;
     for mode in ["statement", "page"] {
         let nodes = Nodes::start(&program, mode, directory.path(), &access)?;
@@ -137,7 +139,7 @@ fn run_tests(root: &Path) -> Outcome<()> {
                         .arg(format!("{scheme}://{address}"))
                         .envs(access.environment())
                         .env("CLIENT_TOKEN", format!("{USER}:{PASSWORD}"));
-                    done(&what, command)?;
+                    run_command(&what, command)?;
                     println!("  {what}: ok");
                 }
             }
@@ -155,7 +157,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    fn start(scripts_dir: &Path, nodes: &[String]) -> Outcome<Self> {
+    fn start(scripts_dir: &Path, nodes: &[String]) -> TaskResult<Self> {
         let mut node = Command::new("node");
         node.arg(scripts_dir.join("round_robin.cjs")).args(nodes);
         let mut process = Process::spawn(node.stdin(Stdio::null()).stdout(Stdio::piped()))

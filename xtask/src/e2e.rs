@@ -2,7 +2,7 @@
 //! `cargo test` ignores or shortens.
 
 use crate::cargo::cargo;
-use crate::cluster::{done, ended};
+use crate::task::{exit_code, run_command};
 use crate::tree::Tree;
 use std::process::ExitCode;
 
@@ -16,5 +16,5 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
         .env("SQLREP_TEST_FULL", "1")
         // `cargo test` runs the mode-independent tests in page mode, so cover the other mode here.
         .env("SQLREP_TEST_MODE", "statement");
-    ended("e2e", done("cargo test", &mut cargo))
+    exit_code("e2e", run_command("cargo test", &mut cargo))
 }

@@ -13,7 +13,8 @@
 //! dependencies.
 
 use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
-use crate::cluster::{Cluster, Outcome, done, ended, target, temporary_directory};
+use crate::cluster::Cluster;
+use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use std::fmt::Write;
 use std::fs;
@@ -50,7 +51,7 @@ const PROGRAM: &str = include_str!("install/embedding.rs");
 /// Tests the packaged crates, and the binary that `cargo install --path` installs.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let test = || {
-        let (directory, target) = (temporary_directory()?, target(&tree.root)?);
+        let (directory, target) = (temporary_directory()?, target_dir(&tree.root)?);
         check_single_binary(&tree.root)?;
         embed(tree, &target, directory.path())?;
         println!("install crates: ok");
@@ -58,24 +59,24 @@ pub(crate) fn run(tree: &Tree) -> ExitCode {
         println!("install binary: ok");
         Ok(())
     };
-    ended("install", test())
+    exit_code("install", test())
 }
 
 /// Tests the binary that `cargo install --git` installs from the last commit.
 pub(crate) fn run_git(tree: &Tree) -> ExitCode {
     let test = || {
-        let (directory, target) = (temporary_directory()?, target(&tree.root)?);
+        let (directory, target) = (temporary_directory()?, target_dir(&tree.root)?);
         invalidate_other_commits(&tree.root, &target)?;
         let url = format!("file://{}", tree.root.display());
         install(tree, &target, directory.path(), ["--git", &url])?;
         println!("install --git: ok");
         Ok(())
     };
-    ended("install", test())
+    exit_code("install", test())
 }
 
 /// Checks that `sqlrep` is the only binary. Otherwise `cargo install --git` needs a package name.
-fn check_single_binary(root: &Path) -> Outcome<()> {
+fn check_single_binary(root: &Path) -> TaskResult<()> {
     let metadata = workspace_metadata(root)?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let binaries: Vec<&str> = packages
@@ -105,14 +106,14 @@ fn users_cargo(tree: &Tree, subcommand: &str, directory: &Path, target: &Path) -
 }
 
 /// Packages all crates, then builds and runs a program that embeds a node from those packages.
-fn embed(tree: &Tree, target: &Path, directory: &Path) -> Outcome<()> {
+fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
     let root = &tree.root;
     let mut package = cargo(root);
     package
         .args(["package", "--workspace", "--no-verify", "--locked"])
         .args(["--allow-dirty", "--quiet"])
         .env("CARGO_TARGET_DIR", target);
-    done("cargo package", &mut package)?;
+    run_command("cargo package", &mut package)?;
     let crates = directory.join("crates");
     let program = directory.join("embedding");
     create_directory(&crates)?;
@@ -123,7 +124,7 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> Outcome<()> {
     for archive in package_files(root, target)? {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(&archive).arg("-C").arg(&crates);
-        done("tar", &mut tar)?;
+        run_command("tar", &mut tar)?;
         let stem = archive.file_stem().and_then(|stem| stem.to_str());
         let (name, _) = stem
             .and_then(|stem| stem.rsplit_once('-'))
@@ -137,11 +138,11 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> Outcome<()> {
     let lock = fs::copy(root.join("Cargo.lock"), program.join("Cargo.lock"));
     lock.map_err(|error| format!("Cargo.lock: {error}"))?;
     let mut run = users_cargo(tree, "run", &program, target);
-    done("a program that embeds sqlrep-node", run.env("TZ", ZONE))
+    run_command("a program that embeds sqlrep-node", run.env("TZ", ZONE))
 }
 
 /// Returns the project's profile tables, so that the dependencies built for the tests are reused.
-fn profiles(root: &Path) -> Outcome<String> {
+fn profiles(root: &Path) -> TaskResult<String> {
     let manifest = read_file(&root.join("Cargo.toml"))?;
     let manifest: toml::Table = manifest
         .parse()
@@ -152,7 +153,7 @@ fn profiles(root: &Path) -> Outcome<String> {
 }
 
 /// Returns the `.crate` files of the current version.
-fn package_files(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
+fn package_files(root: &Path, target: &Path) -> TaskResult<Vec<PathBuf>> {
     let manifest = read_file(&root.join("Cargo.toml"))?;
     let manifest: toml::Table = manifest
         .parse()
@@ -176,7 +177,7 @@ fn package_files(root: &Path, target: &Path) -> Outcome<Vec<PathBuf>> {
 
 /// Forces a rebuild of the project's crates if another commit was installed last. Cargo would
 /// otherwise reuse the artifacts of that commit.
-fn invalidate_other_commits(root: &Path, target: &Path) -> Outcome<()> {
+fn invalidate_other_commits(root: &Path, target: &Path) -> TaskResult<()> {
     let mut git = Command::new("git");
     let output = git.args(["rev-parse", "HEAD"]).current_dir(root).output();
     let commit = output
@@ -200,7 +201,7 @@ fn invalidate_other_commits(root: &Path, target: &Path) -> Outcome<()> {
 }
 
 /// Installs the binary from `source`, then starts a cluster with it and runs a write and a read.
-fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> Outcome<()> {
+fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> TaskResult<()> {
     let own = directory.join("root");
     let mut install = users_cargo(tree, "install", &tree.root, target);
     install
@@ -208,10 +209,10 @@ fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> O
         .args(source)
         .arg("--root")
         .arg(&own);
-    done("cargo install", &mut install)?;
+    run_command("cargo install", &mut install)?;
     let program = own.join("bin/sqlrep");
     let cluster = Cluster::start(Command::new(&program).env("TZ", ZONE), directory)?;
-    let run_sql = |address: &String, sql: &str| -> Outcome<String> {
+    let run_sql = |address: &String, sql: &str| -> TaskResult<String> {
         let response = Command::new(&program)
             .args(["shell", "--format=csv", "--addr"])
             .arg(format!("http://{address}"))
@@ -240,14 +241,14 @@ fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> O
     cluster.stop()
 }
 
-fn create_directory(path: &Path) -> Outcome<()> {
+fn create_directory(path: &Path) -> TaskResult<()> {
     fs::create_dir_all(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn read_file(path: &Path) -> Outcome<String> {
+fn read_file(path: &Path) -> TaskResult<String> {
     fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn write_file(path: &Path, text: &str) -> Outcome<()> {
+fn write_file(path: &Path, text: &str) -> TaskResult<()> {
     fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()))
 }

@@ -2,7 +2,7 @@
 //! `/licenses` is up to date.
 
 use crate::cargo::cargo;
-use crate::cluster::ended;
+use crate::task::exit_code;
 use crate::tree::Tree;
 use std::process::ExitCode;
 
@@ -45,7 +45,7 @@ const LIST: &str = "crates/http-api/licenses.txt";
 
 /// Regenerates the list.
 pub(crate) fn write(tree: &Tree) -> ExitCode {
-    ended("licences", write_list(tree))
+    exit_code("licences", write_list(tree))
 }
 
 fn write_list(tree: &Tree) -> Result<(), String> {

@@ -32,6 +32,7 @@ mod settings;
 mod signatures;
 mod sim;
 mod source;
+mod task;
 mod tree;
 mod tuned;
 mod upgrade;

@@ -3,7 +3,7 @@
 //! and the host names that a headless service would provide.
 //!
 //! ```text
-//!   bootstrap ─► restart all pods at new addresses ─► restart with one volume deleted ─► check rows
+//!   bootstrap ─► restart all pods at new addresses ─► restart without one volume ─► check rows
 //! ```
 //!
 //! Requires root, iproute2, curl, musl-gcc (Debian: `iproute2 curl musl-tools`) and
@@ -11,7 +11,7 @@
 //! own namespaces, which are deleted at the end.
 
 use crate::cargo::cargo;
-use crate::cluster::{Outcome, done, ended, target};
+use crate::task::{TaskResult, exit_code, run_command, target_dir};
 use crate::tree::Tree;
 use sqlrep_launcher::Process;
 use std::fs;
@@ -28,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let result = run_test(&tree.root);
-    ended("pods", result.inspect(|()| println!("pods: ok")))
+    exit_code("pods", result.inspect(|()| println!("pods: ok")))
 }
 
-fn run_test(root: &Path) -> Outcome<()> {
+fn run_test(root: &Path) -> TaskResult<()> {
     let program = build_static(root)?;
     let manifest = root.join("deploy/kubernetes.yaml");
     let manifest = fs::read_to_string(manifest).map_err(|error| error.to_string())?;
@@ -67,14 +67,14 @@ fn run_test(root: &Path) -> Outcome<()> {
 }
 
 /// Builds the statically linked binary and returns its path.
-fn build_static(root: &Path) -> Outcome<PathBuf> {
+fn build_static(root: &Path) -> TaskResult<PathBuf> {
     let mut cargo = cargo(root);
     cargo
         .args(["build", "--quiet", "--locked", "--package", "sqlrep-cli"])
         .args(["--target", TARGET])
         .env("CC_x86_64_unknown_linux_musl", "musl-gcc");
-    done("cargo build of the static binary", &mut cargo)?;
-    Ok(target(root)?.join(TARGET).join("debug/sqlrep"))
+    run_command("cargo build of the static binary", &mut cargo)?;
+    Ok(target_dir(root)?.join(TARGET).join("debug/sqlrep"))
 }
 
 /// Extracts the container's arguments from the manifest.
@@ -89,16 +89,16 @@ fn arguments(manifest: &str) -> Vec<String> {
         .collect()
 }
 
-fn ip(arguments: &str) -> Outcome<()> {
+fn ip(arguments: &str) -> TaskResult<()> {
     let mut ip = Command::new("ip");
-    done(&format!("ip {arguments}"), ip.args(arguments.split(' ')))
+    run_command(&format!("ip {arguments}"), ip.args(arguments.split(' ')))
 }
 
 /// A bridge with a veth link to each pod, each in its own network namespace.
 struct Network;
 
 impl Network {
-    fn new() -> Outcome<Self> {
+    fn new() -> TaskResult<Self> {
         let network = Self;
         ip("netns add sqlrep-switch")?;
         ip("-n sqlrep-switch link add switch type bridge")?;
@@ -117,7 +117,7 @@ impl Network {
     }
 
     /// Assigns an IP address to a pod.
-    fn plug(&self, pod: usize, address: usize) -> Outcome<()> {
+    fn plug(&self, pod: usize, address: usize) -> TaskResult<()> {
         ip(&format!("-n sqlrep-pod-{pod} addr flush dev eth0"))?;
         ip(&format!(
             "-n sqlrep-pod-{pod} addr add 10.77.0.{address}/24 dev eth0"
@@ -151,7 +151,7 @@ impl Pods {
     }
 
     /// Starts all pods at these addresses and waits until they are ready.
-    fn start(&mut self, addresses: [usize; PODS]) -> Outcome<()> {
+    fn start(&mut self, addresses: [usize; PODS]) -> TaskResult<()> {
         let names = addresses.iter().enumerate().map(|(pod, address)| {
             format!("10.77.0.{address} sqlrep-{pod}.sqlrep-nodes\n10.77.0.{address} sqlrep-nodes\n")
         });
@@ -211,11 +211,11 @@ impl Pods {
         }
     }
 
-    fn get(&self, pod: usize, path: &str) -> Outcome<String> {
+    fn get(&self, pod: usize, path: &str) -> TaskResult<String> {
         self.curl(pod, path, None)
     }
 
-    fn curl(&self, pod: usize, path: &str, body: Option<&str>) -> Outcome<String> {
+    fn curl(&self, pod: usize, path: &str, body: Option<&str>) -> TaskResult<String> {
         let mut curl = Command::new("ip");
         curl.args(["netns", "exec", &format!("sqlrep-pod-{pod}"), "curl"])
             .args(["-s", "-m", "5"]);
@@ -227,7 +227,7 @@ impl Pods {
         Ok(String::from_utf8_lossy(&response.stdout).into_owned())
     }
 
-    fn run(&self, sql: &str) -> Outcome<()> {
+    fn run(&self, sql: &str) -> TaskResult<()> {
         let body = serde_json::json!([sql]).to_string();
         for _ in 0..POLLS_MAX {
             let response = self.curl(0, "/db/execute", Some(&body))?;
@@ -239,7 +239,7 @@ impl Pods {
         Err(format!("timed out executing {sql}"))
     }
 
-    fn wait_for(&self, pod: usize, path: &str, is_ready: impl Fn(&str) -> bool) -> Outcome<()> {
+    fn wait_for(&self, pod: usize, path: &str, is_ready: impl Fn(&str) -> bool) -> TaskResult<()> {
         let mut last = String::new();
         for _ in 0..POLLS_MAX {
             last = self.get(pod, path)?;

@@ -5,7 +5,7 @@
 //! pip, npm and go. SFTP also requires an OpenSSH server, or Debian's tools to download one.
 
 use crate::clients::packages::{ClientTest, PendingBuild, javascript};
-use crate::cluster::{Outcome, build, done, ended, temporary_directory};
+use crate::task::{TaskResult, build_sqlrep, exit_code, run_command, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -28,10 +28,10 @@ require github.com/fsouza/fake-gcs-server v1.56.1
 /// Runs the interoperability test or, if `measure` is set, a benchmark of both programs.
 pub(crate) fn run(tree: &Tree, measure: bool) -> ExitCode {
     let result = run_test(&tree.root, measure);
-    ended("replicas", result.inspect(|()| println!("replicas: ok")))
+    exit_code("replicas", result.inspect(|()| println!("replicas: ok")))
 }
 
-fn run_test(root: &Path, measure: bool) -> Outcome<()> {
+fn run_test(root: &Path, measure: bool) -> TaskResult<()> {
     let directory = temporary_directory()?;
     let (scripts_dir, packages_dir) =
         (root.join("tests/replicas"), directory.path().join("python"));
@@ -47,8 +47,8 @@ fn run_test(root: &Path, measure: bool) -> Outcome<()> {
         "--root-user-action=ignore",
         "--target",
     ]);
-    let program = build(root)?;
-    done("pip install", pip.arg(&packages_dir).args(PACKAGES)).map_err(|problem| {
+    let program = build_sqlrep(root)?;
+    run_command("pip install", pip.arg(&packages_dir).args(PACKAGES)).map_err(|problem| {
         format!(
             "{problem}; python3 with pip (Debian: apt-get install python3-pip) and access to \
              PyPI are required"
@@ -60,14 +60,14 @@ fn run_test(root: &Path, measure: bool) -> Outcome<()> {
     python
         .arg(packages_dir.join("bin/litestream"))
         .arg(directory.path());
-    done(
+    run_command(
         script,
         python.args(servers).env("PYTHONPATH", &packages_dir),
     )
 }
 
 /// Installs the Azure and Google emulators, which are not Python packages, and returns their paths.
-fn servers(root: &Path, scripts_dir: &Path, directory: &Path) -> Outcome<Vec<PathBuf>> {
+fn servers(root: &Path, scripts_dir: &Path, directory: &Path) -> TaskResult<Vec<PathBuf>> {
     let google = PendingBuild::go(
         scripts_dir,
         GOOGLE,

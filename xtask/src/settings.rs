@@ -2,7 +2,7 @@
 //!
 //! `cargo xtask settings` writes the tables, and `cargo xtask tidy` checks that they are current.
 
-use crate::cluster::{Outcome, build, ended};
+use crate::task::{TaskResult, build_sqlrep, exit_code};
 use crate::tree::Tree;
 use std::process::{Command, ExitCode};
 
@@ -29,16 +29,16 @@ pub(crate) fn write(tree: &Tree) -> ExitCode {
     let written = generate(tree).and_then(|page| {
         std::fs::write(tree.root.join(PAGE), page).map_err(|error| format!("{PAGE}: {error}"))
     });
-    ended("settings", written)
+    exit_code("settings", written)
 }
 
 /// Returns the page with regenerated tables.
-fn generate(tree: &Tree) -> Outcome<String> {
+fn generate(tree: &Tree) -> TaskResult<String> {
     let page = tree.text(PAGE).unwrap_or_default();
     let parts = page.split_once(BEGIN).zip(page.split_once(END));
     let ((before, _), (_, after)) =
         parts.ok_or(format!("{PAGE} lacks the markers around the tables"))?;
-    let help = Command::new(build(&tree.root)?)
+    let help = Command::new(build_sqlrep(&tree.root)?)
         .args(["node", "--help"])
         // The wrapping must not depend on the terminal, or the page would.
         .env("COLUMNS", "100")

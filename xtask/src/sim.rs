@@ -6,7 +6,7 @@
 //! `target`.
 
 use crate::cargo::cargo;
-use crate::cluster::{done, ended};
+use crate::task::{exit_code, run_command};
 use crate::tree::Tree;
 use std::process::ExitCode;
 
@@ -33,5 +33,8 @@ pub(crate) fn run(tree: &Tree, build: Build, words: &[&str]) -> ExitCode {
             .args(["--target", "host-tuple", "--config", OPTIMIZED])
             .env("RUSTFLAGS", "--cfg tokio_unstable");
     }
-    ended("sim", done("sqlrep-sim", cargo.arg("--").args(words)))
+    exit_code(
+        "sim",
+        run_command("sqlrep-sim", cargo.arg("--").args(words)),
+    )
 }

@@ -1,7 +1,7 @@
 //! `cargo xtask tuned`: builds the `dist` profile with profile-guided optimization.
 //!
 //! ```text
-//!   instrumented build ─► run its benchmarks in both modes ─► optimized build ─► target/tuned/sqlrep
+//!   instrumented build ─► benchmarks in both modes ─► optimized build ─► target/tuned/sqlrep
 //! ```
 //!
 //! SQLite and the allocator are instrumented too, so they are compiled with clang. Clang must use
@@ -9,7 +9,7 @@
 //! every processor that a `dist` build runs on. Linux only.
 
 use crate::cargo::cargo;
-use crate::cluster::{Outcome, done, ended, target, temporary_directory};
+use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -28,13 +28,13 @@ const HOT: &str = "-profile-summary-cutoff-hot=999000";
 
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let print = |program: PathBuf| println!("{}", program.display());
-    ended("tuned", build(&tree.root).map(print))
+    exit_code("tuned", build(&tree.root).map(print))
 }
 
 /// Builds the optimized binary and returns its path.
-fn build(root: &Path) -> Outcome<PathBuf> {
+fn build(root: &Path) -> TaskResult<PathBuf> {
     let tools = Tools::find()?;
-    let directory = target(root)?.join("tuned");
+    let directory = target_dir(root)?.join("tuned");
     let counting = tools.compile(
         root,
         &directory,
@@ -47,7 +47,7 @@ fn build(root: &Path) -> Outcome<PathBuf> {
     let (counts, merged) = (scratch.path().join("counts"), scratch.path().join("merged"));
     train(&counting, &counts, scratch.path())?;
     let mut merge = Command::new(tools.profdata());
-    done(
+    run_command(
         "merging the profiles",
         merge.args(["merge", "-o"]).args([&merged, &counts]),
     )?;
@@ -60,7 +60,7 @@ fn build(root: &Path) -> Outcome<PathBuf> {
 
 /// Runs the training workloads. Code that they never run is optimized for size, so they include
 /// TLS, drivers, backups and snapshots.
-fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
+fn train(program: &Path, counts: &Path, scratch: &Path) -> TaskResult<()> {
     let (rounds, slice) = ("--rounds=2", "--slice-ms=150");
     let parts = "--only=writes,reads,secured,drivers,bulk,backup";
     let workloads = "--work=insert,update,small,bulk,mixed";
@@ -75,7 +75,7 @@ fn train(program: &Path, counts: &Path, scratch: &Path) -> Outcome<()> {
         let mut bench = Command::new(program);
         bench.arg("bench").args(words).arg("--dir").arg(scratch);
         bench.env("LLVM_PROFILE_FILE", counts.join(COUNTS_FILE));
-        done(&what, bench.stdout(Stdio::null()))?;
+        run_command(&what, bench.stdout(Stdio::null()))?;
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ struct Tools {
 }
 
 impl Tools {
-    fn find() -> Outcome<Self> {
+    fn find() -> TaskResult<Self> {
         let output = Command::new("rustc").arg("-vV").output();
         let output = output.map_err(|error| format!("failed to run rustc -vV: {error}"))?;
         let tools = Self::read(&String::from_utf8_lossy(&output.stdout));
@@ -114,11 +114,11 @@ impl Tools {
     }
 
     /// Reports a missing tool before the long build starts.
-    fn check(&self) -> Outcome<()> {
+    fn check(&self) -> TaskResult<()> {
         let major = self.llvm_major;
         let packages = format!("clang-{major} llvm-{major} libclang-rt-{major}-dev");
         [self.clang(), self.profdata()].iter().try_for_each(|tool| {
-            done(
+            run_command(
                 tool,
                 Command::new(tool).arg("--version").stdout(Stdio::null()),
             )
@@ -134,7 +134,7 @@ impl Tools {
         directory: &Path,
         option: &str,
         llvm: &[&str],
-    ) -> Outcome<PathBuf> {
+    ) -> TaskResult<PathBuf> {
         let (mut rust, mut c) = (vec![format!("-C{option}")], vec![format!("-f{option}")]);
         rust.extend(llvm.iter().map(|flag| format!("-Cllvm-args={flag}")));
         c.extend(llvm.iter().map(|flag| format!("-mllvm {flag}")));
@@ -146,7 +146,7 @@ impl Tools {
             .env("CC", self.clang())
             .env("CFLAGS", c.join(" "))
             .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\x1f"));
-        done("cargo build", &mut build)?;
+        run_command("cargo build", &mut build)?;
         Ok(directory.join(&self.host).join("dist/sqlrep"))
     }
 }

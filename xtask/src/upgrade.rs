@@ -5,7 +5,7 @@
 //! repository's history and cached in the target directory.
 
 use crate::cargo::cargo;
-use crate::cluster::{Outcome, done, ended, target};
+use crate::task::{TaskResult, exit_code, run_command, target_dir};
 use crate::tree::Tree;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ const RELEASES: [&str; 2] = ["4d6e96b", "a834171"];
 /// Runs the tests. `programs` holds the binaries of the first releases in [`RELEASES`], in the same
 /// order; the remaining releases are built.
 pub(crate) fn run(tree: &Tree, programs: &[&str]) -> ExitCode {
-    ended("upgrade", test_upgrades(&tree.root, programs))
+    exit_code("upgrade", test_upgrades(&tree.root, programs))
 }
 
-fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
+fn test_upgrades(root: &Path, programs: &[&str]) -> TaskResult<()> {
     // Selecting a package would change features and rebuild dependencies, so select only binaries.
     let mut tests = cargo(root);
     tests
@@ -34,17 +34,17 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> Outcome<()> {
         let name = format!("SQLREP_TEST_RELEASED_{}", release.to_uppercase());
         tests.env(name, program);
     }
-    done("the upgrade tests", &mut tests)?;
+    run_command("the upgrade tests", &mut tests)?;
     let mut programs = cargo(root);
     programs
         .args(["test", "--locked", "--test", "examples"])
         .args(["--", "--ignored"]);
-    done("the slow examples of earlier releases", &mut programs)
+    run_command("the slow examples of earlier releases", &mut programs)
 }
 
 /// Builds the binary of `release`, unless it exists already.
-fn build_release(root: &Path, release: &str) -> Outcome<PathBuf> {
-    let directory = target(root)?.join("released").join(release);
+fn build_release(root: &Path, release: &str) -> TaskResult<PathBuf> {
+    let directory = target_dir(root)?.join("released").join(release);
     let program = directory.join("target/debug/sqlrep");
     if program.exists() {
         return Ok(program);
@@ -56,14 +56,14 @@ fn build_release(root: &Path, release: &str) -> Outcome<PathBuf> {
         .args(["archive", "--output"])
         .arg(&archive)
         .arg(release);
-    done("git archive", &mut git)?;
+    run_command("git archive", &mut git)?;
     let mut tar = Command::new("tar");
     tar.arg("-xf").arg(&archive).arg("-C").arg(&directory);
-    done("tar", &mut tar)?;
+    run_command("tar", &mut tar)?;
     let mut cargo = cargo(&directory);
     cargo
         .args(["build", "--locked", "--bin", "sqlrep"])
         .env("CARGO_TARGET_DIR", directory.join("target"));
-    done("cargo build", &mut cargo)?;
+    run_command("cargo build", &mut cargo)?;
     Ok(program)
 }

@@ -5,7 +5,7 @@
 //! use after free. The test binary uses the system allocator, which Memcheck replaces.
 
 use crate::cargo::cargo;
-use crate::cluster::{Outcome, done, ended};
+use crate::task::{TaskResult, exit_code, run_command};
 use crate::tree::Tree;
 use std::process::{Command, ExitCode, Stdio};
 
@@ -22,12 +22,12 @@ const SEEDS: &str = "4";
 
 /// Builds the tests and runs them under Valgrind. Any memory error is a failure.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
-    ended("valgrind", check(tree))
+    exit_code("valgrind", check(tree))
 }
 
-fn check(tree: &Tree) -> Outcome<()> {
+fn check(tree: &Tree) -> TaskResult<()> {
     let mut version = Command::new("valgrind");
-    done("failed to run valgrind", version.arg("--version"))?;
+    run_command("failed to run valgrind", version.arg("--version"))?;
     let executable = build(tree, BINARY)?;
     for test in TESTS {
         let mut valgrind = Command::new("valgrind");
@@ -53,7 +53,7 @@ fn check(tree: &Tree) -> Outcome<()> {
 }
 
 /// Builds a test binary and returns its path.
-fn build(tree: &Tree, binary: &str) -> Outcome<String> {
+fn build(tree: &Tree, binary: &str) -> TaskResult<String> {
     let mut cargo = cargo(&tree.root);
     cargo
         .args(["test", "--locked", "--no-run", "--test", binary])

@@ -1,6 +1,6 @@
 //! The security setup for one test run: a certificate authority, a server certificate and a user.
 
-use crate::cluster::Outcome;
+use crate::task::TaskResult;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -27,7 +27,7 @@ pub(crate) struct Access {
 
 impl Access {
     /// Writes the certificate, key and user files into `directory`.
-    pub(crate) fn new(directory: &Path) -> Outcome<Self> {
+    pub(crate) fn new(directory: &Path) -> TaskResult<Self> {
         let [authority, certificate, key] =
             signed().map_err(|error| format!("failed to generate certificates: {error}"))?;
         let users = json!([{"username": USER, "password": PASSWORD, "perms": PERMISSIONS}]);

@@ -15,7 +15,9 @@ pub(crate) mod access;
 pub(crate) mod nodes;
 pub(crate) mod packages;
 
-use crate::cluster::{Outcome, build, done, ended, target, temporary_directory};
+use crate::task::{
+    TaskResult, build_sqlrep, exit_code, run_command, target_dir, temporary_directory,
+};
 use crate::tree::Tree;
 use access::Access;
 use nodes::Nodes;
@@ -25,14 +27,14 @@ use std::process::{Command, ExitCode};
 /// Runs all client tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let result = run_tests(&tree.root);
-    ended("clients", result.inspect(|()| println!("clients: ok")))
+    exit_code("clients", result.inspect(|()| println!("clients: ok")))
 }
 
-fn run_tests(root: &Path) -> Outcome<()> {
-    let program = build(root)?;
+fn run_tests(root: &Path) -> TaskResult<()> {
+    let program = build_sqlrep(root)?;
     let directory = temporary_directory()?;
     let scripts_dir = root.join("tests/clients");
-    let clients = packages::install(&scripts_dir, directory.path(), &target(root)?)?;
+    let clients = packages::install(&scripts_dir, directory.path(), &target_dir(root)?)?;
     let access = Access::new(directory.path())?;
     for mode in ["statement", "page"] {
         let nodes = Nodes::start(&program, mode, directory.path(), &access)?;
@@ -45,7 +47,7 @@ fn run_tests(root: &Path) -> Outcome<()> {
                 let what = format!("{}, --mode={mode}, at {endpoint}", client.name);
                 let mut command = client.command();
                 let command = command.args([node, &endpoints.leader]);
-                done(&what, command.envs(access.environment()))?;
+                run_command(&what, command.envs(access.environment()))?;
                 println!("  {what}: ok");
             }
         }
@@ -55,14 +57,14 @@ fn run_tests(root: &Path) -> Outcome<()> {
 }
 
 /// Runs the examples that start a node as a child process.
-fn run_child_process_examples(root: &Path, program: &Path, directory: &Path) -> Outcome<()> {
+fn run_child_process_examples(root: &Path, program: &Path, directory: &Path) -> TaskResult<()> {
     for (interpreter, example) in [("python3", "child.py"), ("node", "child.mjs")] {
         let mut command = Command::new(interpreter);
         command
             .arg(root.join("examples").join(example))
             .arg(program)
             .arg(directory.join(example));
-        done(example, &mut command)?;
+        run_command(example, &mut command)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A local three-node cluster for client tests. The nodes are killed when [`Nodes`] is dropped.
 
 use super::access::{Access, PASSWORD, USER};
-use crate::cluster::{Outcome, read_line, wait_for_success};
+use crate::task::{TaskResult, read_line, wait_for_success};
 use serde_json::Value;
 use sqlrep_launcher::{NodeCommand, Process};
 use std::path::Path;
@@ -29,7 +29,7 @@ impl Nodes {
         mode: &str,
         directory: &Path,
         access: &Access,
-    ) -> Outcome<Self> {
+    ) -> TaskResult<Self> {
         Self::start_with(program, mode, directory, &|_| access.flags())
     }
 
@@ -40,7 +40,7 @@ impl Nodes {
         mode: &str,
         directory: &Path,
         flags: &dyn Fn(usize) -> Vec<String>,
-    ) -> Outcome<Self> {
+    ) -> TaskResult<Self> {
         let (addresses, raft) = (free_addresses(NODES)?, free_addresses(NODES)?);
         let mut running = Vec::new();
         for index in 0..NODES {
@@ -66,7 +66,7 @@ impl Nodes {
     }
 
     /// Looks up the current leader and a follower.
-    pub(crate) fn endpoints(&self, access: &Access) -> Outcome<Endpoints> {
+    pub(crate) fn endpoints(&self, access: &Access) -> TaskResult<Endpoints> {
         let mut curl = Command::new("curl");
         let curl = curl
             .args(["--silent", "--show-error", "--fail", "--max-time", "30"])
@@ -88,7 +88,7 @@ impl Nodes {
     }
 
     /// Shuts the nodes down gracefully.
-    pub(crate) fn stop(mut self) -> Outcome<()> {
+    pub(crate) fn stop(mut self) -> TaskResult<()> {
         self.running.iter_mut().for_each(Process::close_stdin);
         let mut nodes = self.running.iter_mut();
         nodes.try_for_each(|node| wait_for_success("sqlrep node", node))
@@ -96,7 +96,7 @@ impl Nodes {
 }
 
 /// Allocates `count` loopback addresses on which nothing listens.
-pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
+pub(crate) fn free_addresses(count: usize) -> TaskResult<Vec<String>> {
     sqlrep_launcher::free_addresses(count)
         .map_err(|error| format!("failed to allocate ports: {error}"))
 }

@@ -1,7 +1,7 @@
 //! Installs client libraries from PyPI, npm, crates.io and Go's module proxy into the temporary
 //! directory of a test run.
 
-use crate::cluster::{Outcome, done};
+use crate::task::{TaskResult, run_command};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -57,7 +57,11 @@ impl Client {
 
 /// Installs all rqlite clients. `scripts_dir` contains their tests, and Go's build cache is in
 /// `target`.
-pub(super) fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> Outcome<Vec<Client>> {
+pub(super) fn install(
+    scripts_dir: &Path,
+    directory: &Path,
+    target: &Path,
+) -> TaskResult<Vec<Client>> {
     // Go compiles its standard library on first use, so install the other clients in the meantime.
     let go = PendingBuild::go(
         scripts_dir,
@@ -90,14 +94,14 @@ pub(crate) fn python(
     directory: &Path,
     wanted: &[&str],
     scripts: &[ClientTest],
-) -> Outcome<Vec<Client>> {
+) -> TaskResult<Vec<Client>> {
     let (packages_dir, own) = (directory.join("python"), directory.join("venv"));
     let install = |python: &Path, more: &[&OsStr]| {
         let mut pip = Command::new(python);
         pip.args(["-m", "pip", "install", "--quiet"])
             .arg("--disable-pip-version-check")
             .env("PIP_ROOT_USER_ACTION", "ignore");
-        done("pip install", pip.args(more).args(wanted))
+        run_command("pip install", pip.args(more).args(wanted))
     };
     let python = PathBuf::from("python3");
     let target = [OsStr::new("--target"), packages_dir.as_os_str()];
@@ -107,7 +111,7 @@ pub(crate) fn python(
             println!("  {first}; trying python3 -m venv");
             let program = own.join("bin/python");
             let mut venv = Command::new(python);
-            done("python3 -m venv", venv.args(["-m", "venv"]).arg(&own))
+            run_command("python3 -m venv", venv.args(["-m", "venv"]).arg(&own))
                 .and_then(|()| install(&program, &[]))
                 .map_err(|second| {
                     format!(
@@ -134,13 +138,13 @@ pub(crate) fn javascript(
     directory: &Path,
     wanted: &[&str],
     scripts: &[ClientTest],
-) -> Outcome<Vec<Client>> {
+) -> TaskResult<Vec<Client>> {
     let packages_dir = directory.join("javascript");
     let mut npm = Command::new("npm");
     // Skip install scripts: the tests do not use anything that they would compile or download.
     npm.args(["install", "--silent", "--no-audit", "--no-fund"]);
     npm.args(["--ignore-scripts", "--prefix"]);
-    done("npm install", npm.arg(&packages_dir).args(wanted)).map_err(|problem| {
+    run_command("npm install", npm.arg(&packages_dir).args(wanted)).map_err(|problem| {
         format!(
             "{problem}; npm with Node.js (Debian: apt-get install npm) and access to the npm \
              registry are required"
@@ -166,7 +170,7 @@ pub(crate) struct PendingBuild {
 }
 
 /// Writes a test program and its manifest into `directory`.
-fn write_files(directory: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
+fn write_files(directory: &Path, files: [(&str, &[u8]); 2]) -> TaskResult<()> {
     for (name, bytes) in files {
         let path = directory.join(name);
         let parent = path.parent().unwrap_or(directory);
@@ -177,7 +181,7 @@ fn write_files(directory: &Path, files: [(&str, &[u8]); 2]) -> Outcome<()> {
     Ok(())
 }
 
-fn source(scripts_dir: &Path, script: &str) -> Outcome<Vec<u8>> {
+fn source(scripts_dir: &Path, script: &str) -> TaskResult<Vec<u8>> {
     let path = scripts_dir.join(script);
     std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))
 }
@@ -191,7 +195,7 @@ impl PendingBuild {
         manifest: &str,
         directory: &Path,
         target: &Path,
-    ) -> Outcome<Self> {
+    ) -> TaskResult<Self> {
         let (package, target) = (directory.join("rust"), target.join("clients"));
         let code = source(scripts_dir, script)?;
         let files = [("Cargo.toml", manifest.as_bytes()), ("src/main.rs", &code)];
@@ -220,7 +224,7 @@ impl PendingBuild {
         manifest: &str,
         directory: &Path,
         target: &Path,
-    ) -> Outcome<Self> {
+    ) -> TaskResult<Self> {
         let module = directory.join("go");
         let code = source(scripts_dir, script)?;
         write_files(
@@ -248,7 +252,7 @@ impl PendingBuild {
         })
     }
 
-    pub(crate) fn wait(mut self) -> Outcome<Client> {
+    pub(crate) fn wait(mut self) -> TaskResult<Client> {
         let command = self.command;
         match self.running.wait() {
             Ok(status) if status.success() => Ok(Client {

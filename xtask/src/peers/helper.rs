@@ -1,7 +1,7 @@
 //! A helper process from `xtask/peers`. It prints `ready`, responds to each command line with one
 //! line, and exits when its standard input closes.
 
-use crate::cluster::{Outcome, read_line, wait_for_success};
+use crate::task::{TaskResult, read_line, wait_for_success};
 use sqlrep_launcher::Process;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -37,7 +37,7 @@ impl Slice {
 
 impl HelperProcess {
     /// Starts the process without waiting for it to become ready.
-    pub(super) fn start(what: &str, program: &mut Command) -> Outcome<Self> {
+    pub(super) fn start(what: &str, program: &mut Command) -> TaskResult<Self> {
         let process = Process::spawn(program.stdin(Stdio::piped()).stdout(Stdio::piped()));
         Ok(Self {
             what: what.to_owned(),
@@ -45,7 +45,7 @@ impl HelperProcess {
         })
     }
 
-    pub(super) fn ready(mut self) -> Outcome<Self> {
+    pub(super) fn ready(mut self) -> TaskResult<Self> {
         match self.line()?.trim() {
             "ready" => Ok(self),
             other => Err(format!(
@@ -55,13 +55,13 @@ impl HelperProcess {
         }
     }
 
-    fn line(&mut self) -> Outcome<String> {
+    fn line(&mut self) -> TaskResult<String> {
         read_line(&self.what, &mut self.process)
     }
 
     /// Runs one slice. The command consists of a workload, a number of clients and a duration in
     /// milliseconds.
-    pub(super) fn request(&mut self, words: &str) -> Outcome<Slice> {
+    pub(super) fn request(&mut self, words: &str) -> TaskResult<Slice> {
         let input = self.process.stdin().expect("standard input is a pipe");
         writeln!(input, "{words}")
             .map_err(|error| format!("failed to write to {}: {error}", self.what))?;
@@ -75,14 +75,14 @@ impl HelperProcess {
 
     /// Stops all processes by closing their standard input. Some take ten seconds to exit, so they
     /// are stopped concurrently.
-    pub(super) fn stop_all(mut all: Vec<Self>) -> Outcome<()> {
+    pub(super) fn stop_all(mut all: Vec<Self>) -> TaskResult<()> {
         for helper in &mut all {
             helper.process.close_stdin();
         }
         all.into_iter().try_for_each(Self::stop)
     }
 
-    pub(super) fn stop(mut self) -> Outcome<()> {
+    pub(super) fn stop(mut self) -> TaskResult<()> {
         self.process.close_stdin();
         wait_for_success(&self.what, &mut self.process)
     }

@@ -12,7 +12,7 @@ mod helper;
 mod subjects;
 mod table;
 
-use crate::cluster::{Outcome, ended, temporary_directory};
+use crate::task::{TaskResult, exit_code, temporary_directory};
 use crate::tree::Tree;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -38,7 +38,7 @@ struct Options {
 }
 
 impl Options {
-    fn read(words: &[&str]) -> Outcome<Self> {
+    fn read(words: &[&str]) -> TaskResult<Self> {
         let mut options = Self {
             program: None,
             rounds: 5,
@@ -68,13 +68,13 @@ impl Options {
 }
 
 pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
-    ended(
+    exit_code(
         "peers",
         Options::read(words).and_then(|options| measure(tree, &options)),
     )
 }
 
-fn measure(tree: &Tree, options: &Options) -> Outcome<()> {
+fn measure(tree: &Tree, options: &Options) -> TaskResult<()> {
     let directory = temporary_directory()?;
     let programs = subjects::Programs::build(tree, options.program.as_deref(), directory.path())?;
     let mut raw = programs.raw(directory.path())?;

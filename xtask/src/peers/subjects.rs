@@ -3,7 +3,7 @@
 use super::helper::{HelperProcess, Slice};
 use crate::cargo::cargo;
 use crate::clients::nodes::{Nodes, free_addresses};
-use crate::cluster::{Outcome, done, target};
+use crate::task::{TaskResult, run_command, target_dir};
 use crate::tree::Tree;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -48,14 +48,14 @@ enum Running {
 
 impl Programs {
     /// Builds the helpers and, unless `program` is given, the `sqlrep` binary.
-    pub(super) fn build(tree: &Tree, program: Option<&Path>, directory: &Path) -> Outcome<Self> {
-        let target = target(&tree.root)?;
+    pub(super) fn build(tree: &Tree, program: Option<&Path>, directory: &Path) -> TaskResult<Self> {
+        let target = target_dir(&tree.root)?;
         let sqlrep = match program {
             Some(program) => program.to_owned(),
             None => {
                 let mut build = cargo(&tree.root);
                 build.args(["build", "--quiet", "--profile=dist", "--locked"]);
-                done("cargo build", build.args(["--bin", "sqlrep"]))?;
+                run_command("cargo build", build.args(["--bin", "sqlrep"]))?;
                 target.join("dist/sqlrep")
             }
         };
@@ -63,7 +63,7 @@ impl Programs {
         let mut build = cargo(&tree.root);
         build.args(["build", "--quiet", "--release", "--locked"]);
         build.args(["--example=peers", "--manifest-path", HIQLITE]);
-        done(
+        run_command(
             "cargo build of hiqlite",
             build.arg("--target-dir").arg(&own),
         )?;
@@ -76,13 +76,13 @@ impl Programs {
     }
 
     /// Starts the raw disk probe.
-    pub(super) fn raw(&self, directory: &Path) -> Outcome<HelperProcess> {
+    pub(super) fn raw(&self, directory: &Path) -> TaskResult<HelperProcess> {
         let mut raw = Command::new(&self.rust);
         HelperProcess::start("the raw disk probe", raw.arg("raw").arg(directory))?.ready()
     }
 
     /// Starts all systems and fills their tables.
-    pub(super) fn start(&self, directory: &Path) -> Outcome<Vec<Subject>> {
+    pub(super) fn start(&self, directory: &Path) -> TaskResult<Vec<Subject>> {
         let mut subjects = Vec::new();
         for mode in ["page", "statement"] {
             subjects.extend(self.sqlrep(mode, directory)?);
@@ -96,7 +96,7 @@ impl Programs {
     }
 
     /// Starts one cluster that receives load both over HTTP and over dqlite's protocol.
-    fn sqlrep(&self, mode: &str, directory: &Path) -> Outcome<[Subject; 2]> {
+    fn sqlrep(&self, mode: &str, directory: &Path) -> TaskResult<[Subject; 2]> {
         let addresses = free_addresses(NODES)?;
         let flags = |at: usize| vec![format!("--dqlite-addr={}", addresses[at])];
         let nodes = Rc::new(Nodes::start_with(&self.sqlrep, mode, directory, &flags)?);
@@ -113,12 +113,17 @@ impl Programs {
         Ok([http, subject(name, "dqlite", &addresses)?])
     }
 
-    fn clients(&self, name: &str, protocol: &str, addresses: &[String]) -> Outcome<HelperProcess> {
+    fn clients(
+        &self,
+        name: &str,
+        protocol: &str,
+        addresses: &[String],
+    ) -> TaskResult<HelperProcess> {
         let mut clients = Command::new(&self.go);
         HelperProcess::start(name, clients.arg(protocol).args(addresses))?.ready()
     }
 
-    fn dqlite(&self, directory: &Path) -> Outcome<Subject> {
+    fn dqlite(&self, directory: &Path) -> TaskResult<Subject> {
         let name = format!("dqlite {}", self.versions[0]);
         let addresses = free_addresses(NODES)?;
         let mut nodes = Vec::new();
@@ -139,7 +144,7 @@ impl Programs {
         })
     }
 
-    fn hiqlite(&self, directory: &Path) -> Outcome<Subject> {
+    fn hiqlite(&self, directory: &Path) -> TaskResult<Subject> {
         let name = format!("hiqlite {}", self.versions[1]);
         let addresses = free_addresses(2 * NODES)?;
         let mut starting = Vec::new();
@@ -152,14 +157,14 @@ impl Programs {
         let ready = starting.into_iter().map(HelperProcess::ready);
         let mut subject = Subject {
             name,
-            loads: ready.collect::<Outcome<_>>()?,
+            loads: ready.collect::<TaskResult<_>>()?,
             nodes: Running::Hiqlite,
         };
         subject.slice("prepare 1 0")?;
         Ok(subject)
     }
 
-    fn sqlite(&self, directory: &Path) -> Outcome<Subject> {
+    fn sqlite(&self, directory: &Path) -> TaskResult<Subject> {
         let name = "plain SQLite, 1 client".to_owned();
         let mut sqlite = Command::new(&self.rust);
         let mut sqlite =
@@ -179,7 +184,7 @@ impl Subject {
         matches!(self.nodes, Running::Alone)
     }
 
-    pub(super) fn slice(&mut self, words: &str) -> Outcome<Slice> {
+    pub(super) fn slice(&mut self, words: &str) -> TaskResult<Slice> {
         if let [only] = &mut self.loads[..] {
             return only.request(words);
         }
@@ -200,7 +205,7 @@ impl Subject {
     }
 
     /// Returns the range of the nodes' resident memory, in MiB.
-    pub(super) fn memory(&self) -> Outcome<String> {
+    pub(super) fn memory(&self) -> TaskResult<String> {
         let processes: Vec<u32> = match &self.nodes {
             Running::Sqlrep(nodes) => nodes.ids().collect(),
             Running::Dqlite(nodes) => nodes.iter().map(HelperProcess::id).collect(),
@@ -219,7 +224,7 @@ impl Subject {
         })
     }
 
-    pub(super) fn stop(self) -> Outcome<()> {
+    pub(super) fn stop(self) -> TaskResult<()> {
         HelperProcess::stop_all(self.loads)?;
         match self.nodes {
             // Two columns share these nodes, and the last one stops them.
@@ -230,7 +235,7 @@ impl Subject {
     }
 }
 
-fn create_subdirectory(directory: &Path, name: &str) -> Outcome<PathBuf> {
+fn create_subdirectory(directory: &Path, name: &str) -> TaskResult<PathBuf> {
     let path = directory.join(name);
     fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(path)
@@ -245,7 +250,7 @@ fn mebibytes(status: &str) -> Option<u64> {
 }
 
 /// Returns the version of an installed Debian package.
-fn installed(package: &str) -> Outcome<String> {
+fn installed(package: &str) -> TaskResult<String> {
     let mut command = Command::new("dpkg-query");
     let command = command.args(["--show", "--showformat=${Version}", package]);
     let output = command.stderr(Stdio::null()).output();
@@ -261,15 +266,15 @@ fn installed(package: &str) -> Outcome<String> {
 }
 
 /// Builds `xtask/peers/dqlite`, installing dqlite and its Go library from Debian if necessary.
-fn go(root: &Path, directory: &Path, target: &Path) -> Outcome<PathBuf> {
+fn go(root: &Path, directory: &Path, target: &Path) -> TaskResult<PathBuf> {
     if PACKAGES.iter().any(|package| installed(package).is_err()) {
-        done(
+        run_command(
             "apt-get update",
             Command::new("apt-get").args(["update", "-qq"]),
         )?;
         let mut install = Command::new("apt-get");
         install.args(["install", "-qq", "-y"]).args(PACKAGES);
-        done("apt-get install", &mut install)?;
+        run_command("apt-get install", &mut install)?;
     }
     let own = directory.join("go");
     let source = own.join("src/peers");
@@ -288,12 +293,12 @@ fn go(root: &Path, directory: &Path, target: &Path) -> Outcome<PathBuf> {
         .env("GOCACHE", target.join("go"))
         .env("CGO_LDFLAGS_ALLOW", "-Wl,-z,now")
         .current_dir(directory);
-    done("go build", &mut go)
+    run_command("go build", &mut go)
         .map_err(|problem| format!("{problem}; Go 1.22 and a C compiler are required"))?;
     Ok(program)
 }
 
-fn hiqlite(tree: &Tree) -> Outcome<String> {
+fn hiqlite(tree: &Tree) -> TaskResult<String> {
     let manifest: Option<toml::Table> = tree.text(HIQLITE).and_then(|text| text.parse().ok());
     let version = manifest
         .as_ref()

@@ -2,7 +2,7 @@
 
 use super::helper::Slice;
 use super::subjects::Subject;
-use crate::cluster::Outcome;
+use crate::task::TaskResult;
 use std::fmt::Write;
 
 pub(super) struct Rates {
@@ -27,7 +27,7 @@ impl Rates {
         self.rejected[column] += slice.rejected;
     }
 
-    pub(super) fn markdown(&self, titles: &[&str], subjects: &[Subject]) -> Outcome<String> {
+    pub(super) fn markdown(&self, titles: &[&str], subjects: &[Subject]) -> TaskResult<String> {
         let names: Vec<&str> = subjects.iter().map(|subject| &*subject.name).collect();
         let mut out = row("per second", names.iter().map(|name| (*name).to_owned()));
         out += &row("---", names.iter().map(|_| "---:".to_owned()));
@@ -37,7 +37,7 @@ impl Rates {
         let memory: Vec<String> = subjects
             .iter()
             .map(Subject::memory)
-            .collect::<Outcome<_>>()?;
+            .collect::<TaskResult<_>>()?;
         out += &row("memory of a node afterwards, MiB", memory.into_iter());
         out += &row(
             "survives the power loss of",

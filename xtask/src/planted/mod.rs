@@ -17,7 +17,7 @@ mod copy;
 mod patch;
 
 use crate::cargo::{cargo, throwaway_build_options, workspace_metadata};
-use crate::cluster::target;
+use crate::task::target_dir;
 use crate::tree::Tree;
 use copy::Copy;
 use patch::Patch;
@@ -302,7 +302,7 @@ enum TestResult {
 
 impl Sandbox {
     fn new(tree: &Tree) -> Result<Self, String> {
-        let (root, target) = (&tree.root, target(&tree.root)?);
+        let (root, target) = (&tree.root, target_dir(&tree.root)?);
         Ok(Self {
             root: root.clone(),
             copy: Copy::of(root, &target.join("planted"), alias_declarations(root)?)?,
