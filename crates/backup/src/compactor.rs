@@ -66,9 +66,10 @@ impl Compactor {
         }
     }
 
-    /// Returns the damage that the latest background check found, once, and starts the next check
-    /// when it is due. Call this at least every 10 seconds, also while nothing is written. `stored`
-    /// is the last transaction that the caller knows to be stored.
+    /// Returns the damage that the latest background check found, and starts the next check when it
+    /// is due. Each result is returned only once. Call this at least every 10 seconds, even while
+    /// nothing is being written. `stored` is the last transaction that the caller knows to be
+    /// stored.
     pub fn poll_damage(&mut self, stored: Txid, now_ms: i64) -> Option<Damage> {
         if let Some(check) = &mut self.check {
             let finished = check.now_or_never()?;
@@ -96,11 +97,11 @@ impl Compactor {
         None
     }
 
-    /// Checks for damage now, in place of a background check that is in progress.
+    /// Checks for damage immediately, and cancels any background check that is in progress.
     ///
     /// # Errors
     ///
-    /// The destination can't be read.
+    /// Fails if the destination can't be read.
     pub async fn check(&mut self, stored: Txid) -> Result<Option<Damage>, BackupError> {
         if let Some(mut check) = self.check.take() {
             check.abort();

@@ -236,7 +236,8 @@ impl Drop for LeaseGuard {
 }
 
 impl LeaseGuard {
-    /// Completes, once, when another writer has taken the lease. Cancel safe.
+    /// Waits until another writer has taken the lease. The error is returned only once. This method
+    /// is cancel safe.
     pub async fn lost(&mut self) -> BackupError {
         match self.join().await {
             Err(error) => error,
@@ -254,9 +255,9 @@ impl LeaseGuard {
         self.join().await
     }
 
-    /// Returns a function that numbers the periods in which the lease was held without
-    /// interruption, and returns `None` while it is expired. Another writer may have been active
-    /// between two calls unless both return the same number.
+    /// Returns a function that reports the current tenure number, or `None` while the lease is
+    /// expired. A tenure is a period in which the lease is held without interruption. Unless two
+    /// calls return the same number, another writer may have been active between them.
     pub(crate) fn tenure(&self) -> impl Fn() -> Option<u64> + Send + Sync + use<> {
         let (tenure, clock) = (self.tenure.clone(), self.clock.clone());
         move || {

@@ -50,8 +50,8 @@ pub fn is_due(every: Duration, last_ms: i64, now_ms: i64) -> bool {
     now_ms.div_euclid(every) > last_ms.div_euclid(every)
 }
 
-/// Merges the files of the level below `level` that are newer than the last file of `level`.
-/// Returns the number of files merged.
+/// Compacts the level below `level` into `level`. Only files that are newer than the last file in
+/// `level` are merged. Returns the number of files merged.
 ///
 /// # Errors
 ///
@@ -193,8 +193,8 @@ async fn expired_snapshots<'a>(
     Ok(&[])
 }
 
-/// Returns the old files of level 0 that other files have replaced. The newest file is kept
-/// whatever its age, because the next writer continues from it.
+/// Returns the expired level 0 files that other files have superseded. The newest file is kept
+/// regardless of its age, because the next writer continues from it.
 async fn old_changes(
     store: &dyn Store,
     snapshots: &[StoredFile],

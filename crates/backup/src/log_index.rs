@@ -1,7 +1,8 @@
-//! Finds the transaction of a cluster's backup that corresponds to an index of its Raft log.
+//! Maps a Raft log index to the corresponding transaction in a cluster's backup.
 //!
-//! A transaction number is the log index plus an offset. The offset changes only at a snapshot with
-//! which a cluster starts a new history, so the snapshots' stamps give the offset for every index.
+//! A transaction number is the log index plus an offset. The offset changes only when a cluster
+//! starts a new history, which always begins with a snapshot. The snapshots' stamps therefore give
+//! the offset for every index.
 
 use crate::error::BackupError;
 use crate::plan::{Goal, listed_header};
@@ -29,7 +30,10 @@ impl Goal {
             return Err(unknown("invalid log index 0: the first log entry is 1"));
         }
         if index > last.index {
-            return Err(unknown(&format!("the newest log entry is {}", last.index)));
+            return Err(unknown(&format!(
+                "the backup doesn't reach that log index; the newest log entry is {}",
+                last.index
+            )));
         }
         let (mut offset, mut limit) = (newest.0.saturating_sub(last.index), newest.0);
         for snapshot in store.list(Level::SNAPSHOTS).await?.iter().rev() {

@@ -24,8 +24,9 @@ const CHECK_BYTES_MAX: u64 = 128 << 20;
 /// Up to this size, the newest file is read in every check even if it seems unchanged.
 const REREAD_BYTES_MAX: u64 = 1 << 20;
 
-/// Number of consecutive attempts that must find damage. Levels are listed one by one while files
-/// are compacted and deleted, so a single listing can show a gap that never existed.
+/// Number of consecutive attempts that must find damage before it is reported. Levels are listed
+/// one by one while files are compacted and deleted, so a single listing can show a gap that never
+/// existed.
 const ATTEMPTS: usize = 3;
 
 /// The reason why a backup can't be restored to its newest transaction. A new snapshot repairs the
@@ -41,7 +42,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// Describes damage that `error` reports.
+    /// Creates a damage report with `error` as its reason.
     #[must_use]
     pub fn new(file: Option<FileId>, newest: Txid, error: &BackupError) -> Self {
         Self {
@@ -178,8 +179,9 @@ pub(crate) async fn verify(store: &Arc<dyn Store>, file: StoredFile) -> Result<(
     })
 }
 
-/// Verifies the header of a large file, and that the file isn't truncated: the length of the page
-/// index, which precedes the trailer, must lead back to the marker that ends the pages.
+/// Checks the header of a large file and verifies that the file isn't truncated. The length of the
+/// page index is stored just before the trailer, and the end-of-pages marker must be found that
+/// many bytes earlier.
 async fn verify_ends(store: &dyn Store, file: StoredFile) -> Result<(), BackupError> {
     const END_OF_PAGES: [u8; 6] = [0; 6];
     let truncated = || BackupError::Damaged {

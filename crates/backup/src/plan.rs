@@ -4,7 +4,7 @@
 //! it can be applied to, and its cost is its size. One pass over the files, sorted by last
 //! transaction, finds the cheapest path from the empty database.
 //!
-//! A plan never uses a file that ends at or before the newest snapshot up to its goal, so a new
+//! A plan ignores all files that are covered by the newest snapshot at or before its goal, so a new
 //! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
 //! next file continues from it; otherwise a lost file might have come closer to the goal.
 
@@ -174,8 +174,8 @@ async fn check_continued(
         .filter(|file| !is_snapshot(file.id) && file.id.min <= last.next());
     if let Some(next) = continuing.min_by_key(|file| file.id.level) {
         listed_header(store, next).await?;
-        // Each level expires from its oldest file on. If a lower level still has the file that
-        // ends with `last`, the file after it has not expired but is lost.
+        // Within a level, the oldest files expire first. So if a lower level still has the file
+        // that ends with `last`, the file after it can't have expired and must be lost.
         let is_finer = |file: &&StoredFile| file.id.level < next.id.level;
         if !files
             .iter()

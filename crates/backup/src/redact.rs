@@ -54,7 +54,7 @@ pub fn redact_url(url: &str) -> String {
             }
             format!("{scheme}{user}:{REDACTED}@{}", redact_query(after))
         }
-        // A URL that is cut off in its password has no `@`.
+        // A URL that is truncated in the middle of its password has no `@`.
         (Some(colon), None) if start > 0 && is_password(rest, colon) => {
             format!("{scheme}{}:{REDACTED}", &rest[..colon])
         }

@@ -110,8 +110,8 @@ impl Writer {
                     break;
                 }
                 Err(BackupError::Damaged { .. }) if damage.is_some() => {}
-                // A restore doesn't need this file, but the writer needs some header of the
-                // newest transaction.
+                // A restore doesn't need this file, but the writer needs at least one readable
+                // header for the newest transaction.
                 Err(error @ BackupError::Damaged { .. }) => {
                     let same = files.iter().filter(|other| other.id.max == file.id.max);
                     if same.map(|other| other.id).next_back() == Some(file.id) {
@@ -135,7 +135,7 @@ impl Writer {
         self.damage.as_ref()
     }
 
-    /// Rejects changes until the next snapshot.
+    /// Records `damage`. The writer then rejects changes until the next snapshot.
     pub fn set_damage(&mut self, mut damage: Damage) {
         damage.newest = damage.newest.max(self.newest());
         self.damage = Some(damage);
@@ -202,9 +202,9 @@ impl Writer {
 
     /// Stores a snapshot of the database as of transaction `max`. Later changes continue from it.
     ///
-    /// This repairs [`damage`](Self::damage), for which `max` must be at least
-    /// [`newest`](Self::newest). If `max` is higher, no restore combines the snapshot or later
-    /// changes with earlier files, so the database may be unrelated or have another page size.
+    /// To repair [`damage`](Self::damage), `max` must be at least [`newest`](Self::newest). If
+    /// `max` is higher than that, a restore never combines the snapshot or later changes with
+    /// earlier files, so the database may be unrelated or have a different page size.
     ///
     /// # Errors
     ///

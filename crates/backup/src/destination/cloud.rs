@@ -294,8 +294,8 @@ impl Cloud {
             .with_retry(retry_policy())
     }
 
-    /// Configures the S3 client. By default, Amazon S3 gets the bucket in the host name, and other
-    /// endpoints get it in the path.
+    /// Configures the S3 client. By default, the bucket name is part of the host name for Amazon
+    /// S3, and part of the path for other endpoints.
     fn amazon(&self) -> AmazonS3Builder {
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.bucket)

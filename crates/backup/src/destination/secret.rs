@@ -32,8 +32,8 @@ impl Secret {
         let mut message = decode(&error.to_string());
         let mut is_quoted = false;
         for Self(secret) in secrets {
-            // Only the signature of a shared access token is secret, and its parameters may be
-            // quoted in another order.
+            // Only the signature of a shared access token is secret. Search for it alone, because
+            // an error may quote the token's parameters in a different order.
             let mut parameters = secret.trim_start_matches('?').split('&');
             let signature = parameters.find_map(|parameter| parameter.strip_prefix("sig="));
             let secret = decode(signature.unwrap_or(secret));

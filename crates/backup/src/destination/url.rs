@@ -38,7 +38,8 @@ pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     let host = plain(url.host_str().unwrap_or_default())?;
     found.put("type", url.scheme().to_owned());
     check_unambiguous(&url)?;
-    // Litestream turns an empty path into `.`, and removes the slashes around any other.
+    // Litestream turns an empty path into `.`, and trims leading and trailing slashes from any
+    // other path.
     let path = match url.path() {
         "" if url.scheme() != "sftp" => ".",
         path => path.trim_matches('/'),

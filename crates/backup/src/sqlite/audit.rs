@@ -60,7 +60,8 @@ impl Auditor {
         }));
     }
 
-    /// Waits at most `wait_max` for the running audit, if any, and returns its failure.
+    /// Waits at most `wait_max` for the running audit, if any. Returns an error if the audit
+    /// failed.
     pub(super) async fn wait(&mut self, wait_max: Duration) -> Result<(), BackupError> {
         let Some(running) = &mut self.running else {
             return Ok(());

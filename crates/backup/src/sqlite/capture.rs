@@ -194,8 +194,8 @@ impl Capture {
         let Some(expected) = checksum::decode(last) else {
             return Ok(());
         };
-        // The salts and offset only suggest which prefix to try. If they don't match the WAL, try
-        // the empty prefix.
+        // The salts and offset are only a hint for which WAL prefix to try. If they don't match the
+        // WAL, try the database file alone.
         self.position = match self.cycle().map_err(source_error)? {
             Some((wal, first)) if first.salts == last.wal.salts => {
                 let later = first.seek(&wal, last.wal.end()).map_err(source_error)?;
@@ -279,7 +279,7 @@ impl Capture {
 
     /// Returns the whole database in the captured state, for an audit or a snapshot. Reading it
     /// fails and sets [`diverged`](Self::diverged) if its checksum differs from the captured one.
-    /// `reader` is as for [`whole`](Self::whole).
+    /// See [`whole`](Self::whole) for the requirements on `reader`.
     pub(super) fn verified(&mut self, reader: Option<Connection>) -> Option<Box<dyn PageSource>> {
         let Ok(Some((whole, _))) = self.whole(reader) else {
             // The files were readable and not empty when they were captured.
@@ -295,7 +295,8 @@ impl Capture {
         self.audited = Version::of(&self.path);
     }
 
-    /// Runs a checkpoint, whose writes to the database file need no audit.
+    /// Runs a checkpoint, and ensures that its own writes to the database file don't trigger an
+    /// audit.
     fn checkpoint(&mut self, connection: fn(&Self) -> &Connection) -> rusqlite::Result<()> {
         let needs_audit = self.needs_audit();
         let done = checkpoint(connection(self));

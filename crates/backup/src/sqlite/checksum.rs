@@ -47,7 +47,7 @@ pub(super) struct PageHashes {
 }
 
 impl PageHashes {
-    /// Reads all pages of `source`. Blocks.
+    /// Reads and hashes all pages of `source`. This call blocks.
     pub(super) fn read(source: &mut dyn PageSource) -> Result<Self, Failure> {
         let mut hashes = vec![0; source.pages() as usize];
         let (mut page, mut checksum) = (vec![0; source.page_size().length()], 0);

@@ -99,8 +99,8 @@ impl Files {
         is_removed(&self.wal) || is_removed(&self.shm)
     }
 
-    /// Returns whether the recorded WAL is detached from its path or database, so that no other
-    /// database can have written to it.
+    /// Returns whether the recorded WAL is no longer at its path, or its database was removed. In
+    /// either case, no other database can have written to that WAL.
     pub(super) fn is_wal_orphaned(&self) -> bool {
         identify_path(&self.wal.0) != self.wal.1 || !self.database.0.exists()
     }

@@ -200,7 +200,7 @@ impl Run {
             let files = capture.files().clone();
             let is_same_database = !files.are_replaced();
             let handle = capture.close();
-            // A snapshot or an audit may still be reading.
+            // Wait for any snapshot or audit that is still reading the database file.
             while handle.strong_count() > 0 {
                 sleep(RETRY_DELAY_MIN).await;
             }
@@ -229,7 +229,8 @@ impl Run {
         }
     }
 
-    /// Returns a writer, and the tenure of the lease before the writer read the backup.
+    /// Opens a writer. Also returns the lease's tenure number from just before the writer read the
+    /// backup.
     async fn resume_writer(&self) -> Result<(Option<u64>, Writer), BackupError> {
         let mut backoff = Backoff::default();
         loop {

@@ -1,7 +1,7 @@
 //! Uploads the changes of one open database, for as long as its files can be trusted.
 //!
-//! A commit after a quiet time is uploaded at once; the commits that follow are batched for the
-//! rest of the interval.
+//! The first commit after an idle period is uploaded immediately. The commits that follow are
+//! batched for the rest of the interval.
 
 use super::audit::Auditor;
 use super::capture::{self, Capture, origin, source_error};
@@ -64,7 +64,7 @@ pub(super) struct Replicator<'a> {
     run: &'a Run,
     capture: &'a mut Capture,
     writer: Writer,
-    /// The tenure of the lease in which no other writer's file was found.
+    /// The lease tenure for which it was confirmed that no other writer has added a file.
     confirmed: Option<u64>,
     /// Whether the removal of the WAL was detected and the earlier commits have been uploaded.
     is_log_removed: bool,
@@ -75,7 +75,7 @@ pub(super) struct Replicator<'a> {
 }
 
 impl<'a> Replicator<'a> {
-    /// Creates a replicator. `tenure` is the lease's tenure from before `writer` was opened.
+    /// Creates a replicator. `tenure` is the lease's tenure number from before `writer` was opened.
     pub(super) fn new(
         run: &'a Run,
         capture: &'a mut Capture,
@@ -98,7 +98,8 @@ impl<'a> Replicator<'a> {
     /// Replicates until shutdown is requested and everything has been uploaded.
     pub(super) async fn run(mut self) -> Result<(), Interrupt> {
         match self.follow().await {
-            // Files that are being replaced cause all kinds of errors.
+            // While the files are being replaced, any read error is possible, so reopen the
+            // database instead of failing.
             Err(Interrupt::Failed(BackupError::Source { .. })) if self.is_source_in_doubt() => {
                 Err(OVERWRITTEN)
             }
@@ -166,7 +167,8 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Stores the last commits, and succeeds only if a restore then yields the database.
+    /// Uploads the last commits. Succeeds only if restoring the backup would then reproduce the
+    /// database.
     async fn finish(&mut self) -> Result<(), Interrupt> {
         self.check_source().await?;
         self.sync().await?;
@@ -202,7 +204,7 @@ impl<'a> Replicator<'a> {
         }
         Err(BackupError::Taken {
             place: self.run.store.name(),
-            what: format!("this process didn't store its transaction {listed}"),
+            what: format!("it contains transaction {listed}, which this process didn't upload"),
         })
     }
 
@@ -262,7 +264,7 @@ impl<'a> Replicator<'a> {
         self.capture.restart();
     }
 
-    /// Stores everything that has been committed until now. Returns whether there was anything.
+    /// Uploads everything that has been committed so far. Returns whether anything was uploaded.
     async fn sync(&mut self) -> Result<bool, Interrupt> {
         let mut any = false;
         if self.capture.is_new() {
@@ -313,7 +315,7 @@ impl<'a> Replicator<'a> {
         } else {
             let first = FirstPage::read(whole.rewind()).map_err(source_error)?;
             self.put(Level::SNAPSHOTS, all, from).await?;
-            // Litestream continues only from a file of level 0, so there has to be one.
+            // Litestream can resume only from a level 0 file, so upload one as well.
             self.put(Level::CHANGES, || Box::new(first.clone()), from)
                 .await?;
         }
@@ -352,7 +354,7 @@ impl<'a> Replicator<'a> {
             }
             if self.capture.log_bytes()? > log_bytes_max {
                 return Err(Interrupt::Reopen(
-                    "the WAL is too long to wait for the backup destination",
+                    "the WAL grew too large while the backup destination was unavailable",
                 ));
             }
         }

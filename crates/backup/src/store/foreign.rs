@@ -17,11 +17,12 @@ pub(super) fn is_generation(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the key prefixes of Litestream's levels that differ from sqlrep's for the same setting.
+/// Returns the key prefixes that Litestream uses for its levels, if they differ from sqlrep's for
+/// the same path setting.
 ///
 /// sqlrep's keys begin with `path`, which has no slash at either end. Litestream uses `spelling`,
-/// the setting as it was written: verbatim on S3, and with a leading slash kept elsewhere. The
-/// object store client can list such keys, but can't read them.
+/// the setting as the user wrote it. It uses that value verbatim on S3, and keeps a leading slash
+/// on other stores. The object store client can list such keys, but can't read them.
 pub(super) fn level_prefixes(names: KeyLayout, path: &str, spelling: &str) -> Vec<String> {
     match names {
         KeyLayout::Hexadecimal if spelling != path || path.is_empty() => {

@@ -167,12 +167,13 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Fails if a request to the destination fails.
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError>;
 
-    /// Describes a backup that Litestream restores from this destination although
-    /// [`list`](Self::list) shows none of its files. Returns `None` if there is no such backup.
+    /// Looks for a backup that Litestream could restore from this destination, but whose files
+    /// don't appear in [`list`](Self::list). Returns its description, or `None` if there is no such
+    /// backup.
     ///
     /// # Errors
     ///
-    /// The destination can't be read.
+    /// Fails if the destination can't be read.
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         Ok(None)
     }

@@ -38,7 +38,7 @@ pub(crate) enum KeyLayout {
     Decimal,
 }
 
-/// A client of an object store that can also list keys by any prefix.
+/// An object store client that can also list keys by an arbitrary prefix.
 pub(crate) trait Bucket: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Bucket for T {}
@@ -99,8 +99,8 @@ impl ObjectStorage {
                 Ok(Some(objects.map(|object| object.location).collect()))
             }
             Err(Error::InvalidPath { .. }) => Ok(None),
-            // Servers such as MinIO allow no such keys, and reject the prefix too. The client
-            // reports the status only in its message.
+            // Servers such as MinIO don't allow such keys, and reject the prefix too. The client
+            // exposes the HTTP status only in its error message.
             Err(error) if error.to_string().contains("400 Bad Request") => Ok(Some(Vec::new())),
             Err(error) => Err(self.store_error(error)),
         }

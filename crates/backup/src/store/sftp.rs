@@ -433,7 +433,8 @@ impl Store for Sftp {
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
-        // Litestream resolves a relative path from the login directory, sqlrep from the root.
+        // Litestream resolves a relative path against the login directory, whereas sqlrep resolves
+        // it against the root.
         let relative = format!(".{}", self.directory);
         for directory in [&self.directory, &relative] {
             let generations = format!("{directory}/{GENERATIONS}");

@@ -13,7 +13,7 @@ const TEMP_SUFFIX: &str = ".tmp";
 pub(super) const FILE_MODE: u32 = 0o600;
 
 /// Creates a file that is deleted unless it is given its final name. Only its owner can read it,
-/// because the permissions of the database that it is a copy of aren't known here.
+/// because the permissions of the original database aren't known here.
 pub(crate) fn create_temp_file(directory: &Path, name: &str) -> io::Result<NamedTempFile> {
     let (prefix, mut builder) = (format!("{name}."), tempfile::Builder::new());
     builder.prefix(&prefix).suffix(TEMP_SUFFIX);
