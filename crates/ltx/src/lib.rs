@@ -62,7 +62,7 @@ const FRAME_HEADER_BYTES: usize = 6;
 /// Frame flag that indicates a length followed by an LZ4 block.
 const BLOCK: u16 = 1;
 
-/// Returns whether `page` is SQLite's lock page, at offset 1 GiB, which is never written.
+/// Returns whether `page` is SQLite's lock page. That page is at offset 1 GiB and is never written.
 #[must_use]
 pub fn is_lock_page(page: u32, size: PageSize) -> bool {
     page == 0x4000_0000 / size.bytes() + 1
