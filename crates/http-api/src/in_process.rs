@@ -1,6 +1,6 @@
 //! The HTTP API without sockets, for simulations.
 //!
-//! A request takes the same path as one that hyper has parsed from a loopback connection.
+//! Requests are handled exactly as if they had arrived on a loopback connection.
 
 use crate::Api;
 use crate::router::Router;

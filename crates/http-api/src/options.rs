@@ -41,9 +41,9 @@ pub struct Options {
     pub answers_bytes_max: usize,
     /// Maximum combined size of request bodies and responses. Default: 192 MiB.
     pub traffic_bytes_max: usize,
-    /// Maximum number of statements plus parameters in one request. They take more memory once
-    /// parsed than in the body. Default: 4,194,304, or about 250 MiB. A lower limit saves memory
-    /// but rejects smaller bulk loads.
+    /// Maximum combined number of statements and parameters in one request. They take more memory
+    /// once parsed than in the body. Default: 4,194,304, or about 250 MiB. A lower limit saves
+    /// memory but restricts the size of bulk loads.
     pub items_max: usize,
     /// Maximum number of concurrent connections. Further connections get 503. Each connection uses
     /// a file descriptor. Default: 4096.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Number of tracked addresses above which those without an open connection are evicted.
+/// Number of tracked addresses above which addresses without an open connection are evicted.
 const IDLE_MAX: usize = 4096;
 
 /// Burst size of the rate limiter: a client may send this much time's worth of requests at once.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Parses a Go duration such as `1h2m3.5s`, with an optional sign.
 ///
-/// A negative duration is returned as zero, because a deadline that is measured with it has already
-/// passed. Returns `None` if the syntax is invalid or the value exceeds Go's limit of 2^63-1 ns.
+/// A negative duration is returned as zero, because a negative timeout has already expired. Returns
+/// `None` if the syntax is invalid or the value exceeds Go's limit of 2^63-1 ns.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     let negative = text.starts_with('-');

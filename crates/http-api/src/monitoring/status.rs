@@ -70,7 +70,7 @@ fn full_status(router: &Router, status: &Status) -> Value {
     whole
 }
 
-/// Returns warnings about a configuration that works, but that the operator should change.
+/// Returns warnings about configurations that work but are not recommended.
 fn warnings(status: &Status) -> Vec<&'static str> {
     let voters = status.members.iter().filter(|member| member.voter).count();
     if voters != 2 {

@@ -49,9 +49,10 @@ fn all(router: &Router, status: &Status) -> Value {
     })
 }
 
-/// Hides the whole value of a command-line argument that may hold a secret: a URL with a user or
-/// with parameters, or JSON. This crate doesn't know the binary's flags, so it goes by syntax. That
-/// makes it stricter than the backup crate's `redact_url`, which knows that its input is a URL.
+/// Hides the whole value of a command-line argument that may hold a secret: a URL with a user name
+/// or query parameters, or JSON. This crate doesn't know the binary's flags, so it decides by
+/// syntax alone. It is therefore stricter than the backup crate's `redact_url`, which knows that
+/// its input is a URL.
 fn hide_secret(argument: &str) -> String {
     const MARKS: [char; 3] = ['@', '?', '{'];
     if !argument.contains(MARKS) {

@@ -625,12 +625,12 @@ mod tests {
         let many = format!("[{}\"x\"]", "\"x\",".repeat(1000));
         assert_eq!(
             error_message(&many),
-            "more than 1000 statements and parameters"
+            "the request has more than 1000 statements and parameters"
         );
         let parameters = format!("[[\"x\"{}]]", ",1".repeat(1000));
         assert_eq!(
             error_message(&parameters),
-            "more than 1000 statements and parameters"
+            "the request has more than 1000 statements and parameters"
         );
         let fits = format!("[{}]", "[".repeat(9_000) + &"]".repeat(9_000));
         assert_eq!(error_message(&fits), "invalid request");

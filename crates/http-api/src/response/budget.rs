@@ -1,4 +1,5 @@
-//! Charges large responses to the memory budget that all clients share until they have been sent.
+//! Memory accounting for large responses. A response counts against a budget shared by all clients
+//! until it has been sent.
 
 use bytes::Bytes;
 use sqlrep_env::{MemoryBudget, Reservation};

@@ -77,8 +77,8 @@ pub(crate) enum ApiError {
     /// A query's response doesn't fit in the memory budget for responses.
     #[error("response memory limit reached; try again later, or request fewer rows")]
     ResponseMemoryFull,
-    /// The request has too many statements and parameters.
-    #[error("more than {limit} statements and parameters")]
+    /// The combined number of statements and parameters exceeds the limit.
+    #[error("the request has more than {limit} statements and parameters")]
     TooManyItems { limit: usize },
     /// The body arrived too slowly.
     #[error("timed out reading the request body")]

@@ -58,8 +58,8 @@ pub(crate) async fn query(
 }
 
 /// Handles `/db/request`, which takes the write path if any statement writes or the request has an
-/// idempotency key. A retried statement may no longer prepare, and would then be mistaken for a
-/// read.
+/// idempotency key. The key matters because a retried write may no longer compile, and would then
+/// be mistaken for a read.
 pub(crate) async fn request(
     router: &Router,
     call: &Call<'_>,
@@ -240,7 +240,8 @@ pub(crate) fn format(call: &Call<'_>, read: bool) -> Format {
     }
 }
 
-/// Returns the size of a reply in memory, counting only until it is large enough to be offloaded.
+/// Returns the size of a reply in memory. Counting stops once the size reaches the offload
+/// threshold.
 pub(crate) fn reply_bytes(reply: &Reply) -> usize {
     let mut bytes = reply.outcomes.len() * size_of::<Outcome>();
     for outcome in &reply.outcomes {
@@ -257,8 +258,8 @@ pub(crate) fn reply_bytes(reply: &Reply) -> usize {
     bytes
 }
 
-/// Builds a response from the JSON that `render` produces for a reply of `bytes`. Returns `None` if
-/// the response memory limit is reached.
+/// Builds a response from the JSON that `render` produces. `bytes` is the size of the reply in
+/// memory. Returns `None` if the response memory limit is reached.
 pub(crate) async fn respond(
     router: &Router,
     call: &Call<'_>,

@@ -38,8 +38,8 @@ async fn a_key_and_its_index_reach_the_database() {
     }
 }
 
-/// A retried write looks read-only if its table has been dropped since. Its key must be looked up
-/// anyway.
+/// A retried write looks read-only if its table has been dropped in the meantime. Its key must be
+/// looked up anyway.
 #[tokio::test]
 async fn a_request_with_a_key_goes_through_the_log() {
     let api = Mock::reading(vec![]).serve();

@@ -1,10 +1,11 @@
 //! The state of a batch of queued requests across attempts: which requests to send next, under
 //! which idempotency keys, and which results are final.
 //!
-//! A request without a client's key gets a short-lived key, because a long-lived key for every
-//! queued request would fill the cluster's key table. Only the first such key of a batch is
-//! long-lived. After a long outage it shows whether an attempt with an unknown outcome was
-//! committed, even if the short-lived keys have expired.
+//! If a client sends no key, its request gets a generated key. Generated keys are short-lived,
+//! because a long-lived key for every queued request would fill the cluster's key table. The
+//! exception is the first generated key of each batch, which is long-lived. After a long outage,
+//! that key shows whether an attempt with an unknown outcome was committed, even if the short-lived
+//! keys have expired.
 //!
 //! Invariant: a request gets a new key only if it can never be executed under its previous key.
 
@@ -44,7 +45,7 @@ impl From<Executed> for Completion {
 struct Pending {
     queued: Queued,
     key: IdempotencyKey,
-    /// An attempt with an unknown outcome may have executed the request.
+    /// Whether an attempt with an unknown outcome may have executed the request.
     in_doubt: bool,
     leader_failures: u32,
     result: Option<Result<Completion, WriteError>>,
@@ -93,8 +94,8 @@ impl Batch {
     pub(super) fn next_attempt(&self) -> Vec<(Request, IdempotencyKey)> {
         let mut writes = Vec::new();
         for pending in self.0.iter().filter(|pending| pending.result.is_none()) {
-            // A request that makes the leader fail takes its whole log entry with it, so it is sent
-            // alone.
+            // If the leader fails on one request, the whole log entry fails, so a request that has
+            // failed before is sent alone.
             let goes_alone = pending.leader_failures > 0;
             if writes.is_empty() || !goes_alone {
                 writes.push((pending.queued.request.clone(), pending.key.clone()));
@@ -140,7 +141,8 @@ impl Batch {
 }
 
 impl Pending {
-    /// Returns the error if the request must be retried after a pause.
+    /// Records the result of one attempt. Returns an error if the request must be retried after a
+    /// pause.
     fn record(
         &mut self,
         result: Result<Executed, WriteError>,

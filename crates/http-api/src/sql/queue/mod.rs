@@ -52,7 +52,7 @@ pub struct QueueOptions {
     pub batch_requests_max: usize,
     /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
     pub gather_max: Duration,
-    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default
+    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default:
     /// false.
     pub transaction: bool,
 }
@@ -77,7 +77,7 @@ struct Queued {
     bytes: usize,
     /// Memory reserved for the request body, released on drop.
     _reservation: Reservation,
-    /// Channel to the client, if it waits for the result.
+    /// Channel for sending the result to the client, if the client is waiting for it.
     done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
 
@@ -256,7 +256,7 @@ struct Writer {
     options: QueueOptions,
     counts: Arc<Counts>,
     name: u64,
-    /// The newest entry that this queue has written; the node may not have applied it yet.
+    /// Index of the newest entry that this queue has written. The node may not have applied it yet.
     committed: LogIndex,
 }
 
@@ -331,7 +331,7 @@ impl Writer {
         }
     }
 
-    /// Returns a log index that precedes every future attempt.
+    /// Returns a log index that is lower than the index of any future attempt.
     fn known_index(&self) -> LogIndex {
         let applied = self.admin.status().log.applied;
         applied.map_or(self.committed, |entry| entry.index.max(self.committed))
