@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BatonState {
-    /// Stream id, which idempotency keys are derived from.
+    /// The stream id, from which idempotency keys are derived.
     pub(crate) name: (u64, u64),
     /// Number of requests so far, which makes each baton unique.
     pub(crate) turn: u64,
@@ -59,8 +59,8 @@ pub(crate) struct Transaction {
     /// Whether TEMP tables may have changed.
     #[serde(default)]
     pub(crate) temporary: bool,
-    /// Whether a statement that may write was sent. A client can change its baton, so this only
-    /// selects an error message and never grants a permission.
+    /// Whether a statement that may write has been sent. A client can tamper with its baton, so
+    /// this flag only selects an error message and never grants a permission.
     #[serde(default)]
     pub(crate) wrote: bool,
     /// Log index of the commit, if the request that began this transaction is a retry and its

@@ -64,7 +64,7 @@ impl Stream<'_> {
     ) -> Result<StatementOutput, HranaError> {
         let statement = Statement { sql, parameters };
         if !self.is_autocommit() {
-            // A `describe` has no position in its request, and so no call number.
+            // A `describe` isn't counted as a statement of its request, so it has no call number.
             return self.run_numbered(&Kind::Explain, statement, None).await;
         }
         if self.has_temporary() {

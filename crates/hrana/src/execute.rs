@@ -277,8 +277,8 @@ impl Stream<'_> {
         Ok(StatementOutput { at, ..output })
     }
 
-    /// Returns whether a request takes the read path. All requests of a read-only client do, and
-    /// the read path rejects any write among them.
+    /// Returns whether a request takes the read path. A read-only client's requests always take
+    /// that path, which rejects any write.
     pub(super) async fn reads(&self, is_read: bool, is_write: bool, request: &Request) -> bool {
         let writes = self.rights.write;
         // A retried schema change may no longer compile, but must still be looked up by its key.

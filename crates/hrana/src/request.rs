@@ -16,7 +16,7 @@ use sqlrep_core::LogIndex;
 use sqlrep_sql::Value;
 use std::fmt;
 
-/// Base64 decoder with optional padding, because only some clients pad.
+/// Base64 decoder that accepts input with or without padding, because clients differ.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -205,7 +205,7 @@ impl TryFrom<RawValue> for WireValue {
                 let bytes = BASE64.decode(text.trim_end_matches('='));
                 Value::Blob(bytes.map_err(|_| "invalid blob: expected base64")?)
             }
-            _ => return Err("a value doesn't match its type"),
+            _ => return Err("invalid value: its content doesn't match its type field"),
         };
         Ok(Self(value))
     }

@@ -19,12 +19,12 @@ use sqlrep_service::{CallNumber, CommitName, FoundCommit};
 use std::sync::OnceLock;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The state of a request that may be a retry, or may be retried.
+/// Deduplication state for a request that is a retry or may be retried later.
 pub(super) struct Repeatable<'a> {
     /// A log index that is the same for all attempts, because it comes from the baton.
     known: Option<LogIndex>,
     body: &'a [u8],
-    /// Whether the stream had stored texts when the request began.
+    /// Whether the stream had stored SQL texts when the request began.
     has_texts: bool,
     /// The hash of `body`; `None` if the request can't contain a COMMIT.
     digest: OnceLock<Option<u128>>,
@@ -33,7 +33,7 @@ pub(super) struct Repeatable<'a> {
     commit: Commit,
 }
 
-/// The way in which the COMMIT of the newest transaction is identified.
+/// How the COMMIT of the most recent transaction is identified for deduplication.
 enum Commit {
     /// The session identifies the COMMIT, because the transaction began in an earlier request.
     BySession,
@@ -54,9 +54,10 @@ impl<'a> Repeatable<'a> {
         }
     }
 
-    /// Returns the hash of the body, or `None` if the request can't contain a COMMIT. That saves a
-    /// commit lookup for the common request that only begins a transaction. A false positive costs
-    /// only that lookup. `\u00` covers letters that are escaped in JSON.
+    /// Returns the hash of the body, or `None` if the request can't contain a COMMIT. Returning
+    /// `None` saves a commit lookup in the common case of a request that only begins a transaction.
+    /// A false positive costs only that lookup. The search for `\u00` catches keywords whose
+    /// letters are escaped in JSON.
     fn digest(&self) -> Option<u128> {
         let contains = |word: &str| {
             let mut windows = self.body.windows(word.len());
@@ -71,7 +72,7 @@ impl<'a> Repeatable<'a> {
 }
 
 impl Stream<'_> {
-    /// Moves past `count` statements, whether they ran or not.
+    /// Advances the position by `count` statements, whether they ran or not.
     pub(super) fn advance(&mut self, count: usize) {
         if let Some(request) = &mut self.repeatable {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
@@ -103,9 +104,9 @@ impl Stream<'_> {
         }
     }
 
-    /// Names the COMMIT of the open transaction before its first write, so that a transaction that
-    /// only reads needs no leader. Returns the index of the COMMIT if an earlier attempt of this
-    /// request has committed the transaction.
+    /// Assigns a deduplication name to the COMMIT of the open transaction. This is deferred until
+    /// the first write, so that a read-only transaction needs no leader. Returns the log index of
+    /// the COMMIT if an earlier attempt of this request already committed the transaction.
     pub(super) async fn name_commit(&mut self) -> Result<Option<LogIndex>, HranaError> {
         let Some(request) = &mut self.repeatable else {
             return Ok(None);

@@ -18,9 +18,9 @@ pub(crate) struct Stream<'a> {
     pub(super) state: BatonState,
     /// Deduplication state, if the client may retry the current request.
     pub(super) repeatable: Option<Repeatable<'a>>,
-    /// Whether a BEGIN in the current request failed, which the client can't know yet.
+    /// Whether a BEGIN in the current request failed. The client hasn't seen that failure yet.
     pub(super) begin_failed: bool,
-    /// Number of row bytes that the current response may still contain.
+    /// Remaining space for rows in the current response, in bytes.
     pub(super) row_budget: usize,
     closed: bool,
     /// Whether the client has a persistent connection, and can therefore keep TEMP tables.
@@ -281,7 +281,7 @@ impl Drop for Stream<'_> {
         if self.repeatable.is_some() {
             return;
         }
-        // Without a runtime, the idle timeout ends the transaction.
+        // If there is no runtime to run the rollback on, the idle timeout ends the transaction.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let database = self.hrana.database.clone();
             runtime.spawn(async move {

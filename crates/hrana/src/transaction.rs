@@ -242,8 +242,9 @@ impl Stream<'_> {
             };
         }
         if !self.rights.write && self.writes(&statement).await {
-            // The session itself may accept writes: another user opened it, or this user has lost
-            // the permission since. The read path rejects the statement with SQLite's reason.
+            // The session itself may accept writes, if another user opened it or this user has
+            // since lost the permission. Use the read path, which rejects the statement with
+            // SQLite's error.
             let kind = Kind::of(&statement.sql);
             return self.run_autocommit(&kind, statement).await;
         }
@@ -273,8 +274,8 @@ impl Stream<'_> {
         !self.hrana.database.is_read_only(&request).await
     }
 
-    /// Ends the transaction of a client that may not write. It is rolled back, never committed:
-    /// for a transaction that only read, the two are the same.
+    /// Ends the transaction of a client without write permission. The transaction is always rolled
+    /// back, which is equivalent to a commit if it only read.
     async fn end_without_permission(
         &mut self,
         session: SessionId,

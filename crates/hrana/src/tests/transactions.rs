@@ -325,7 +325,7 @@ fn execute(sql: &str) -> Value {
     json!({"type": "execute", "stmt": {"sql": sql}})
 }
 
-/// Sends `requests` with the client's baton, which it keeps, and returns their error codes.
+/// Sends `requests` without updating the client's baton, and returns their error codes.
 async fn error_codes(client: &Client, requests: &[Value]) -> Vec<String> {
     let body = json!({"baton": client.baton, "requests": requests});
     let (_, response) = post(&serve(&client.mock), "/v2/pipeline", &body).await;
