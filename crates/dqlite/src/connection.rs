@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::time::timeout;
 
-/// Protocol versions that a client sends first: the current one, and the one from before dqlite
-/// 1.0.
+/// The supported protocol versions: the current one, and the one from before dqlite 1.0. A client
+/// sends its version as the first word of a connection.
 const VERSION: u64 = 1;
 const LEGACY_VERSION: u64 = 0x8610_4dd7_6043_3fe5;
 

@@ -18,7 +18,7 @@ const READ_ONLY: [&str; 4] = [
     "synchronous",
 ];
 
-/// The special handling that a statement needs as a pragma.
+/// The special handling that a pragma needs, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pragma {
     Refused,

@@ -80,7 +80,7 @@ pub(crate) enum DecodeError {
     Malformed(#[from] Malformed),
 }
 
-/// Type code of the request that interrupts a response.
+/// Type code of the INTERRUPT request, which stops a response in progress.
 pub(crate) const INTERRUPT: u8 = 10;
 
 const PREPARE: u8 = 4;

@@ -4,7 +4,7 @@ use crate::wire::{Writer, code};
 use sqlrep_hrana::Column;
 use sqlrep_sql::Value;
 
-/// Size at which a message of rows is completed and the next one is started.
+/// Size at which the current message of rows is finished and a new message is started.
 const PART_BYTES: usize = 64 << 10;
 
 const DONE: u64 = u64::MAX;
@@ -193,8 +193,8 @@ fn write_row(writer: &mut Writer, columns: &[Column], row: &[Value]) {
     }
 }
 
-/// Returns a value's wire type. The column's declared type marks times and booleans, if the stored
-/// value is compatible with that type.
+/// Returns a value's wire type. A value is sent as a time or a boolean if its column is declared as
+/// one and the stored value is compatible with that type.
 fn kind(value: &Value, declared: Option<&str>) -> u8 {
     let is_time = matches!(declared, Some("DATETIME" | "DATE" | "TIMESTAMP"));
     match value {
