@@ -352,7 +352,7 @@ pub trait Admin: Send + Sync {
         ))
     }
 
-    /// Returns the state of scheduled uploads, or `None` if there are none.
+    /// Returns the status of scheduled backups, or `None` if none are configured.
     fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
         None
     }

@@ -24,14 +24,14 @@ pub struct BackupStatus {
     pub failing: Option<String>,
 }
 
-/// The state of this node's scheduled uploads of the whole database.
+/// The status of this node's scheduled full backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct AutoBackupStatus {
-    /// The location of the upload, without secrets.
+    /// Backup destination, with secrets redacted.
     pub destination: String,
     /// The time of this node's last successful upload, in milliseconds since 1970.
     pub stored_unix_ms: Option<u64>,
-    /// The error of the last attempt. `None` after a success, and on a node that isn't the leader.
+    /// Error from the last attempt. `None` if that attempt succeeded or this node isn't the leader.
     pub failing: Option<String>,
 }

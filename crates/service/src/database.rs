@@ -112,12 +112,13 @@ pub trait Database: Sessions {
         Ok(Executed::new(answer, transaction))
     }
 
-    /// Makes one attempt to execute independent requests in order, if possible in one log entry.
+    /// Makes one attempt to execute independent requests in order, in a single log entry if
+    /// possible.
     ///
-    /// Returns the results of the first requests, at least one unless `writes` is empty. The other
-    /// requests were not attempted. No request overtakes an earlier one that can be retried. A
-    /// request that [was not started](Reply::is_not_started) is retried under its key's
-    /// [successor](IdempotencyKey::successor), any other request under the same key.
+    /// Returns results for a prefix of `writes`, with at least one result unless `writes` is empty.
+    /// The remaining requests were not attempted. A request never overtakes an earlier request that
+    /// can be retried. If a request [was not started](Reply::is_not_started), retry it under its
+    /// key's [successor](IdempotencyKey::successor). Retry any other request under the same key.
     async fn execute_batch(
         &self,
         writes: Vec<(Request, IdempotencyKey)>,

@@ -1,9 +1,10 @@
 //! Interactive transactions, called sessions: their ids, options, errors and traits.
 //!
-//! A session is one transaction and lives on one node. In page mode, a session that locks the
-//! writer lives on the leader. The session id names that node and contains an unguessable secret,
-//! and any client that has the id can use the session through any node. After a session ends, every
-//! further call fails with the reason, so a statement never runs in autocommit mode by accident.
+//! A session is one transaction and lives on one node. In page mode, a session that takes the write
+//! lock lives on the leader. The session id names the session's node and contains an unguessable
+//! secret. Any client that has the id can use the session through any node. After a session ends,
+//! every further call fails with the reason, so a statement never runs in autocommit mode by
+//! accident.
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -141,8 +142,8 @@ pub enum End {
     LeaderChanged,
     /// The session's node shut down.
     NodeStopped,
-    /// A statement rolled the transaction back, or hit a server limit that doesn't allow rolling
-    /// back only that statement.
+    /// A statement rolled the transaction back, or exceeded a server limit that aborts the whole
+    /// transaction.
     Statement,
     /// The session's node could not continue the transaction, for the given reason.
     Failed(String),
@@ -153,7 +154,7 @@ pub enum End {
 }
 
 impl End {
-    /// Returns the identifier of this reason that metrics and error messages use.
+    /// Returns the identifier that represents this reason in metrics and error messages.
     #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
@@ -313,13 +314,13 @@ pub struct Committed {
     pub wrote: bool,
 }
 
-/// Identifies a transaction that a client may run again in another session, because it lost the
-/// response to the request that contained the whole transaction.
+/// Identifies a transaction across attempts. A client that sends a whole transaction in one request
+/// may lose the response, and then run the transaction again in another session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitName {
     /// An identifier that is the same for every attempt of the transaction.
     pub name: u128,
-    /// The number of earlier COMMITs under this name that failed.
+    /// Number of earlier failed COMMITs under this name.
     pub attempt: u32,
 }
 
