@@ -43,7 +43,8 @@ pub(crate) struct LoadedIdentity {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
     /// A self-signed certificate for each shared secret, or empty if there is no secret. A peer
-    /// knows a secret if it has one of these keys or a certificate signed by one.
+    /// proves that it knows a secret by presenting either the key of one of these certificates or a
+    /// certificate signed by that key.
     pub(crate) secrets: Vec<CertificateDer<'static>>,
 }
 
@@ -125,7 +126,7 @@ impl std::fmt::Debug for Acceptor {
 
 impl Acceptor {
     /// Creates an acceptor that presents the certificate of `own`. If `clients` is set, every
-    /// client must present a certificate that it trusts (mutual TLS).
+    /// client must present a certificate that this policy accepts (mutual TLS).
     ///
     /// # Errors
     ///

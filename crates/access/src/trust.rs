@@ -1,8 +1,8 @@
 //! Verification of peer certificates.
 //!
 //! A certificate is accepted if a trusted certificate authority (CA) signed it, or if it is itself
-//! one of the configured CA certificates. The latter supports the self-signed certificates of
-//! `openssl req -x509`, which serve as both.
+//! one of the configured CA certificates. The latter supports the self-signed certificates from
+//! `openssl req -x509`, which act as their own CA.
 //!
 //! A certificate is also accepted, regardless of its host name, if it has this node's own public
 //! key, or a key that is derived from or signed by one of this node's shared secrets.
@@ -35,8 +35,8 @@ pub struct Trust {
     pub authorities: Option<PathBuf>,
     /// Accept any certificate. The connection is encrypted, but the peer is not authenticated.
     pub any: bool,
-    /// The name that a server's certificate must be valid for. `None` uses the host that is
-    /// connected to.
+    /// The name that a server's certificate must be valid for. With `None`, the host name of the
+    /// connection is used.
     pub server_name: Option<String>,
     /// The common name that the certificate's subject must have.
     pub common_name: Option<String>,
@@ -46,7 +46,7 @@ pub struct Trust {
 #[derive(Debug)]
 pub(crate) struct CertificateVerifier {
     named: Vec<CertificateDer<'static>>,
-    /// This endpoint's own public keys: that of its certificate, and those derived from its
+    /// This endpoint's own public keys: the key in its certificate, and the keys derived from its
     /// secrets.
     own: Vec<Vec<u8>>,
     /// Certificates of the shared secrets. A certificate signed by one of them is trusted like this

@@ -14,8 +14,8 @@ use subtle::ConstantTimeEq;
 pub struct AuthCache(Mutex<Option<CachedGrant>>);
 
 struct CachedGrant {
-    /// The version of the users file. The weak reference keeps a later version from reusing its
-    /// address.
+    /// The version of the users file that granted access. The weak reference prevents a later
+    /// version from being allocated at the same address.
     table: Weak<UserTable>,
     header: Box<[u8]>,
     needs: &'static [Permission],

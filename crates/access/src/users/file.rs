@@ -85,7 +85,8 @@ pub(super) struct User {
 
 pub(super) struct UserTable {
     users: BTreeMap<String, User>,
-    /// Derived from all names, passwords and permissions, but not from the file's layout.
+    /// An HMAC key derived from all names, passwords and permissions. It doesn't depend on the
+    /// file's formatting or order.
     pub(super) key: hmac::Key,
 }
 
@@ -107,7 +108,7 @@ impl UserTable {
             path: path.to_owned(),
             what,
         })?;
-        // rqlite accepts such a user, so the file stays valid.
+        // rqlite accepts users without a password, so this is only a warning.
         for user in table.users_without_password() {
             tracing::warn!(
                 user,

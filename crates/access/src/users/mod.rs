@@ -158,7 +158,8 @@ impl Users {
             .to_vec()
     }
 
-    /// Whether `proof` was [made](Self::prove) for `audience` by a node with the same users.
+    /// Returns whether a node with the same users created `proof` for `audience` with
+    /// [`prove`](Self::prove).
     #[must_use]
     pub fn verify(&self, audience: &[u8], proof: &[u8]) -> bool {
         hmac::verify(&self.table.get().key, audience, proof).is_ok()

@@ -57,8 +57,8 @@ impl PasswordChecker {
         hmac::verify(&self.key, password.as_bytes(), expected.as_ref()).is_ok()
     }
 
-    /// Returns whether `password` is correct for `user`. The check takes as long if the user
-    /// doesn't exist.
+    /// Returns whether `password` is correct for `user`. The check takes the same time whether or
+    /// not the user exists.
     pub(super) async fn verify(&self, table: &UserTable, user: &str, password: &str) -> bool {
         let known = table.user(user);
         let stored = known.map(|user| user.password.as_str());
