@@ -112,7 +112,7 @@ pub enum ScriptError {
         /// The line on which the transaction begins.
         line: u64,
     },
-    /// A table file has no rows, not even a header.
+    /// A CSV or TSV file has no rows, not even a header.
     #[error("the file is empty: expected a header row with the column names")]
     NoHeader,
     /// A table has more columns than SQLite allows.
@@ -140,7 +140,7 @@ pub enum ScriptError {
         /// The field delimiter.
         delimiter: char,
     },
-    /// An SQLite operation failed that was not a statement of the script.
+    /// An SQLite operation other than a statement of the script failed.
     #[error("failed to {operation}: {source}")]
     Sqlite {
         /// The operation that failed.

@@ -1,7 +1,7 @@
 //! Decodes a text file in UTF-8 or UTF-16, with or without a byte-order mark.
 //!
-//! A table may also be in Windows-1252, which has no marker. That encoding is assumed if the first
-//! non-ASCII bytes are invalid UTF-8, and so are most of those that follow. Input that is not text
+//! A CSV or TSV file may also be in Windows-1252, which has no marker. That encoding is assumed if
+//! the first non-ASCII bytes, and most of the later ones, are invalid UTF-8. Input that is not text
 //! causes an error with its line number.
 
 use crate::ScriptError;

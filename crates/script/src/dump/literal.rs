@@ -125,7 +125,8 @@ pub(super) enum ByteOrder {
     Big,
 }
 
-/// Returns a placeholder for an escaped character that does not already occur in `text`.
+/// Returns a placeholder for an escaped character, chosen so that the placeholder does not already
+/// occur in `text`.
 fn placeholder(text: &str, short: char) -> String {
     let plain = format!("\\{short}");
     let mut numbered = (1..).map(|number| format!("{plain}{number}_"));

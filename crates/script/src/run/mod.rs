@@ -79,12 +79,12 @@ pub fn run(
     run_with_foreign_keys(connection, false, input, progress)
 }
 
-/// Like [`run()`], but `enforced` says whether foreign keys are enforced until the script sets
-/// `PRAGMA foreign_keys` itself.
+/// Like [`run()`], but `enforced` sets the initial foreign key enforcement, which applies until the
+/// script sets `PRAGMA foreign_keys` itself.
 ///
 /// # Errors
 ///
-/// The same as [`run()`].
+/// Fails for the same reasons as [`run()`].
 pub fn run_with_foreign_keys(
     connection: &mut Connection,
     enforced: bool,

@@ -128,8 +128,9 @@ impl<'r> StatementRunner<'r> {
         }
     }
 
-    /// Whether `error` comes from clearing a missing `sqlite_sequence`. The `sqlite3` shell dumps
-    /// that DELETE even if no AUTOINCREMENT table remains to create the table.
+    /// Whether `error` comes from clearing a missing `sqlite_sequence`. The `sqlite3` shell
+    /// includes that DELETE in a dump even if the dump has no AUTOINCREMENT table that would create
+    /// `sqlite_sequence`.
     fn clears_missing_sequence(&self, error: &rusqlite::Error) -> bool {
         let words: Vec<String> = first_words(self.sql)
             .split(' ')
@@ -186,9 +187,9 @@ impl<'r> StatementRunner<'r> {
                 let set = self.sqlite.pragma_update(None, "defer_foreign_keys", false);
                 set.map_err(|error| self.failed(&error))?;
             }
-            // SQLite ignores `foreign_keys` in a transaction. Outside a transaction, it would
-            // already have reported deferred violations at the script's COMMIT, so they must stay
-            // pending until the real commit.
+            // SQLite ignores `foreign_keys` inside a transaction. Outside a transaction, deferral
+            // is left on: SQLite would already have reported deferred violations at the script's
+            // COMMIT, so they must stay pending until the real commit.
             (ControlStatement::ForeignKeys(_), Some(_))
             | (ControlStatement::StopDeferring, None) => {}
         }

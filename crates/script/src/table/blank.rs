@@ -4,7 +4,8 @@
 use super::Row;
 use std::collections::VecDeque;
 
-/// Maximum number of runs to hold back. Beyond it, the blank rows are assumed to be data.
+/// Maximum number of runs of blank rows to hold back. Beyond this limit, the blank rows are assumed
+/// to be data.
 const RUNS_MAX: usize = 1 << 12;
 
 #[derive(Debug, Default)]

@@ -6,8 +6,8 @@
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
-/// The candidates. On a tie the earlier one wins, because tabs and semicolons are rare in column
-/// names.
+/// The candidate delimiters. On a tie the earlier candidate wins, because tabs and semicolons are
+/// rare in column names.
 const CANDIDATES: [u8; 3] = [b'\t', b';', b','];
 
 /// Number of rows that detection examines.
