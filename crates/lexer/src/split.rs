@@ -180,8 +180,8 @@ impl StatementSplitter {
         self.context == Context::LineComment
     }
 
-    /// Returns the number of scanned bytes that may still turn out to start a statement. A trailing
-    /// `-` or `/` can start either a statement or a comment.
+    /// Returns the number of scanned bytes that may still turn out to start a statement. This is 1
+    /// after a trailing `-` or `/`, which can start either a statement or a comment.
     #[must_use]
     pub fn pending_len(&self) -> usize {
         usize::from(!self.started && matches!(self.context, Context::Dash | Context::Slash))
