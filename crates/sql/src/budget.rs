@@ -8,10 +8,10 @@
 //!    the statement was interrupted, because running longer would only have added steps.
 //! 2. The progress handler also sees the steps of internal statements (full-text search, VACUUM),
 //!    and their number depends on what ran earlier on the connection. The handler therefore
-//!    interrupts late, when the request's total reaches [`TOTAL_STEPS_FACTOR`] times the budget.
-//!    Only in this case, where internal statements alone use a whole budget, does the result rely
-//!    on all nodes having run the same statements since the last reset point (safety rule 33: reset
-//!    points).
+//!    interrupts late, when the request's total reaches [`TOTAL_STEPS_FACTOR`] times the budget. If
+//!    internal statements alone use a whole budget, the result relies on all nodes having run the
+//!    same statements since the last reset point (safety rule 33: reset points). In no other case
+//!    does the result depend on earlier statements.
 
 use rusqlite::Statement;
 use rusqlite::StatementStatus::VmStep;

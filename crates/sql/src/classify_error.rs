@@ -33,11 +33,11 @@ const SQL_ERROR_CODES: [i32; 8] = [
     ffi::SQLITE_FULL,
 ];
 
-/// Result codes that any client can provoke from a virtual table. A full-text index returns the
-/// first for 'integrity-check' if it differs from its content table, and an R-Tree returns the
-/// second for an INSERT that reads from the same tree. If these were node-local failures, one
-/// statement could take every node out of service. They do not mask corrupt pages, which are
-/// detected by their hashes.
+/// Result codes that any client can provoke from a virtual table. A full-text index returns
+/// `SQLITE_CORRUPT_VTAB` for 'integrity-check' if the index differs from its content table. An
+/// R-Tree returns `SQLITE_LOCKED_VTAB` for an INSERT that reads from the same tree. If these were
+/// node-local failures, one statement could take every node out of service. Treating them as SQL
+/// errors does not mask corrupt pages, which are detected by their hashes.
 const VIRTUAL_TABLE_ERROR_CODES: [i32; 2] = [ffi::SQLITE_CORRUPT_VTAB, ffi::SQLITE_LOCKED_VTAB];
 
 /// Creates an SQL error for a server restriction. If a write can return the error, its message is
@@ -49,8 +49,8 @@ pub(crate) fn reject(code: i32, message: impl Into<String>) -> Halt {
     })
 }
 
-/// Classifies an SQLite error. A cause that the authorizer or the VFS recorded is more specific,
-/// and takes precedence.
+/// Classifies an SQLite error. If the authorizer or the VFS recorded a cause, that cause takes
+/// precedence because it is more specific.
 pub(crate) fn classify(connection: &Connection, guard: &Guard, error: rusqlite::Error) -> Halt {
     if let Some(message) = connection.panic_message() {
         return SqlFailure::Panicked { message }.into();

@@ -1,6 +1,7 @@
-//! The SQL error of a statement that exceeded a memory limit (safety rule 45: statement memory).
+//! Builds the SQL error for a statement that exceeded a memory limit (safety rule 45: statement
+//! memory).
 //!
-//! A real allocation failure doesn't pass through here: it remains a failure of this node.
+//! A real allocation failure isn't handled here, and remains a node-local failure.
 
 use crate::SqlFailure;
 use crate::classify_error::{Halt, reject};
@@ -16,10 +17,10 @@ pub(crate) fn release(connection: &Connection) -> Result<(), SqlFailure> {
     })
 }
 
-/// Replaces the result of a statement during which an allocation was rejected.
+/// Replaces the result of a statement with a memory limit error, after an allocation was rejected.
 ///
-/// SQLite may have reported any error code, or none, so only failures that the VFS recorded and
-/// panics take precedence.
+/// SQLite may have reported any error code, or none, so its result is ignored. Only panics and
+/// failures that the VFS recorded take precedence.
 pub(crate) fn exceeded<T>(result: Result<T, Halt>, reason: MemoryExceeded) -> Halt {
     if let Err(Halt::Failed(failure)) = result
         && !matches!(failure, SqlFailure::Sqlite { .. })

@@ -136,7 +136,7 @@ pub(crate) fn check(
     }
 }
 
-/// Foreign key pragmas that no other statement follows.
+/// Foreign key pragmas at the end of a list, with no other statement after them.
 #[derive(Default)]
 struct TrailingPragmas {
     foreign_keys: Option<bool>,

@@ -44,8 +44,9 @@ const ROLL_BACK: &str = "ROLLBACK";
 const SCHEMA_COOKIE: &str = "PRAGMA schema_version";
 const INTERNAL_STATEMENTS: [&str; 3] = [BEGIN, ROLL_BACK, SCHEMA_COOKIE];
 
-/// A text with more semicolons bypasses the statement cache. To find out whether a text is a single
-/// statement, rusqlite recurses once per statement, which would overflow the stack.
+/// Maximum number of semicolons in a cacheable SQL text. To find out whether a text is a single
+/// statement, rusqlite recurses once per statement, so a text with many statements would overflow
+/// the stack.
 const CACHED_SEMICOLONS_MAX: usize = 16;
 
 /// Number of steps between two deadline checks, about ten microseconds.
@@ -68,7 +69,7 @@ impl Cancel {
     }
 }
 
-/// Limits of one read. They are not replicated, because a read runs on a single node.
+/// Limits for one read. They are not replicated, because a read runs on a single node.
 #[derive(Clone, Debug)]
 pub struct ReadLimits {
     /// The deadline. `None` means no timeout.
@@ -334,8 +335,8 @@ impl Reader {
             };
             crate::into_outcome(memory::exceeded(result.map_err(Halt::from), reason))?;
             reader.resume()?;
-            // The connection that runs the request will report the error, unless it has more
-            // memory.
+            // Classify the request by its text instead. The connection that runs the request will
+            // report the memory error, unless it has more memory available.
             let mut texts = request.statements.iter();
             Ok(texts.all(|one| text::only_reads(&one.sql)))
         })

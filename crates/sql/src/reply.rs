@@ -23,8 +23,8 @@ pub(crate) const CONFLICT: &str =
 pub(crate) const INTERNAL_ERROR: &str = "the server failed inside while it ran this statement; \
      nothing of it was done. The server's log tells more; please report it";
 
-/// Set in the code of the last error if every outcome is an error and the request changed the
-/// database nevertheless. SQLite's extended result codes use only the low 16 bits.
+/// Flag that is set in the code of the last error if every outcome is an error but the request
+/// still changed the database. SQLite's extended result codes use only the low 16 bits.
 const PARTLY_APPLIED: i32 = 1 << 30;
 
 /// The response to a request, with one outcome per executed statement. A statement that contains
@@ -40,7 +40,8 @@ impl Reply {
     /// entry. The request can succeed in a later entry.
     #[must_use]
     pub fn is_not_started(&self, request: &Request) -> bool {
-        // The older error is ambiguous for a text whose first statements were committed separately.
+        // The older error doesn't prove that nothing ran: the first statements of a multi-statement
+        // text may have been committed separately.
         let mut counts = request
             .statements
             .iter()
@@ -54,7 +55,8 @@ impl Reply {
         }
     }
 
-    /// The message of the only outcome, if it has a code that SQL text can't raise.
+    /// Returns the error message if the only outcome is an `SQLITE_INTERRUPT` error. SQL text can't
+    /// raise that code.
     fn only_interrupt(&self) -> Option<&str> {
         match &self.outcomes[..] {
             [Outcome::Failed(error)] if error.code == rusqlite::ffi::SQLITE_INTERRUPT => {
@@ -87,8 +89,8 @@ impl Reply {
         }
     }
 
-    /// Removes the mark of [`Writer::run_marked`](crate::Writer::run_marked), which clients must
-    /// not see, and returns whether it was set.
+    /// Clears the flag that [`Writer::run_marked`](crate::Writer::run_marked) sets, and returns
+    /// whether it was set. Clients must not see the flag.
     pub fn take_partly_applied(&mut self) -> bool {
         let Some(Outcome::Failed(error)) = self.outcomes.last_mut() else {
             return false;
@@ -165,8 +167,9 @@ pub struct SqlError {
 }
 
 impl SqlError {
-    /// Whether SQLite reported a constraint violation, which the statement's conflict resolution
-    /// handled. The server's rejection of the largest rowid has such a code, but is not one.
+    /// Whether SQLite reported a constraint violation and applied the statement's conflict
+    /// resolution. The server's rejection of the largest rowid has a constraint error code too, but
+    /// doesn't count as a violation.
     #[must_use]
     pub fn is_constraint_violation(&self) -> bool {
         self.code & 0xff == rusqlite::ffi::SQLITE_CONSTRAINT

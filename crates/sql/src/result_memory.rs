@@ -1,5 +1,4 @@
-//! One read's reservation in the memory budget that all concurrent reads of a node share for their
-//! result rows.
+//! Memory reservations for result rows. All concurrent reads on a node share one budget.
 //!
 //! The first chunk of each read is not charged to the budget. The number of readers bounds that
 //! memory.

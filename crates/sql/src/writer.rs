@@ -118,7 +118,7 @@ struct WriterState {
     cached_facts: BTreeMap<String, Facts>,
     /// Total length of those texts.
     cached_bytes: usize,
-    /// The limit of [`Writer::set_memory_limit`].
+    /// The limit set by [`Writer::set_memory_limit`].
     memory_bytes_max: u64,
     /// The open savepoints of the current request.
     savepoints: Savepoints,

@@ -105,8 +105,8 @@ impl Draft {
         })
     }
 
-    /// Limits the transaction to `bytes_max`, as its replay will be, and reserves its memory from
-    /// `pool`.
+    /// Limits the transaction's memory to `bytes_max`, the same limit that applies to its replay,
+    /// and reserves that memory from `pool`.
     #[must_use]
     pub fn with_memory(mut self, bytes_max: u64, pool: &Arc<MemoryPool>) -> Self {
         self.writer.set_memory_limit(bytes_max);

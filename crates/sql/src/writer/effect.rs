@@ -1,7 +1,8 @@
-//! Tracks whether a request that reports only errors changed the database nevertheless.
+//! Tracks whether a request changed the database even though it reports only errors.
 //!
-//! Outside a transaction there are two such cases: a text of several statements fails after some
-//! of them were committed, or the FAIL conflict resolution keeps the changes made before the error.
+//! Outside a transaction there are two such cases: a multi-statement text fails after some of its
+//! statements were committed, or the FAIL conflict resolution keeps the changes made before the
+//! error.
 
 use super::{Counters, ExecutionContext, StatementCall, Writer, WriterState};
 use crate::{Outcome, Reply, Request, Rules, SqlFailure, tokens};
@@ -19,8 +20,9 @@ pub(super) enum Effect {
 }
 
 impl Writer {
-    /// Like [`run`](Self::run), but marks a reply whose outcomes are all errors if the request
-    /// changed the database. [`Reply::take_partly_applied`] reads and removes the mark.
+    /// Like [`run`](Self::run), but sets a flag in the reply if all outcomes are errors and the
+    /// request still changed the database. [`Reply::take_partly_applied`] reads and clears the
+    /// flag.
     ///
     /// A request that fails without effect because other requests used up the entry's limit on
     /// result rows is reported as [not started](Reply::is_not_started).

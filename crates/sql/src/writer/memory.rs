@@ -1,23 +1,23 @@
-//! Limits the memory of a request that writes, from [`Rules::V5`] on (safety rule 45: statement
+//! Limits the memory of a write request, starting with [`Rules::V5`] (safety rule 45: statement
 //! memory).
 //!
-//! The limit applies while a client's statement is compiled, bound and executed. What SQLite
-//! allocates depends on the connection's caches, which are equal on all nodes because the
-//! connection is reopened at every reset point (safety rule 33: reset points).
+//! The limit applies while a client's statement is compiled, bound and executed. SQLite's
+//! allocations depend on the connection's caches. The caches are identical on all nodes, because
+//! the connection is reopened at every reset point (safety rule 33: reset points).
 
 use super::{Writer, WriterState};
 use crate::classify_error::Halt;
 use crate::{Rules, memory};
 use sqlrep_vfs::Connection;
 
-/// Total length of the SQL texts that a writer remembers.
+/// Maximum total length of the SQL texts in a writer's statement cache.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 
 impl Writer {
-    /// Limits the memory that SQLite may allocate for one request or held transaction. Initially
+    /// Limits the memory that SQLite may allocate for one request or open transaction. Initially
     /// there is no limit.
     ///
-    /// Call it before [`begin_entry`](Self::begin_entry). If other nodes execute the same entry,
+    /// Call this before [`begin_entry`](Self::begin_entry). If other nodes execute the same entry,
     /// they must all use the same limit.
     pub fn set_memory_limit(&mut self, bytes_max: u64) {
         self.state.memory_bytes_max = bytes_max;
@@ -26,7 +26,7 @@ impl Writer {
 }
 
 impl WriterState {
-    /// The limit under the current rules.
+    /// Returns the memory limit under the current rules.
     pub(super) fn memory_limit(&self) -> u64 {
         match self.rules >= Rules::V5 {
             true => self.memory_bytes_max,
@@ -38,8 +38,9 @@ impl WriterState {
         connection.meter().set_request_limit(self.memory_limit());
     }
 
-    /// The limit on a request's result rows, and the setting that it comes from. Every node holds
-    /// the rows outside SQLite, so they are bounded by the memory limit too.
+    /// Returns the size limit for a request's result rows, and the name of the setting that
+    /// determines it. Every node holds the rows outside SQLite, so the memory limit bounds them
+    /// too.
     pub(super) fn reply_limit(&self) -> (u64, &'static str) {
         let (configured, half) = (self.settings.reply_bytes_max, self.memory_limit() / 2);
         match configured <= half {
@@ -48,7 +49,7 @@ impl WriterState {
         }
     }
 
-    /// Runs one phase of a client's statement under the limit.
+    /// Runs one phase of a client's statement under the memory limit.
     pub(super) fn within_memory<T>(
         &mut self,
         connection: &Connection,
@@ -57,8 +58,9 @@ impl WriterState {
         self.run_limited(connection, false, act)
     }
 
-    /// Like `within_memory`. If `commits` is set, the phase commits by itself, as VACUUM does, so
-    /// its success stands even if SQLite did without an allocation.
+    /// Like `within_memory`. If `commits` is set, the phase commits by itself, as VACUUM does. A
+    /// successful result then stands even if an allocation was rejected and SQLite continued
+    /// without it.
     pub(super) fn run_limited<T>(
         &mut self,
         connection: &Connection,
@@ -75,8 +77,8 @@ impl WriterState {
         }
     }
 
-    /// Forgets the cached statements if they, or their texts, take too much memory. No cached
-    /// statement may be in use.
+    /// Clears the statement cache if the compiled statements or their texts take too much memory.
+    /// No cached statement may be in use.
     pub(super) fn trim_statements(&mut self, connection: &Connection) {
         if self.rules >= Rules::V5
             && (connection.trim_statement_cache() || self.cached_bytes > CACHED_BYTES_MAX)

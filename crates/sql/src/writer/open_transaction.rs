@@ -254,7 +254,7 @@ impl WriterState {
             .and_then(|()| self.commit(connection))
     }
 
-    /// Copies the session's last_insert_id and rows_affected to the database's counters.
+    /// Copies the session's `last_insert_id` and `rows_affected` to the database's counters.
     pub(super) fn copy_counters(&self, own: Counters, counters: &mut Counters) {
         if self.counters_set.0 {
             counters.last_insert_id = own.last_insert_id;

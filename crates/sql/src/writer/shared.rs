@@ -168,7 +168,8 @@ impl WriterState {
                     counters,
                     &mut reused,
                 )?);
-                // Stop early. Otherwise only the COMMIT after all requests would detect the excess.
+                // Stop early. Otherwise the page limit would be checked only at COMMIT, after all
+                // requests have run.
                 if connection.has_spilled_too_much() {
                     return Err(reject(
                         ffi::SQLITE_FULL,
@@ -183,8 +184,9 @@ impl WriterState {
         self.commit(connection)
     }
 
-    /// Virtual tables disable sharing. A full-text index flushes the buffered changes of one
-    /// request during the next request, which alters the counters of the next request.
+    /// Returns whether the schema has virtual tables, which disable sharing. A full-text index
+    /// flushes one request's buffered changes during the next request, which alters that request's
+    /// counters.
     fn has_virtual_tables(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
         if let Some(cached_facts) = self.virtual_tables {
             return Ok(cached_facts);

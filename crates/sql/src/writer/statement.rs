@@ -154,7 +154,8 @@ impl WriterState {
         )
     }
 
-    /// `effect` matches the start of this message.
+    /// Returns the error for a result that exceeds the reply limit. The `effect` module matches the
+    /// start of this message.
     fn result_too_large(&mut self, exceeded: Exceeded) -> Halt {
         debug_assert_eq!(exceeded, Exceeded::Bytes);
         self.flags.rejected_by_server = true;
