@@ -252,7 +252,8 @@ impl Apply {
         let term = end.id.map(|id| id.term);
         let can_continue = |partial: &PartialBody| partial.can_continue(term);
         let awaits_parts = self.partial.as_ref().is_some_and(can_continue);
-        // A restart between two parts would lose the earlier parts, so no anchor may lie there.
+        // A restart between two parts would lose the earlier parts, so an entry between them must
+        // not be an anchor.
         let untouched = matches!(self.history, History::None) && !awaits_parts;
         let (version, metadata, anchor, began) = match &self.prepared {
             Some(done) => (done.version, done.metadata, done.reset, done.began),

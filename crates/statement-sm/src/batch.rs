@@ -24,8 +24,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 272 << 20;
 /// Maximum size of a body, excluding its requests.
 pub(crate) const HEADER_BYTES_MAX: usize = 64;
 
-/// Minimum number of statements for which it pays to compress a batch and to cache it on the
-/// leader.
+/// Minimum number of statements for which a batch is worth compressing and caching on the leader.
 const BULK_STATEMENTS: usize = 100;
 
 /// The requests of one log entry, with everything needed to execute them deterministically.

@@ -1,5 +1,5 @@
-//! Caches the leader's latest large batch from when it is sealed until it is applied. Freeing the
-//! statements and decoding them again would take a quarter as long as executing them.
+//! Caches the leader's latest large batch between sealing and applying it. Freeing the statements
+//! and decoding them again would add about 25% to their execution time.
 //!
 //! Invariant: the returned batch equals the decoded body in the log. The cache is keyed by a hash
 //! of the whole body, never by a log position.

@@ -86,9 +86,9 @@ impl StatementEpoch {
         }
     }
 
-    /// Adopts newer rules once all members support them, and stops checking once it has the latest
-    /// rules. Until then, rejects requests that a member of the first release would execute
-    /// differently.
+    /// Adopts newer rules once all members support them. Until then, rejects requests that a member
+    /// running the first release would execute differently. Does nothing once the latest rules are
+    /// in use.
     fn check_rules(&mut self, request: &Request) -> Result<(), WriteError> {
         if self.rules == Rules::default() {
             return Ok(());

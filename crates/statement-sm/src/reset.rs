@@ -8,9 +8,9 @@
 use sqlrep_env::Moment;
 use std::time::Duration;
 
-/// The limits between two reset points: entries, entry bytes, time, and bytes of page images, which
-/// no checkpoint can write until there is an anchor. Lower limits reopen the connection more often.
-/// Higher limits cost replay time and memory.
+/// Limits on the interval between two reset points: number of entries, entry bytes, time, and bytes
+/// of page images. Page images stay in memory until a reset point lets a checkpoint write them.
+/// Lower limits reopen the connection more often. Higher limits cost replay time and memory.
 const ENTRIES_MAX: u32 = 64;
 const BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
@@ -21,7 +21,8 @@ const IMAGE_BYTES_MAX: u64 = 16 << 20;
 pub(crate) struct ResetTracker {
     entries: u32,
     bytes: usize,
-    /// The size of the page images at the last reset point, or less if a checkpoint has run since.
+    /// Total size of the page images at the last reset point. A later checkpoint lowers this
+    /// baseline.
     image_bytes: u64,
     since: Moment,
 }
