@@ -5,8 +5,9 @@
 //! that the C library really reserved is never used, because it differs between nodes. Threads
 //! without an active meter, such as an embedding application's, are neither counted nor limited.
 //!
-//! `malloc` keeps freed memory in per-thread arenas, so large statements on different threads would
-//! add up although they never run together. The pages of their blocks are therefore discarded.
+//! `malloc` keeps freed memory in per-thread arenas, so the memory of large statements on different
+//! threads would add up even if they never ran at the same time. When such a statement frees a
+//! block, its pages are therefore returned to the operating system.
 //!
 //! SQLite accepts an allocator only before it is initialized, and an application may open its own
 //! connection before it starts a node. The allocator is therefore installed when the program is
@@ -22,7 +23,8 @@ use std::sync::Once;
 /// The size of a block's header. It also preserves the alignment that SQLite requires.
 const HEADER_BYTES: usize = 8;
 
-/// Smaller blocks contain too few whole pages to be worth a system call.
+/// Minimum size of a block whose pages are returned to the operating system. Smaller blocks contain
+/// too few whole pages to be worth a system call.
 const DISCARD_BYTES_MIN: c_int = 32 << 10;
 
 thread_local! {
@@ -62,7 +64,8 @@ pub(crate) extern "C" fn install() {
     });
 }
 
-/// Returns false if the application replaced the allocator, so that no memory limit is enforced.
+/// Returns whether this allocator is in use. If the application replaced it, no memory limit is
+/// enforced.
 pub(crate) fn is_installed() -> bool {
     let meter = Meter::default();
     meter.count(|| {
@@ -103,7 +106,7 @@ fn refund(bytes: i64) {
     active_meter(|meter| meter.map(|meter| meter.add(-bytes)));
 }
 
-/// The bytes that a block occupies, including its header.
+/// Returns the number of bytes that a block occupies, including its header.
 fn cost(size: c_int) -> i64 {
     i64::from(size) + HEADER_BYTES as i64
 }
@@ -178,8 +181,8 @@ extern "C" fn x_malloc(size: c_int) -> *mut c_void {
 unsafe extern "C" fn x_realloc(block: *mut c_void, size: c_int) -> *mut c_void {
     // SAFETY: the caller guarantees that the block is live.
     let old_size = unsafe { x_size(block) };
-    // `realloc` may free the old block without discarding it. Small steps are left to it anyway,
-    // because copying each time would take quadratic time.
+    // `realloc` may free the old block without discarding its pages. It is still used for small
+    // increases, because copying the block each time would take quadratic time.
     if size - old_size < old_size / 4 || !should_discard(old_size) {
         // SAFETY: as above.
         return unsafe { resize(header_of(block), cost(old_size), size) };
@@ -206,7 +209,7 @@ unsafe extern "C" fn x_free(block: *mut c_void) {
     refund(cost(size));
 }
 
-/// Frees a block without refunding it.
+/// Frees a block without crediting its size to the meter.
 ///
 /// # Safety
 ///

@@ -29,7 +29,8 @@ pub(crate) struct Budget {
     scratch_written: AtomicU64,
     /// The pool from which the same bytes are reserved, if the connection shares one.
     pool: OnceLock<Arc<MemoryPool>>,
-    /// The part of `taken` that is reserved from the pool. The rest was taken before `join_pool`.
+    /// The part of `taken` that is reserved from the pool. The rest was reserved before `join_pool`
+    /// was called.
     pooled: AtomicU64,
 }
 
@@ -45,7 +46,7 @@ impl Budget {
         }
     }
 
-    /// Also reserves from `pool` from now on.
+    /// Makes all later reservations count against `pool` as well.
     pub(crate) fn join_pool(&self, pool: Arc<MemoryPool>) {
         self.pool.get_or_init(|| pool);
     }

@@ -163,16 +163,16 @@ impl Connection {
         &mut self.sqlite
     }
 
-    /// Returns the account of the memory that SQLite allocates for this connection.
+    /// Returns the meter that tracks SQLite's allocations for this connection.
     #[must_use]
     pub fn meter(&self) -> &Arc<Meter> {
         self.context.meter()
     }
 
-    /// Reserves this connection's memory from `pool`. Call it once.
+    /// Reserves this connection's memory from `pool`. Call this only once.
     ///
-    /// Statements then fail depending on what other connections do, so this isn't for a connection
-    /// that applies log entries.
+    /// Whether a statement fails then depends on other connections, so a connection that applies
+    /// log entries must not join a pool.
     pub fn join_pool(&self, pool: &Arc<MemoryPool>) {
         self.context.budget().join_pool(pool.clone());
         self.meter().join_pool(pool.clone(), self.allowance);
@@ -195,7 +195,7 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// Changed pages couldn't be written to a scratch file.
+    /// Fails if changed pages can't be written to a scratch file.
     pub fn release_memory(&self) -> Result<(), VfsError> {
         self.trim_statement_cache();
         if !self.meter().settle() {

@@ -64,7 +64,8 @@ pub fn check_engine() -> Result<Engine, VfsError> {
     let (options, math) = (compile_options.join("\n"), math::probe());
     let mut all = format!("{source_id}\n{options}\n{math:x}");
     if !allocator::is_installed() {
-        // Statements that exceed the memory limit on other nodes succeed on this node.
+        // Without the allocator, a statement that exceeds the memory limit on other nodes would
+        // succeed on this node.
         all.push_str("\nunmetered");
     }
     Ok(Engine {

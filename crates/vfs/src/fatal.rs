@@ -34,7 +34,7 @@ type Handler = extern "C" fn(c_int, *mut siginfo_t, *mut c_void);
 
 struct Installed {
     format: FatalLogFormat,
-    /// In the order of [`SIGNALS`].
+    /// The previous handlers, in the order of [`SIGNALS`].
     previous: [Option<Handler>; SIGNALS.len()],
 }
 
@@ -97,14 +97,15 @@ extern "C" fn handle(signal: c_int, info: *mut siginfo_t, context: *mut c_void) 
     if let Some((installed, index)) = installed {
         log(installed.format, SIGNALS[index].1);
     }
-    // The Rust runtime aborts after it has reported a stack overflow, which needs no second line.
+    // The Rust runtime aborts after reporting a stack overflow. That abort must not log a second
+    // line.
     restore_default(libc::SIGABRT);
     restore_default(signal);
     if let Some(previous) = installed.and_then(|(installed, index)| installed.previous[index]) {
         previous(signal, info, context);
     }
-    // A signal sent by another process doesn't recur by itself, as a fault does. The raised signal
-    // is blocked until this handler returns, so a core dump shows the interrupted code.
+    // Unlike a fault, a signal sent by another process doesn't recur by itself, so raise it again.
+    // The signal is blocked until this handler returns, so a core dump shows the interrupted code.
     // SAFETY: `raise` is async-signal-safe and has no preconditions.
     unsafe { libc::raise(signal) };
 }
@@ -147,7 +148,7 @@ fn log(format: FatalLogFormat, signal: &str) {
     unsafe { libc::write(libc::STDERR_FILENO, line.bytes.as_ptr().cast(), line.len) };
 }
 
-/// A line on the stack. Bytes beyond its capacity are dropped.
+/// A log line in a stack buffer. Bytes beyond its capacity are dropped.
 struct Line {
     bytes: [u8; 256],
     len: usize,

@@ -1,8 +1,8 @@
 //! The `sqlite3_io_methods` of the main file and of temporary files. This module contains only the
 //! unsafe glue between C and [`OpenFile`].
 //!
-//! The methods are of version 1. They have no shared memory, so SQLite cannot switch to WAL mode,
-//! and no memory-mapped pages.
+//! The methods implement version 1 of the interface, which has neither shared memory nor
+//! memory-mapped pages. Without shared memory, SQLite cannot switch to WAL mode.
 //!
 //! # The I/O method contract
 //!

@@ -129,9 +129,9 @@ impl Layer {
 
     /// Returns all changed pages in ascending order.
     ///
-    /// Pages that the database grew past without writing are returned as `zeros`. Otherwise each
-    /// replica would keep whatever its own file contains there. The lock page, `skipped`, is
-    /// excluded.
+    /// If the database grew past a page without writing it, that page is returned as `zeros`.
+    /// Otherwise each replica would keep whatever its own file contains there. The lock page,
+    /// `skipped`, is excluded.
     pub(crate) fn changes<'a>(
         &'a self,
         images: &'a Images,

@@ -510,7 +510,7 @@ mod tests {
     }
 
     /// The results are stored in replicated databases. A `libm` with different results requires a
-    /// new format version, just as the C library's functions have their own.
+    /// new format version, as the switch from the C library's functions did.
     #[test]
     fn results_are_stable() {
         assert_eq!(probe(), 10_390_706_356_128_680_032);

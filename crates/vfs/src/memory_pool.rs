@@ -1,7 +1,7 @@
-//! The memory that a node's queries and uncommitted sessions share.
+//! The memory pool shared by a node's queries and uncommitted sessions.
 //!
 //! Each connection's [`Meter`](crate::Meter) reserves SQLite's memory here. Temporary files and
-//! changed pages may use a quarter of the pool; the rest of them goes to scratch files.
+//! changed pages may use up to a quarter of the pool, and spill to scratch files beyond that.
 
 use crate::budget::Budget;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl MemoryPool {
         self.bytes_max
     }
 
-    /// Returns the bytes that are reserved now.
+    /// Returns the number of bytes currently reserved.
     #[must_use]
     pub fn bytes_reserved(&self) -> u64 {
         self.all.bytes().memory

@@ -1,8 +1,8 @@
 //! Counts and limits the memory that SQLite allocates for one connection.
 //!
-//! [`Meter::count`] surrounds all work on the connection, and [`Meter::enforce`] surrounds a
-//! client's statement within it. Only there can an allocation be rejected, so the server's own
-//! statements (BEGIN, COMMIT, ROLLBACK) never fail because of a limit.
+//! All work on the connection runs inside [`Meter::count`], and a client's statement also runs
+//! inside [`Meter::enforce`]. Allocations can be rejected only inside `enforce`, so the server's
+//! own statements (BEGIN, COMMIT, ROLLBACK) never fail because of a limit.
 //!
 //! Two limits apply:
 //!
@@ -25,37 +25,39 @@ const CLEANUP_BYTES: i64 = 1 << 20;
 /// Extra bytes that are reserved each time, so that most allocations don't touch the pool.
 const RESERVE_AHEAD_BYTES: i64 = 64 << 10;
 
-/// Growth at which the statement cache should be flushed. It exceeds a full page cache.
+/// Memory growth at which the statement cache should be flushed. The value is larger than a full
+/// page cache, so the page cache alone never triggers a flush.
 const CACHE_GROWTH_BYTES: i64 = 4 << 20;
 
-/// A request is large once it has grown by its limit, or the pool's size, divided by this.
+/// A request counts as large once its memory has grown by `limit / LARGE_DIVISOR`, where `limit` is
+/// the smaller of the request limit and the pool size.
 const LARGE_DIVISOR: u64 = 8;
 
-/// Why an allocation was rejected.
+/// The reason why an allocation was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemoryExceeded {
-    /// The request needs more than its limit of this many bytes.
+    /// The request exceeds its memory limit. Holds the limit in bytes.
     RequestLimit(u64),
-    /// The connection needs more than the whole pool of this many bytes.
+    /// The connection needs more memory than the whole pool has. Holds the pool size in bytes.
     PoolSize(u64),
     /// Other connections have reserved the memory. A retry may succeed.
     PoolBusy,
 }
 
-/// The memory of a connection that isn't reserved from the pool.
+/// The amount of memory that a connection may use without reserving it from the pool.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Allowance {
-    /// This much growth during each request. For the few long-lived readers.
+    /// Bytes of growth allowed during each request. Used for the few long-lived readers.
     PerRequest(i64),
-    /// This much in total. For sessions, of which there are many.
+    /// Total bytes allowed. Used for sessions, because there can be many.
     Total(i64),
 }
 
-/// The memory account of one connection.
+/// Tracks the memory usage of one connection.
 ///
-/// Only the thread that is using the connection accesses it. The fields that each allocation reads
-/// are atomics so that the meter is `Sync` without a lock on that path.
+/// Only the thread that is using the connection accesses the meter. The fields that are read on
+/// every allocation are atomics, so that the meter is `Sync` without a lock on that path.
 #[derive(Debug)]
 pub struct Meter {
     /// Bytes allocated minus bytes freed while the meter was active.
@@ -153,7 +155,8 @@ impl Meter {
         self.update(|limits| limits.request_bytes_max = bytes_max);
     }
 
-    /// Measures growth from the current amount, and returns unneeded memory to the pool.
+    /// Starts measuring a new request's growth from the current usage, and returns unneeded memory
+    /// to the pool.
     pub fn begin_request(&self) {
         let held = self.held();
         self.update(|limits| {
@@ -201,7 +204,8 @@ impl Meter {
         self.held.load(Relaxed)
     }
 
-    /// Whether the request holds so much that freed blocks should go back to the operating system.
+    /// Whether the request holds so much memory that freed blocks should be returned to the
+    /// operating system.
     pub(crate) fn is_large(&self) -> bool {
         self.held() > self.large_above.load(Relaxed)
     }
@@ -211,7 +215,8 @@ impl Meter {
         self.exceeded.load(Relaxed)
     }
 
-    /// Checks that `bytes` more would fit, before a SQL function allocates them outside SQLite.
+    /// Checks that `bytes` more bytes would fit, before an SQL function allocates them outside
+    /// SQLite.
     pub(crate) fn check_available(&self, bytes: usize) -> rusqlite::Result<()> {
         let bytes = i64::try_from(bytes).map_err(|_| out_of_memory())?;
         if !self.charge(bytes) {
@@ -265,19 +270,20 @@ impl Meter {
     }
 
     fn limits(&self) -> MutexGuard<'_, Limits> {
-        // The fields are valid after every assignment.
+        // Poisoning is harmless: the fields are valid after every assignment.
         self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Limits {
-    /// The largest `held` that needs no further reservation and is within the request limit.
+    /// Returns the largest value of `held` that is within the request limit and needs no further
+    /// reservation.
     fn ceiling(&self) -> i64 {
         let reserved = self.reservation.as_ref().map_or(0, |own| own.bytes);
         self.request_ceiling().min(self.unreserved() + reserved)
     }
 
-    /// The `held` above which the request is large.
+    /// Returns the value of `held` above which the request counts as large.
     fn large_above(&self) -> i64 {
         let pool_bytes = self.reservation.as_ref().map(|own| own.pool.bytes_max());
         let limit = self.request_bytes_max.min(pool_bytes.unwrap_or(u64::MAX));
@@ -294,7 +300,7 @@ impl Limits {
         self.reservation.as_ref().map(|own| own.allowance)
     }
 
-    /// The largest `held` that needs no reservation at all.
+    /// Returns the largest value of `held` that needs no reservation at all.
     fn unreserved(&self) -> i64 {
         match self.allowance() {
             None => i64::MAX,
@@ -324,14 +330,16 @@ impl Limits {
     fn settle(&mut self, held: i64) {
         let needed = held.saturating_sub(self.unreserved());
         if let Some(reservation) = &mut self.reservation {
-            // If the pool is full, the next allocation of a statement tries again, or fails.
+            // If the pool is full, a statement's next allocation retries the reservation, and fails
+            // if it still doesn't fit.
             reservation.resize(needed);
         }
     }
 }
 
 impl Reservation {
-    /// Returns false and changes nothing if the pool has too little memory left.
+    /// Resizes the reservation to `bytes`. Returns false and changes nothing if the pool has too
+    /// little memory left.
     fn resize(&mut self, bytes: i64) -> bool {
         let bytes = bytes.max(0);
         let difference = bytes.abs_diff(self.bytes);

@@ -37,7 +37,8 @@ static NEXT_VFS_NUMBER: AtomicU64 = AtomicU64::new(1);
 /// The state that the callbacks of one VFS use.
 struct Shared {
     context: Arc<Context>,
-    /// The role of the main file. Opening the file takes it, so only one main file can be opened.
+    /// The role of the main file. It is taken when the file is opened, so only one main file can be
+    /// opened.
     role: Mutex<Option<Role>>,
     writes: bool,
     /// The host's default VFS, used for the temporary files of readers. SQLite never frees it.
