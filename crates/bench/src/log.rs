@@ -245,6 +245,7 @@ mod tests {
     use sqlrep_disk::RealDisk;
 
     #[test]
+    #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::open(folder.path()).unwrap());

@@ -14,7 +14,7 @@ use crate::slice::{Slice, measure};
 use crate::{BenchError, Report};
 use sqlrep_disk::{Disk, SyncFloor};
 use sqlrep_env::Env;
-use sqlrep_store::{Finish, Options, Position, Progress, Side, Store};
+use sqlrep_store::{Finish, Metadata, Options, Position, Progress, Store};
 use sqlrep_vfs::{Connection, Kind, rusqlite};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -196,7 +196,7 @@ fn finish(store: &Store) -> Result<(), BenchError> {
             index: last.map_or(0, |last| last.index + 1),
         },
         version: store.newest().0,
-        side: Side::default(),
+        side: Metadata::default(),
         anchor: true,
     })?;
     Ok(())
@@ -215,6 +215,7 @@ mod tests {
     use sqlrep_disk::RealDisk;
 
     #[test]
+    #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Arc::new(RealDisk::open(folder.path()).unwrap());

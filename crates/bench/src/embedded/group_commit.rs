@@ -141,6 +141,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
+    #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_compares_group_commit_on_and_off() {
         let Some(report) = short_run(
             Part::Gathering,

@@ -215,6 +215,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
+    #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_rows_with_durability() {
         let Some(report) = short_run(
             Part::Node,

@@ -288,6 +288,7 @@ mod tests {
     use crate::embedded::tests::short_run;
 
     #[test]
+    #[ignore = "benchmark; run by `cargo xtask e2e`"]
     fn short_run_reports_both_readers() {
         let Some(report) = short_run(Part::Readers, Duration::from_millis(100), None) else {
             return;
