@@ -8,7 +8,7 @@ use crate::random::Random;
 use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_backup::{BackupError, Content, FileId, Level, Store, Stored};
+use sqlrep_backup::{BackupError, Content, FileId, Level, Store, StoredFile};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
@@ -193,9 +193,9 @@ fn error(what: impl ToString) -> BackupError {
 }
 
 impl Contents {
-    fn files_of(&self, level: Level) -> Vec<Stored> {
+    fn files_of(&self, level: Level) -> Vec<StoredFile> {
         let files = self.files.iter().filter(|(id, _)| id.level == level);
-        let stored = |(id, object): (&FileId, &Object)| Stored {
+        let stored = |(id, object): (&FileId, &Object)| StoredFile {
             id: *id,
             bytes: object.bytes.len() as u64,
             unix_ms: object.unix_ms,
@@ -219,7 +219,7 @@ impl Store for Contents {
         NAME.to_owned()
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         Ok(self.files_of(level))
     }
 
@@ -289,7 +289,7 @@ impl Store for Connection {
         true
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         self.request(|bucket| bucket.state().contents.files_of(level))
             .await
     }

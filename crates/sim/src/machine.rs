@@ -20,8 +20,7 @@ use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{
-    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Profile,
-    Surroundings,
+    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Platform, Profile,
 };
 use sqlrep_service::{Role, Status};
 use sqlrep_sql::Rules;
@@ -374,7 +373,7 @@ impl Machine {
         let scratch = self.scratch.join(boot.to_string());
         let disk = ScratchDisk::new(disk, &scratch);
         options.scratch_directory = Some(scratch);
-        options.surroundings = Some(Surroundings {
+        options.surroundings = Some(Platform {
             disk: Arc::new(disk) as Arc<dyn Disk>,
             network: Net::Sockets(Arc::new(SimulatedSockets)),
             env: self.env(boot, sampler),

@@ -81,7 +81,7 @@ pub struct ReadLimits {
     /// Maximum size of all returned values, in bytes.
     pub bytes_max: u64,
     /// A memory budget shared with other reads. If `None`, only `bytes_max` applies.
-    pub room: Option<Arc<sqlrep_env::Room>>,
+    pub room: Option<Arc<sqlrep_env::MemoryBudget>>,
 }
 
 impl Default for ReadLimits {

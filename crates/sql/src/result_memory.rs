@@ -3,7 +3,7 @@
 //! The first chunk of each read is not charged to the budget. The number of readers bounds that
 //! memory.
 
-use sqlrep_env::{Room, Share};
+use sqlrep_env::{MemoryBudget, Reservation};
 use std::sync::Arc;
 
 /// Minimum size of a reservation step, and the amount that each read may use without a reservation.
@@ -12,14 +12,14 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Memory reserved for a read's rows. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct ResultReservation {
-    share: Share,
+    share: Reservation,
     left: u64,
 }
 
 impl ResultReservation {
-    pub(crate) fn new(budget: &Arc<Room>) -> Self {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
         Self {
-            share: budget.share(),
+            share: budget.reservation(),
             left: CHUNK_BYTES,
         }
     }
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn reads_share_the_budget_and_release_it_on_drop() {
-        let budget = Room::new(usize::try_from(10 * CHUNK_BYTES).unwrap());
+        let budget = MemoryBudget::new(usize::try_from(10 * CHUNK_BYTES).unwrap());
         let reserve = || ResultReservation::new(&budget);
         let (mut one, mut other) = (reserve(), reserve());
         assert!(one.take(CHUNK_BYTES) && one.take(8 * CHUNK_BYTES));

@@ -207,7 +207,7 @@ impl Apply {
                 for (index, request) in separate.iter().enumerate() {
                     replies.push(writer.run_marked(request, context(index), &mut counters)?);
                     if let Some(what) = writer.take_internal_error() {
-                        self.replica.failed_inside(&what);
+                        self.replica.record_internal_error(&what);
                         self.internal_error = Some(what);
                     }
                 }
@@ -299,7 +299,7 @@ impl Apply {
 
     /// Installs a complete snapshot. A snapshot is always at a reset point.
     pub(crate) fn install(&mut self, sink: Sink) -> Result<(), StatementError> {
-        let metadata = ModeMetadata::decode(sink.mode_side())?;
+        let metadata = ModeMetadata::decode(sink.mode_metadata())?;
         (self.prepared, self.partial) = (None, None);
         self.writer = None;
         self.replica.store().abort();

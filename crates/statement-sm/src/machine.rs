@@ -44,7 +44,7 @@ impl StatementMachine {
     /// Fails on metadata from an incompatible release, on invalid settings and on store errors.
     /// Corrupt pages do not cause an error; the replica is marked as untrusted instead.
     pub fn open(replica: Arc<Replica>, settings: SqlSettings) -> Result<Arc<Self>, StatementError> {
-        let metadata = ModeMetadata::decode(&replica.mode_side())?;
+        let metadata = ModeMetadata::decode(&replica.mode_metadata())?;
         // Open a writer now, so that invalid settings fail at startup rather than at the first
         // entry.
         let opened = Writer::open(replica.store(), replica.env(), &settings);
@@ -134,7 +134,7 @@ impl Mode for StatementMachine {
 
     fn lead(&self, _: EpochId) -> (StatementEpoch, Box<dyn Interrupt>) {
         let settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
-        let metadata = ModeMetadata::decode(&self.replica.mode_side());
+        let metadata = ModeMetadata::decode(&self.replica.mode_metadata());
         let metadata =
             metadata.expect("the metadata was validated on install or written by this release");
         let epoch = StatementEpoch::begin(

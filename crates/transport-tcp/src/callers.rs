@@ -66,7 +66,7 @@ mod tests {
     use sqlrep_core::{ClusterId, Lane};
 
     fn id(name: u64, directory: u64) -> NodeId {
-        NodeId::new(name).unwrap().of_directory(directory)
+        NodeId::new(name).unwrap().for_directory(directory)
     }
 
     fn us(cluster: u64) -> NodeInfo {

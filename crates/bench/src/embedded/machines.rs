@@ -13,8 +13,8 @@ use crate::report::{Rounds, Row, Target};
 use crate::{BenchError, Report};
 use bytes::Bytes;
 use sqlrep_core::{
-    Applied, Committed, EntryEnd, EntryId, Epoch, EpochId, LogIndex, MachineError, NodeId, Sealed,
-    StateMachine, Step, Term,
+    Applied, AppliedState, Committed, EntryId, Epoch, EpochId, LogIndex, MachineError, NodeId,
+    Sealed, StateMachine, Step, Term,
 };
 use sqlrep_disk::{Disk, RealDisk};
 use sqlrep_env::Env;
@@ -109,9 +109,9 @@ impl<M: OpenMachine> MachineDriver<M> {
             let what = format!("entry {} was rejected", self.index);
             return Err(BenchError::Answer(what));
         }
-        let end = EntryEnd {
+        let end = AppliedState {
             id: Some(id),
-            ..EntryEnd::default()
+            ..AppliedState::default()
         };
         Ok(self.machine.finish(end)?)
     }

@@ -23,7 +23,7 @@ use crate::store::READ;
 use crate::{BenchError, plain::SELECT};
 use futures_util::future::try_join_all;
 use rcgen::{CertificateParams, KeyPair};
-use sqlrep_access::{Connector, Credentials, Trust, hashed};
+use sqlrep_access::{Connector, Credentials, Trust, hash_password};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Runtime;
@@ -53,13 +53,13 @@ impl Files {
             made.map_err(|error| BenchError::Runtime(io::Error::other(error)))?;
         let users = format!(
             r#"[{{"username":"ann","password":"{}","perms":["all"]}}, {{"username":"*","perms":["ready","status"]}}]"#,
-            hashed("bench", &*bench.env.entropy)
+            hash_password("bench", &*bench.env.entropy)
         );
         Ok(Self {
             certificate: write(bench, "cert.pem", &certificate.pem())?,
             key: write(bench, "key.pem", &key.serialize_pem())?,
             users: write(bench, "users.json", &users)?,
-            credentials: Credentials::of_pair("ann:bench")
+            credentials: Credentials::from_pair("ann:bench")
                 .expect("the credentials contain a colon"),
         })
     }

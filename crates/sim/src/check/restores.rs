@@ -172,7 +172,7 @@ impl Restores {
         let plan = self.runtime.block_on(async {
             let plan = Plan::find(&store, goal).await?;
             let restored = restore(store, plan.clone(), self.directory.join(FILE)).await?;
-            restored.place(true)?;
+            restored.persist(true)?;
             Ok::<_, BackupError>(plan)
         })?;
         let bytes = read_file(&self.directory).expect("failed to read the restored file");

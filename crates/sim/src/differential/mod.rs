@@ -12,10 +12,10 @@ use crate::random::Random;
 use generate::Generator;
 use plain::{Plain, StatementResult};
 use sqlrep_core::NodeId;
-use sqlrep_core::memory::{RuntimeTimer, Switchboard};
+use sqlrep_core::memory::{MemoryNetwork, RuntimeTimer};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_node::{CheckpointPolicy, Mode, Net, Node, NodeOptions, Surroundings};
+use sqlrep_node::{CheckpointPolicy, Mode, Net, Node, NodeOptions, Platform};
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Statement};
 use std::sync::Arc;
@@ -230,7 +230,7 @@ impl Cluster {
         let mut options = NodeOptions::new("node");
         options.mode = Some(self.mode);
         options.node_id = Some(id);
-        options.raft_address = Switchboard::peer(id).raft;
+        options.raft_address = MemoryNetwork::peer(id).raft;
         options.log_segment_bytes = 1 << 20;
         options.checkpoint = CheckpointPolicy {
             entries_max: *random.pick(&[3, 20, 1_000]),
@@ -245,9 +245,9 @@ impl Cluster {
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();
-        options.surroundings = Some(Surroundings {
+        options.surroundings = Some(Platform {
             disk: Arc::new(self.disk.clone()) as Arc<dyn Disk>,
-            network: Net::Links(Arc::new(Switchboard::default().plug(id))),
+            network: Net::Links(Arc::new(MemoryNetwork::default().plug(id))),
             env: Env::simulated(random.any(), RuntimeTimer::begin(), |_| {
                 Duration::from_micros(50)
             }),

@@ -1,10 +1,10 @@
 //! A minimal state machine for tests, which sums numbers.
 
 use bytes::Bytes;
-use sqlrep_core::memory::{Ends, Whole};
+use sqlrep_core::memory::{Ends, MemorySnapshot};
 use sqlrep_core::{
-    Applied, CheckpointStep, Committed, EntryEnd, EntryId, Epoch, EpochId, Interrupt, MachineError,
-    NothingRuns, Retry, Sealed, StateMachine, Step, Which,
+    Applied, AppliedState, CheckpointStep, Committed, EntryId, Epoch, EpochId, Interrupt,
+    MachineError, NoInterrupt, Retry, Sealed, SnapshotKind, StateMachine, Step,
 };
 use std::io;
 
@@ -54,8 +54,8 @@ impl StateMachine for Sum {
     type Request = u64;
     type Reply = u64;
     type Epoch = SumEpoch;
-    type Source = Whole;
-    type Sink = Whole;
+    type Source = MemorySnapshot;
+    type Sink = MemorySnapshot;
 
     fn encode_request(&self, request: &u64) -> Bytes {
         bytes(*request)
@@ -74,7 +74,7 @@ impl StateMachine for Sum {
     }
 
     fn lead(&self, _id: EpochId) -> (SumEpoch, Box<dyn Interrupt>) {
-        (SumEpoch(Vec::new()), Box::new(NothingRuns))
+        (SumEpoch(Vec::new()), Box::new(NoInterrupt))
     }
 
     fn prepare(&self, command: Committed<'_>) -> Result<Applied<u64>, MachineError> {
@@ -87,16 +87,16 @@ impl StateMachine for Sum {
         Ok(Applied::Replies(replies))
     }
 
-    fn finish(&self, end: EntryEnd) -> Result<(), MachineError> {
+    fn finish(&self, end: AppliedState) -> Result<(), MachineError> {
         self.0.finish(end);
         Ok(())
     }
 
-    fn applied(&self) -> EntryEnd {
+    fn applied(&self) -> AppliedState {
         self.0.applied()
     }
 
-    fn durable(&self) -> EntryEnd {
+    fn durable(&self) -> AppliedState {
         self.0.durable()
     }
 
@@ -104,29 +104,29 @@ impl StateMachine for Sum {
         Ok(CheckpointStep::Done(self.0.checkpoint(log)))
     }
 
-    fn snapshot(&self, which: Which) -> Result<Option<Whole>, MachineError> {
-        let whole = |(numbers, end): (Vec<u64>, EntryEnd)| {
+    fn snapshot(&self, which: SnapshotKind) -> Result<Option<MemorySnapshot>, MachineError> {
+        let whole = |(numbers, end): (Vec<u64>, AppliedState)| {
             let numbers = numbers.iter();
             let bytes = numbers.flat_map(|number| number.to_le_bytes()).collect();
-            Whole {
+            MemorySnapshot {
                 end,
                 bytes,
-                ..Whole::default()
+                ..MemorySnapshot::default()
             }
         };
         Ok(self.0.at(which).map(whole))
     }
 
-    fn receive(&self, end: EntryEnd) -> Result<Whole, MachineError> {
+    fn receive(&self, end: AppliedState) -> Result<MemorySnapshot, MachineError> {
         let bytes = Vec::new();
-        Ok(Whole {
+        Ok(MemorySnapshot {
             end,
             bytes,
-            ..Whole::default()
+            ..MemorySnapshot::default()
         })
     }
 
-    fn install(&self, sink: Whole) -> Result<(), MachineError> {
+    fn install(&self, sink: MemorySnapshot) -> Result<(), MachineError> {
         let numbers = sink.bytes.chunks(8).map(number);
         self.0.install(numbers.collect::<Result<_, _>>()?, sink.end);
         Ok(())
