@@ -15,11 +15,11 @@ pub(crate) const FORMAT: u8 = 1;
 /// Allocation limit for decoding an input of at most this size.
 pub(crate) const DECODED_BYTES_MAX: usize = 64 << 20;
 
-/// Allocation limit for decoding a longer input. Equals the largest frame of any
-/// [`Lane`](crate::Lane).
+/// Allocation limit for decoding an input larger than [`DECODED_BYTES_MAX`]. It equals the largest
+/// frame size of any [`Lane`](crate::Lane).
 pub(crate) const DECODED_BYTES_LONG: usize = 320 << 20;
 
-/// An error in decoding bytes from a peer or from the log.
+/// An error that occurs while decoding bytes from a peer or from the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error("missing format byte")]

@@ -38,7 +38,9 @@ pub enum MemberError {
     /// The cluster-wide settings of this node differ from those of another member. The request had
     /// no effect. The settings are opaque to this crate, so the caller has to report the
     /// difference.
-    #[error("the cluster settings differ from those of {with}: start this node with the same ones")]
+    #[error(
+        "the cluster settings differ from those of {with}: start this node with matching settings"
+    )]
     Disagrees {
         /// A description of the member that has the other settings, including its address.
         with: String,

@@ -135,7 +135,7 @@ macro_rules! random_id_types {
 
 random_id_types! {
     /// The id of a data directory, generated randomly when the directory is created. A node that
-    /// returns with a different directory id has lost or copied its disk and must not vote under
+    /// restarts with a different directory id has lost or copied its disk and must not vote under
     /// its old node id.
     DirectoryId
     /// The id of a cluster, generated randomly at bootstrap. Zero means that there is no cluster

@@ -7,8 +7,8 @@
 //!     └ only after a seal, so that it includes no other client's requests
 //! ```
 //!
-//! This interface is for modes in which the leader executes requests. The implementation does not
-//! handle admission, timeouts, or the release of replies: this crate does.
+//! This interface is for modes in which the leader executes requests. This crate handles admission,
+//! timeouts and the release of replies, so implementations do not have to.
 
 use crate::{Interrupt, Step, WriteError};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub struct StepOutcome<R> {
     /// The reply for the client.
     pub reply: R,
-    /// Whether the transaction is still open. If it is not, none of its changes will ever be
+    /// Whether the transaction is still open. If it has ended, none of its changes will ever be
     /// applied.
     pub open: bool,
 }

@@ -1,4 +1,4 @@
-//! The table of idempotency keys as a state machine stores it: opaque, shared, and encoded on
+//! The idempotency key table that a state machine stores. It is opaque, shared, and encoded on
 //! demand.
 
 use bytes::{Bytes, BytesMut};

@@ -13,7 +13,7 @@
 //!    └─► LogStore::append ─► quorum ─► StateMachine::prepare + finish ─► replies
 //! ```
 //!
-//! # The path of a linearizable read
+//! # The linearizable read path
 //!
 //! ```text
 //!  Member::permit(Linearizable)

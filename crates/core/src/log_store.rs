@@ -10,7 +10,8 @@ use std::sync::Arc;
 /// Maximum number of bytes that a log writes per entry in addition to the payload.
 pub(crate) const ENTRY_FRAME_BYTES: u64 = 64;
 
-/// A completion callback. It is called exactly once, from any thread, and only forwards the result.
+/// A completion callback. It is called exactly once, from any thread, and must do nothing but
+/// forward the result.
 pub type Done<T> = Box<dyn FnOnce(Result<T, StorageError>) + Send>;
 
 /// A log storage error. One failure is reported to many callers, so the source is shared.
@@ -77,8 +78,9 @@ pub struct LogState {
 ///    durable position before it returns (safety rule 8: flushed position).
 /// 4. The log has no gaps: `append` panics unless the new entries directly follow the last entry.
 /// 5. After a [`StorageError::Failed`], every later call fails with that error.
-/// 6. `purge` is a hint. It never deletes data above the floor (safety rules 15 (snapshot position)
-///    and 17 (log retention)), and it may keep whole files that it could have deleted.
+/// 6. `purge` is a hint. It never deletes entries after the index set by `set_floor` (safety rules
+///    15 (snapshot position) and 17 (log retention)), and it may keep whole files that it could
+///    have deleted.
 /// 7. `read` calls `done` before it returns if the entries are in memory. Older entries are read on
 ///    a worker. For a non-empty range it returns at least one entry, and at most about `bytes_max`
 ///    bytes.
@@ -106,8 +108,8 @@ pub trait LogStore: Send + Sync {
     /// Records the commit position. It is written lazily and never triggers a sync.
     fn save_committed(&self, committed: Option<EntryId>);
 
-    /// Sets the highest index that may be purged. `None` prevents all purging. The caller raises
-    /// the floor before the purge that follows a snapshot installation.
+    /// Sets the purge floor: the highest index that may be purged. `None` prevents all purging. The
+    /// caller raises the floor before the purge that follows a snapshot installation.
     fn set_floor(&self, floor: Option<LogIndex>);
 
     /// Returns the last entry that would survive a power loss. Checkpoints must not go beyond it.

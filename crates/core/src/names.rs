@@ -5,10 +5,10 @@
 //! node's client address, like the user name in a URL: `node1@10.0.0.1:4001`. Releases that do not
 //! support names preserve and forward the prefix.
 //!
-//! A process registers a name when it starts a node with that name or decodes a peer that has it.
-//! From then on the [`NodeId`] is displayed by name in responses, errors and logs. The registry is
-//! global to the process, even if the process runs several nodes, because a name always hashes to
-//! the same id.
+//! A process registers a name when it starts a node with that name or decodes a peer record that
+//! contains the name. From then on the [`NodeId`] is displayed by name in responses, errors and
+//! logs. The registry is global to the process, even if the process runs several nodes, because a
+//! name always hashes to the same id.
 //!
 //! A name is always registered under the id that [`NodeId::from_name`] returns for it. The registry
 //! holds at most 4,096 names, and further nodes are displayed by number.
@@ -93,7 +93,7 @@ fn escape(name: &str) -> String {
 }
 
 impl Peer {
-    /// Returns this peer with the name of `node`, if it has one, prefixed to the client address.
+    /// Prefixes the client address with the name of `node`, if that node has a name.
     #[must_use]
     pub fn with_node_name(mut self, node: NodeId) -> Self {
         if let Some(name) = node.text() {

@@ -1,4 +1,4 @@
-//! Errors of writes and reads, and the consistency options of reads.
+//! Write errors, read errors, and read consistency options.
 
 use crate::{ClusterId, EntryId, LogIndex, NodeId, Retry};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub enum WriteError {
         /// Time spent waiting.
         waited: Duration,
     },
-    /// Not proposed: larger than the request limit.
+    /// Not proposed: the request exceeds the size limit.
     #[error("the request has {bytes} bytes, the limit is {limit_bytes}")]
     TooLarge {
         /// The size of the request in bytes.
@@ -84,8 +84,9 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// Whether the request is known not to have been executed. [`retry`](Self::retry) can't answer
-    /// this: [`ReplyNotKept`](Self::ReplyNotKept) is useless to retry because it was executed.
+    /// Returns whether the request is known not to have been executed. This cannot be derived from
+    /// [`retry`](Self::retry): a request that failed with [`ReplyNotKept`](Self::ReplyNotKept) is
+    /// also useless to retry, but it was executed.
     #[must_use]
     pub const fn is_rejection(&self) -> bool {
         !matches!(self, Self::ReplyNotKept { .. }) && !matches!(self.retry(), Retry::Ambiguous)
@@ -123,7 +124,7 @@ pub enum ReadLevel {
     Linearizable,
     /// Linearizable, through the log: commits a barrier entry first.
     Strong,
-    /// `None` on a read replica, else `Weak`.
+    /// Uses level `None` on a read replica and `Weak` on any other node.
     Auto,
 }
 
@@ -146,7 +147,8 @@ pub struct ReadBound {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The read needs a leader, but no leader is known, or a weak read was sent to another node.
+    /// The read needs a leader, but no leader is known, or a weak read was sent to a node other
+    /// than the leader.
     #[error("leader not found")]
     NotLeader {
         /// The current leader, if known.

@@ -8,8 +8,8 @@
 use crate::MemberError;
 use std::time::Duration;
 
-/// The shortest follower lease of any profile (that of [`Settings::fast`]). During its lease a
-/// follower votes for no other node.
+/// The shortest follower lease of any profile (that of [`Settings::fast`]). During the lease, a
+/// follower does not vote for any node other than its leader.
 const LEASE_MIN_MS: u64 = 300;
 
 /// The timeouts and limits of one member.
@@ -22,8 +22,8 @@ pub struct Settings {
     /// election when it has had no contact with the leader for the length of the leader's lease
     /// plus this timeout.
     pub election_timeout_min_ms: u64,
-    /// Upper bound of the randomized election timeout, in milliseconds. It is also the time for
-    /// which a follower votes for no other node after contact with its leader. Members may use
+    /// Upper bound of the randomized election timeout, in milliseconds. It is also how long a
+    /// follower refuses to vote for another node after contact with its leader. Members may use
     /// different values and do not exchange them, so a value below 300, the smallest of any
     /// profile, must be the same on all members.
     pub election_timeout_max_ms: u64,
@@ -55,7 +55,8 @@ pub struct Settings {
     pub checkpoint_every_ms: u64,
     /// Number of checkpointed entries to keep in the log for followers that have fallen behind.
     pub log_retention_entries: u64,
-    /// Size in bytes of the checkpointed entries to keep. The smaller of the two limits applies.
+    /// Size in bytes of the checkpointed entries to keep. The stricter of this limit and
+    /// `log_retention_entries` applies.
     pub log_retention_bytes: u64,
     /// Maximum number of log bytes to keep for a lagging follower, even one that is receiving a
     /// snapshot or catching up. A follower that needs older entries receives a snapshot instead
@@ -65,12 +66,12 @@ pub struct Settings {
     pub replication_window: usize,
     /// Maximum size in bytes of the entries in one append request. A larger entry is sent alone.
     pub replication_bytes_max: usize,
-    /// Time in milliseconds without an acknowledgement after which a snapshot transfer is aborted
-    /// (safety rule 18: snapshot timeouts).
+    /// Time in milliseconds after which a snapshot transfer is aborted if no acknowledgement
+    /// arrives (safety rule 18: snapshot timeouts).
     pub snapshot_stall_ms: u64,
-    /// Time in milliseconds since its last progress during which an interrupted snapshot transfer
-    /// can resume. Until then the sender keeps the snapshot pinned and the receiver keeps the
-    /// partial data (safety rule 11: pins and spilling).
+    /// How long an interrupted snapshot transfer can be resumed, in milliseconds since it last made
+    /// progress. Until then the sender keeps the snapshot pinned and the receiver keeps the partial
+    /// data (safety rule 11: pins and spilling).
     pub snapshot_resume_ms: u64,
     /// Time in milliseconds after which the leader removes an unresponsive voter. 0 disables
     /// removal.
@@ -78,11 +79,12 @@ pub struct Settings {
     /// Time in milliseconds after which the leader removes an unresponsive learner. 0 disables
     /// removal.
     pub reap_learner_ms: u64,
-    /// Time in milliseconds that an empty node waits before it forms a cluster by itself, in case a
-    /// cluster that it belonged to before losing its data contacts it. 0 disables the wait.
+    /// Time in milliseconds that an empty node waits before it forms a cluster by itself. If the
+    /// node is a member that has lost its data, this gives its former cluster time to contact it. 0
+    /// disables the wait.
     pub rejoin_wait_ms: u64,
-    /// Whether this node's id was generated randomly. If so, a call for any id that arrives during
-    /// `rejoin_wait_ms` may be meant for this node.
+    /// Whether this node's id was generated randomly. If so, any connection that arrives during
+    /// `rejoin_wait_ms` may be meant for this node, whichever node id it is addressed to.
     pub node_id_is_random: bool,
     /// Time in milliseconds allowed for proposed entries to commit before a leadership transfer,
     /// and for pending writes to finish at shutdown (safety rule 20: leadership transfer).
@@ -139,9 +141,9 @@ impl Settings {
         }
     }
 
-    /// Returns the profile for high-latency networks or slow disks. A heartbeat response may take
-    /// 187 ms instead of 75, and a vote, which is synced twice, 750 ms instead of 225. Failover
-    /// takes 3 to 4 s.
+    /// Returns the profile for high-latency networks or slow disks. It allows 187 ms for a
+    /// heartbeat response (default: 75 ms) and 750 ms for a vote, which is synced twice (default:
+    /// 225 ms). Failover takes 3 to 4 s.
     #[must_use]
     pub fn wide() -> Self {
         Self {

@@ -17,8 +17,9 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Identifies a writer epoch within one leadership of one process. Speculative results never
-/// outlive their epoch (safety rules 22 (page set order), 23 (pipeline holes) and 24 (epochs)).
+/// Identifies a writer epoch: a period during which one process runs requests as the leader without
+/// discarding its speculative results. Speculative results never outlive their epoch (safety rules
+/// 22 (page set order), 23 (pipeline holes) and 24 (epochs)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochId {
     /// Raft term.
@@ -75,7 +76,7 @@ pub enum EpochEnd {
 pub struct Sealed {
     /// The bytes to write to the log.
     pub body: Bytes,
-    /// Number of remaining parts of the same split set (safety rule 26: split page sets).
+    /// Number of parts of the split batch that follow this one (safety rule 26: split page sets).
     pub parts_left: u32,
 }
 
@@ -88,7 +89,7 @@ impl Sealed {
     }
 }
 
-/// The leader's request processing during one leadership. The writer worker owns it.
+/// Processes requests on the leader during one writer epoch. It is owned by the writer worker.
 ///
 /// Contract:
 /// 1. No method proposes an entry, waits for Raft or responds to a client.
@@ -118,8 +119,8 @@ pub trait Epoch: Send {
     /// reply to request `i` is stored. Override this method if a batch is cheaper than individual
     /// calls.
     ///
-    /// Once a request is rejected with [`WriteError::Overloaded`], all later requests must be too:
-    /// otherwise they would overtake its retry.
+    /// Once a request is rejected with [`WriteError::Overloaded`], all later requests must be
+    /// rejected too, or they would overtake the retry of that request.
     fn run_all(&mut self, requests: Vec<Self::Request>, keyed: &[bool]) -> Vec<Step<Self::Reply>> {
         let mut overloaded = false;
         let step = |(request, keyed): (_, &bool)| {
@@ -154,8 +155,8 @@ pub trait Epoch: Send {
     }
 
     /// Returns why the epoch has ended, or `None` if it is still active. It is called after `run`,
-    /// `seal` and `next_part`. Once the epoch has ended, requests processed since the last
-    /// completely returned set never take effect.
+    /// `seal` and `next_part`. Once the epoch has ended, requests take effect only if all parts of
+    /// their command had already been returned.
     fn ended(&mut self) -> Option<EpochEnd> {
         None
     }
@@ -182,7 +183,7 @@ impl Interrupt for NoInterrupt {
 pub struct Committed<'a> {
     /// Term and index.
     pub id: EntryId,
-    /// Made by [`Epoch::seal`] on some node.
+    /// The command, as produced by [`Epoch::seal`] on the leader that proposed it.
     pub body: &'a Bytes,
     /// For each request, whether to skip it because its idempotency key was already used. An empty
     /// slice skips nothing (statement mode).
@@ -304,7 +305,7 @@ pub trait StateMachine: Send + Sync + 'static {
     type Request: Send + 'static;
     /// The reply to a request.
     type Reply: Send + 'static;
-    /// The leader's request processing.
+    /// The type that processes requests on the leader.
     type Epoch: Epoch<Request = Self::Request, Reply = Self::Reply> + 'static;
     /// A snapshot to send.
     type Source: SnapshotSource;
@@ -355,8 +356,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Starts an epoch on the applied state. The previous epoch has already been dropped.
     fn lead(&self, epoch: EpochId) -> (Self::Epoch, Box<dyn Interrupt>);
 
-    /// Returns whether this state machine can adopt the settings of a cluster that it is joining,
-    /// when they differ from its own.
+    /// Returns whether this state machine can adopt `settings` when it joins a cluster whose
+    /// settings differ from its own.
     fn takes(&self, settings: &[u8]) -> bool {
         let _ = settings;
         false
@@ -402,7 +403,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// Errors are local to this node, and a full disk is [`Retry::Safe`]. The next call restarts
-    /// the checkpoint, or resumes it if it cannot be restarted.
+    /// the checkpoint, or resumes the checkpoint if a restart is not possible.
     fn checkpoint_step(
         &self,
         log_durable: EntryId,
@@ -464,8 +465,8 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
-    /// Returns the unexpected internal error, if any, that made the last `prepare` reject part of
-    /// its command. Other nodes may not have hit the same error, so this node returns no results
+    /// If an unexpected internal error made the last `prepare` reject part of its command, returns
+    /// that error. Other nodes may not have hit the same error, so this node returns no results
     /// until its state has been compared with theirs.
     fn unforeseen(&self) -> Option<String> {
         None
@@ -525,9 +526,9 @@ pub trait SnapshotSource: Send + Sync + 'static {
     /// As for [`next`](Self::next).
     fn seek(&mut self, chunks: u64) -> Result<(), MachineError>;
 
-    /// Accepts an offer from the receiver ([`SnapshotSink::offer`]), so that chunks can omit data
-    /// that the receiver already has. An empty offer means that the receiver has nothing more.
-    /// Without an offer, everything is sent.
+    /// Accepts an offer ([`SnapshotSink::offer`]), which describes data that the receiver already
+    /// has, so that chunks can omit that data. An empty offer means that the receiver has nothing
+    /// more. Without an offer, everything is sent.
     ///
     /// # Errors
     ///

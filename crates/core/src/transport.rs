@@ -6,14 +6,15 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use std::io;
 
-/// A class of traffic. Each lane has its own connection, to avoid head-of-line blocking.
+/// A traffic class. Each lane has its own connection (a [`Link`]), to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Log entries, with a window of requests in flight.
     Append,
-    /// Votes, heartbeats, leader transfer: small, one at a time.
+    /// Votes, heartbeats and leadership transfers. These requests are small and are sent one at a
+    /// time.
     Control,
-    /// One snapshot.
+    /// The transfer of one snapshot.
     Snapshot,
     /// Forwarded client requests, read indexes, bootstrap and join.
     Client,
@@ -36,7 +37,7 @@ impl Lane {
     }
 }
 
-/// An error in opening or using a link.
+/// An error that occurs while opening or using a link.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
@@ -97,7 +98,7 @@ impl TransportError {
 /// An attempt by a cluster member to reach another member at this node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberCall {
-    /// The member that called.
+    /// The member that tried to connect.
     pub caller: NodeId,
     /// The caller's cluster.
     pub cluster: ClusterId,
@@ -141,8 +142,9 @@ pub trait Transport: Send + Sync {
     /// Waits for an incoming link. Returns `None` once the transport is closed.
     async fn accept(&self) -> Option<(NodeId, Lane, Link)>;
 
-    /// The calls, accepted or rejected, that arrived while this node had no cluster. They show that
-    /// the node may have lost its data. A transport without a handshake reports none.
+    /// Returns the connection attempts, accepted or rejected, that cluster members made while this
+    /// node had no cluster. They show that the node may have lost its data. A transport without a
+    /// handshake reports none.
     fn member_calls(&self) -> Vec<MemberCall> {
         Vec::new()
     }

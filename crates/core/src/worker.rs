@@ -1,4 +1,5 @@
-//! Helpers that let async code await jobs on a blocking worker and callbacks from a log.
+//! Helpers that let async code wait for a job on a blocking worker, or for a log's completion
+//! callback.
 
 use crate::{Done, StorageError};
 use sqlrep_env::{Actor, Executor};

@@ -128,8 +128,8 @@ impl AddressBook {
         self.schedule_reported_addresses(members, probes);
     }
 
-    /// Schedules probes for the addresses that responding nodes have for other members, unless they
-    /// were just probed.
+    /// Schedules probes of the member addresses that the responding nodes reported, except for
+    /// addresses that were just probed.
     fn schedule_reported_addresses(
         &self,
         members: &BTreeMap<NodeId, Peer>,

@@ -27,7 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct ProbeResult {
     pub address: String,
     pub info: Result<NodeInfo, ProbeFailure>,
-    /// The node's election state, if this node introduced itself as a member.
+    /// The probed node's election state. It is available only if the probe announced this node as a
+    /// member.
     pub election_state: Option<ElectionState>,
 }
 
@@ -52,7 +53,8 @@ pub(crate) enum Decision {
     Join(String),
     /// Fail, because waiting would not help. The message says how to fix the problem.
     Refused(String),
-    /// Fail, because the node at this address has different cluster settings, given here.
+    /// Fail, because another node has different cluster settings. The fields are that node's
+    /// address and settings.
     Disagrees(String, Bytes),
 }
 
@@ -95,8 +97,8 @@ fn check_duplicate_id(own: &NodeInfo, found: &[Found<'_>]) -> Step {
         .find(|(_, other)| other.node.name() == own.node.name())
     {
         return reject(format!(
-            "the node at {address} also has node id {}, with data directory {}; this is data \
-             directory {}: give each node a unique id",
+            "the node at {address} also has node id {}, with data directory {}, while this node \
+             uses data directory {}: give each node a unique id",
             other.node, other.directory, own.directory
         ));
     }
@@ -172,8 +174,8 @@ fn check_rejection(probes: &[ProbeResult]) -> Step {
     }
 }
 
-/// Detects that this data directory belongs to a different cluster than its addresses do, and
-/// returns the error message.
+/// Returns an error message if the probed nodes belong to a different cluster than this data
+/// directory.
 ///
 /// An address in this node's own membership may have been reused by another cluster, so such
 /// addresses count only if a majority of them is affected. Any other address counts on its own.
@@ -310,7 +312,7 @@ fn decide_bootstrap(
     Err(Decision::Form(members))
 }
 
-/// Checks that two nodes that are to bootstrap a cluster together have the same configuration.
+/// Checks that two founding members have the same configuration.
 fn check_same_config(
     own: &BootstrapConfig,
     expect: u32,

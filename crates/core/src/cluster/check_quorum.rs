@@ -1,6 +1,6 @@
 //! Pauses the heartbeats of a leader that has lost its quorum. A follower that still receives
-//! heartbeats votes for no other node, which could leave the remaining members one vote short
-//! indefinitely.
+//! heartbeats refuses to vote for another node, which could leave the remaining members one vote
+//! short indefinitely.
 //!
 //! ```text
 //!   no quorum for `PATIENCE` election timeouts ─► no heartbeats for `SILENT` election timeouts

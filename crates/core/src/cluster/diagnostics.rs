@@ -41,7 +41,7 @@ impl SearchReport<'_> {
             None => return format!("node {node}, which is not a member"),
             Some(known) if known.directory != info.directory => {
                 return format!(
-                    "node {node} with data directory {}, but the member has {}",
+                    "node {node} with data directory {}, but the member has data directory {}",
                     info.directory, known.directory
                 );
             }
@@ -104,7 +104,7 @@ impl SearchReport<'_> {
         if here * 2 > all {
             return format!(
                 "{here} of {all} voters are responding, which is enough: if they still elect no \
-                 leader, their network or disks are too slow for their profile"
+                 leader, their network or disks are too slow for their timing profile"
             );
         }
         let missing: Vec<String> = voters

@@ -9,7 +9,7 @@
 //! up when space becomes available.
 //!
 //! Invariant 1: leadership is transferred only to a voter that has just reported free space, so
-//! that it does not circulate among nodes that are all full.
+//! that it does not circulate among nodes whose disks are all full.
 //!
 //! Invariant 2: while no voter has space, the leader queries the others at most once per
 //! [`QUERY_INTERVAL`], and rejects writes immediately.
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between queries for the other voters' free space.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Timeout for a query. A voter that does not respond in time is assumed to be full.
+/// Timeout for a query. A voter that does not respond in time is assumed to have a full disk.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: StateMachine> Membership<M> {
@@ -113,8 +113,8 @@ impl<M: StateMachine> Membership<M> {
         self.raft.successor(|node| with_space.contains(&node))
     }
 
-    /// Returns whether this node is in service and has log space, so that a full leader can
-    /// transfer leadership to it.
+    /// Returns whether this node is in service and has log space, so that a leader whose disk is
+    /// full can transfer leadership to it.
     pub(crate) fn has_space(&self) -> bool {
         !self.state.log.is_full() && self.state.serves()
     }

@@ -20,7 +20,8 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct UnresponsiveVoters(BTreeMap<NodeId, (Instant, bool)>);
 
-/// A longer interval between two checks means that this process was paused.
+/// Maximum normal interval between two checks. A longer interval means that this process was
+/// paused.
 const INTERVAL_MAX: Duration = Duration::from_millis(1500);
 
 /// How long each member has been silent. Time counts only while this leader was running and a
@@ -33,8 +34,9 @@ struct UnresponsiveTimes {
 }
 
 impl UnresponsiveTimes {
-    /// `members` has the age of each member's last acknowledgement, if there was one. `quorum_age`
-    /// is the age of the majority's, or `None` if no majority is responding.
+    /// Updates the times after a check. `members` gives the time since each member's last
+    /// acknowledgement, if any. `quorum_age` is the time since a majority last acknowledged this
+    /// leader, or `None` if no majority is responding.
     fn update(
         &mut self,
         members: impl Iterator<Item = (NodeId, Option<Duration>)>,
@@ -136,7 +138,8 @@ impl<M: StateMachine> Membership<M> {
 }
 
 impl<M: StateMachine> Membership<M> {
-    /// The age of the majority's last acknowledgement, if this node leads and it is recent.
+    /// Returns the time since a majority last acknowledged this leader. Returns `None` if this node
+    /// is not the leader, or if that time has reached the maximum election timeout.
     pub(super) fn recent_quorum_age(&self) -> Option<Duration> {
         let age = self.raft.quorum_age();
         age.filter(|age| *age < self.raft.election_timeout_max())
@@ -157,8 +160,9 @@ impl<M: StateMachine> Membership<M> {
         let Some(node) = members.peers.keys().find(is_dead) else {
             return;
         };
-        // A pause shorter than a check interval goes unnoticed, and may exceed a short timeout. So
-        // the member gets one more chance to respond, while the majority does.
+        // A pause of this process goes unnoticed if it is shorter than the check interval, but it
+        // may still exceed a short removal timeout. Give the member one more chance to respond, and
+        // remove it only if a majority is still responding afterwards.
         let since = Instant::now();
         tokio::time::sleep(self.raft.election_timeout_max()).await;
         let acknowledged = self.raft.follower(*node).acknowledged;
@@ -188,7 +192,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Makes one check per second, while the majority responds.
+    /// Runs one check per second, with a responsive majority.
     async fn run(
         times: &mut UnresponsiveTimes,
         seconds: u32,

@@ -114,7 +114,7 @@ impl BootstrapPlan {
         let (own, peer) = &self.own;
         if *own != node || peer.directory != *directory {
             return wrong(format!(
-                "the bootstrap plan is for node {own}, but this is node {node}"
+                "the bootstrap plan is for node {own}, but this node's id is {node}"
             ));
         }
         let mut named = BTreeSet::new();
@@ -155,8 +155,8 @@ impl BootstrapPlan {
         self.join.len() + usize::from(!self.join.contains(&self.own.1.raft))
     }
 
-    /// Checks that a node that may bootstrap a cluster has a cluster id to propose, with the plan's
-    /// settings.
+    /// If this node may bootstrap a cluster, checks that it has a genesis entry to propose and that
+    /// the entry has the plan's settings.
     fn check_genesis(&self, genesis: Option<&Genesis>) -> Result<(), MemberError> {
         let forms = self.join.is_empty() || self.expect.is_some();
         let fits = genesis.is_some_and(|genesis| genesis.settings == self.settings);
@@ -318,7 +318,7 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
     }
 
     /// Handles a rejected promotion: a read replica that asked to become a voter continues as a
-    /// read replica. Returns whether that was the case.
+    /// read replica. Returns `false` if this node is not such a read replica.
     fn give_up_promotion(&mut self, why: &str) -> bool {
         let (members, (node, own)) = (self.membership.raft.members(), &self.plan.own);
         let known = members.peers.get(node);

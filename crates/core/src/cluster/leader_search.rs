@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Intervals between rounds of probes, during and after `INITIAL_PERIOD`. Both are shorter than the
-/// wait of a member that restarts without its data (`rejoin`).
+/// time for which a member that has lost its data waits to be contacted (`rejoin`).
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 
 /// Minimum interval between rounds, so that nodes that exchange new addresses do not cause a busy
@@ -109,8 +109,8 @@ impl<M: StateMachine> Membership<M> {
         has_new_address
     }
 
-    /// Returns whether this node is a member without contact to a leader, or a leader without
-    /// contact to a majority.
+    /// Returns whether this node is a member that has no contact with a leader, or a leader that
+    /// has no contact with a majority.
     fn is_leaderless(&self) -> bool {
         let ended = self.raft.view().role == Role::Stopped;
         !ended && !self.raft.members().peers.is_empty() && self.raft.recent_leader().is_none()
@@ -169,7 +169,8 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Updates and returns whether the probe results show that this node was removed.
+    /// Determines from the probe results whether this node was removed. Records and returns the
+    /// result.
     fn check_removal(&self, probes: &[ProbeResult]) -> bool {
         let metadata: Arc<Metadata> = self.state.metadata.borrow().clone();
         let node = self.state.node;
@@ -221,8 +222,8 @@ impl<M: StateMachine> Membership<M> {
     }
 }
 
-/// Returns whether `info` comes from a member of the same cluster that has a leader and an equally
-/// new or newer membership without `node`.
+/// Returns whether `info` shows that `node` was removed. Its sender must be in the same cluster and
+/// have a leader, and the sender's membership must omit `node` and be at least as new as ours.
 fn indicates_removal(info: &NodeInfo, node: NodeId, metadata: &Metadata) -> bool {
     let newer = |theirs: Option<EntryId>| theirs >= metadata.members_at;
     info.cluster == metadata.cluster

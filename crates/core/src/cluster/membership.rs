@@ -48,7 +48,7 @@ enum Admission {
     Moved,
     /// The node has moved to the registered address of this other member.
     Replaces(NodeId),
-    /// The node has lost its data, and was previously this member.
+    /// The node has lost its data. The field is its previous member id.
     Rejoins(NodeId),
     Known,
 }
@@ -219,8 +219,8 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Removes the member that a node was before it lost its data, unless that member is still
-    /// running.
+    /// Removes the previous member id of a node that has lost its data, unless a node is still
+    /// running under that id.
     async fn remove_previous_member(
         &self,
         before: NodeId,
@@ -235,8 +235,8 @@ impl<M: StateMachine> Membership<M> {
         let is_there = |info: &NodeInfo| info.directory == known.directory;
         if before == self.state.node || info.as_ref().is_some_and(is_there) {
             return Err(ChangeError::refused(format!(
-                "node {before} is running at {known} with data directory {}, and this is data \
-                 directory {}: give this node another node id",
+                "node {before} is running at {known} with data directory {}, but the joining \
+                 node uses data directory {}: give the joining node another node id",
                 known.directory, peer.directory
             )));
         }

@@ -2,7 +2,7 @@
 //! of a running cluster and has merely lost its data.
 //!
 //! The first node of a cluster is often started without addresses to join. With an empty directory
-//! it looks exactly like a new node, except that the other members still call it:
+//! it looks exactly like a new node, except that the other members keep trying to connect to it:
 //!
 //! | caller | call | interval |
 //! | --- | --- | --- |
@@ -10,9 +10,9 @@
 //! | a leader | probe with its own address (`introduce_to_silent_members`) | 1 s |
 //! | a member without a leader | probe with its own address (`leader_search`) | at most 1 s |
 //!
-//! A rejected call proves that the cluster exists, and a probe gives a member's address. Leaders of
-//! older releases don't probe, and the node then refuses to start. If no member can reach the node
-//! during the wait, it forms a new cluster.
+//! A rejected call proves that the cluster exists, and a probe gives a member's address. A leader
+//! that runs an older release does not probe, in which case the node refuses to start. If no member
+//! can reach the node during the wait, it forms a new cluster.
 
 use crate::cluster::Membership;
 use crate::cluster::membership::ADDRESS_BYTES_MAX;
@@ -23,25 +23,27 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between two checks for calls.
+/// Interval between checks for connection attempts from members.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which a leader probes the members that don't respond to it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Additional wait for a member's address once a call has proved that the cluster exists.
+/// Additional time to wait for a member's address after a connection attempt has proved that the
+/// cluster exists.
 const ADDRESS_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum number of callers' addresses that are kept until they are checked.
+/// Maximum number of announced addresses waiting to be checked.
 const CALLERS_MAX: usize = 16;
 
 impl<M: StateMachine> Membership<M> {
-    /// Waits for calls from a cluster that this node, which is at `own`, belonged to. Returns the
-    /// addresses of its members, or `None` if there is no sign of such a cluster.
+    /// Waits to be contacted by a cluster that this node used to belong to. `own` is this node's
+    /// address. Returns the addresses of the cluster's members, or `None` if there is no sign of
+    /// such a cluster.
     ///
     /// # Errors
     ///
-    /// [`MemberError::Refused`] if there is such a cluster and this node can't rejoin it.
+    /// Returns [`MemberError::Refused`] if there is such a cluster and this node can't rejoin it.
     pub(super) async fn find_former_cluster(
         &self,
         own: &Peer,
@@ -64,9 +66,10 @@ impl<M: StateMachine> Membership<M> {
             match (call, calls.first()) {
                 (Some(call), _) if now >= after(deadline, ADDRESS_WAIT) => {
                     let what = format!(
-                        "the data directory is empty, but node {} of cluster {} is calling node \
-                         {node} at this address; refusing to form a second cluster. Start this \
-                         node with --join and the Raft address of another member",
+                        "the data directory is empty, but node {} of cluster {} is trying to \
+                         connect to node {node} at this address; refusing to form a second \
+                         cluster. Start this node with --join and the Raft address of another \
+                         member",
                         call.caller, call.cluster
                     );
                     return Err(MemberError::Refused { what });
@@ -82,8 +85,9 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Asks the nodes that have introduced themselves for their cluster's members. Returns their
-    /// addresses if this node is one of them. `is_called`: a member has called for this node's id.
+    /// Requests the member list from each node that has announced itself. If a list includes this
+    /// node, returns the addresses of the other members. `is_called` is true if a member has tried
+    /// to connect to this node's id.
     async fn check_callers(
         &self,
         own: &Peer,
@@ -115,15 +119,16 @@ impl<M: StateMachine> Membership<M> {
         Ok(None)
     }
 
-    /// A cluster expects another node at this address. If the operator has chosen this node's id,
-    /// this really is another node. If the id is random, the old one was lost with the directory.
+    /// Handles a cluster that expects a different node id at this address. If the operator chose
+    /// this node's id, this really is a different node. If the id is random, this may be the
+    /// expected node, which lost its id along with its data directory, so the check fails.
     fn check_other_id(&self, expected: NodeId) -> Result<(), MemberError> {
         if !self.state.settings.node_id_is_random {
             return Ok(());
         }
         let what = format!(
-            "the data directory is empty, but a running cluster expects its node {expected} at \
-             this address; refusing to form a second cluster. To rejoin, start this node with \
+            "the data directory is empty, but a running cluster expects node {expected} at this \
+             address; refusing to form a second cluster. To rejoin, start this node with \
              --node-id {expected}; to form a new cluster, choose another --node-id or address"
         );
         Err(MemberError::Refused { what })

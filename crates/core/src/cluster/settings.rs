@@ -1,4 +1,4 @@
-//! Changes of cluster settings. A change is a log entry, so it takes effect at the same log
+//! Changing the cluster settings. A change is a log entry, so it takes effect at the same log
 //! position on every member.
 //!
 //! Invariant: the write queue is paused until the outcome of the entry is known, and all

@@ -1,4 +1,5 @@
-//! Stall detection: a leader that a majority responds to, but that commits nothing, logs a warning.
+//! Stall detection: a leader logs a warning if it commits nothing although a majority is
+//! responding.
 //!
 //! Heartbeats and log entries use separate connections. If only the entries get stuck, no election
 //! follows and every member looks healthy, while all writes time out.
@@ -14,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// instead of time, so that a pause of this process isn't taken for a stall.
 const FIRST_WARNING: u64 = 4;
 
-/// The warning is repeated after twice as many checks, and at the latest after this many more.
+/// Maximum number of checks between warnings. The interval doubles until it reaches this limit.
 const REPEAT_MAX: u64 = 300;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +34,8 @@ struct StallDetector {
 }
 
 impl StallDetector {
-    /// `waiting`: this node leads, a majority responds, and its log has uncommitted entries.
+    /// Records one check and returns the event to log, if any. `waiting` is true if this node is
+    /// the leader, a majority is responding, and the log has uncommitted entries.
     fn check(&mut self, committed: Option<EntryId>, waiting: bool) -> Option<Event> {
         let advanced = committed != self.committed;
         if advanced || !waiting {

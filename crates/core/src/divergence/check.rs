@@ -7,9 +7,10 @@
 //!                                                                               └─► retry
 //! ```
 //!
-//! A member that receives a different checksum in such a request also becomes suspected, so that a
-//! diverged leader detects its own divergence. A suspected node stays in service, because its state
-//! may well be correct, but it does not send its state to other nodes.
+//! A checksum request includes the sender's own checksum. If the receiver's checksum differs, the
+//! receiver also becomes suspected, so that a diverged leader detects its own divergence. A
+//! suspected node stays in service, because its state may well be correct, but it does not send its
+//! state to other nodes.
 
 use crate::divergence::Integrity;
 use crate::divergence::decision::{Checksums, Decision, decide};
@@ -144,7 +145,8 @@ impl<M: StateMachine> Integrity<M> {
         tracing::error!(%node, %index, ?case, ?verdict, "compared checksums with the voters");
         let wrong = |what| {
             format!(
-                "this node's checksum at entry {index} is {own:016x}, and {what} a different one"
+                "this node's checksum at entry {index} is {own:016x}, but {what} a different \
+                 checksum"
             )
         };
         match verdict {

@@ -11,8 +11,9 @@
 //! A quarantined voter is not counted. Otherwise two other voters that disagree would wait for it
 //! forever, while it waits for one of them to repair it. Each node decides only about itself.
 //!
-//! Invariant 1: given the same responses, no node that has the majority's checksum is found to have
-//! diverged. Without a majority, no node that has the leader's checksum is.
+//! Invariant 1: given the same responses, a node that has the majority's checksum is never found to
+//! have diverged. If there is no majority, the same holds for a node that has the leader's
+//! checksum.
 
 use crate::NodeId;
 use std::collections::BTreeMap;

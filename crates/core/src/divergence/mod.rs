@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `check`, `decision` | deciding whether a suspected state has diverged |
 //! | `compare` | on-demand comparison for operators |
-//! | `quarantine` | preventing unfit nodes from becoming the leader |
+//! | `quarantine` | preventing untrusted nodes from becoming the leader |
 //! | `repair` | requesting and sending the leader's state |
 
 mod check;

@@ -77,9 +77,9 @@ impl<M: StateMachine> Integrity<M> {
         }
     }
 
-    /// Stops the process if no node has repaired it in time and its state is only unreadable, not
-    /// diverged. The next process recovers from the checkpoint and the log. Otherwise members that
-    /// all had transient disk errors would wait for each other forever.
+    /// Stops the process if this node has not been repaired in time and its state is only
+    /// unreadable, not diverged. The next process recovers from the checkpoint and the log.
+    /// Otherwise members that all had transient disk errors would wait for each other forever.
     fn give_up(&self, since: Instant, why: &str) {
         let fault = self.state.trust.borrow().fault().cloned();
         if let Some(fault) = fault.filter(|fault| !fault.diverged)

@@ -53,12 +53,13 @@ impl<M: StateMachine> Member<M> {
         writes.write(request, key, route, wait_max).await
     }
 
-    /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a request
-    /// of its own. `accepts_batches` reports whether a leader's release understands a forwarded
-    /// batch; if it doesn't, only the first write is attempted.
+    /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a separate
+    /// request. `accepts_batches` reports whether the leader runs a release that supports forwarded
+    /// batches. If it does not, only the first write is attempted.
     ///
-    /// Returns the results of the first writes, at least one unless `writes` is empty. The other
-    /// writes were not attempted. No write overtakes an earlier write that can be retried.
+    /// Returns the results for a prefix of `writes`, with at least one result unless `writes` is
+    /// empty. The remaining writes were not attempted. No write overtakes an earlier write that can
+    /// be retried.
     pub async fn write_batch(
         &self,
         writes: Vec<(M::Request, IdempotencyKey)>,
@@ -72,11 +73,12 @@ impl<M: StateMachine> Member<M> {
         Box::pin(batch).await
     }
 
-    /// Looks up, linearizably, which entry recorded `key`, and the reply if it was stored.
+    /// Looks up `key` with a linearizable read. Returns the entry that recorded the key, and the
+    /// reply if it was stored.
     ///
     /// # Errors
     ///
-    /// As [`permit`](Self::permit).
+    /// As for [`permit`](Self::permit).
     pub async fn find_key(
         &self,
         key: &IdempotencyKey,
@@ -85,7 +87,7 @@ impl<M: StateMachine> Member<M> {
             .permit(ReadLevel::Linearizable, ReadBound::default())
             .await?;
         let state = &self.inner.state;
-        // A permit only waits for the entry's pages, and its keys are published after them.
+        // A permit waits only for an entry's pages. The entry's keys are published later.
         let published = state
             .applied
             .subscribe()
@@ -183,10 +185,10 @@ impl<M: StateMachine> Member<M> {
         self.inner.reads.permit(level, bound).await
     }
 
-    /// Checks whether the results of a read may be returned, after they have been computed (safety
-    /// rule 42: leases). Returns `None` if they may. Returns a new permit if the lease of a weak
-    /// read has expired or been replaced and newer entries have been committed. The read must then
-    /// run again under that permit, as a linearizable read.
+    /// Checks, after a read has run, whether its results may be returned (safety rule 42: leases).
+    /// Returns `None` if the results are valid. Returns a new permit if the lease of a weak read
+    /// has expired or been replaced and newer entries have been committed. The read must then run
+    /// again under that permit, as a linearizable read.
     ///
     /// # Errors
     ///

@@ -35,7 +35,8 @@ const LINKS_MAX: usize = 1024;
 /// Upper limit on the timeout that another member can request for a call.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// Maximum size of a voucher. A larger voucher is ignored.
+/// Maximum size of a voucher (the credentials that a non-voter presents). A larger voucher is
+/// ignored.
 const VOUCHER_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +75,7 @@ async fn serve<M: StateMachine>(from: NodeId, link: Link, inner: Arc<Inner<M>>) 
         read = read(from, link.receiver, responses, inner) => read,
     };
     if let Err(error) = served {
-        tracing::debug!(%from, %error, "a client link failed");
+        tracing::debug!(%from, %error, "an incoming peer connection failed");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Status of a member and its cluster, as plain data.
+//! Member and cluster status, as plain data.
 
 use crate::member::Member;
 use crate::{
@@ -96,9 +96,10 @@ pub struct Status {
     pub in_flight: usize,
     /// Time since the last contact with a leader, or `None` if this node has never followed one.
     pub contact: Option<Duration>,
-    /// Whether this node has the cluster's data. False after a start, a snapshot or a long loss of
-    /// contact, until the node has applied what was committed meanwhile, and while committed
-    /// entries fail to reach it. A node that is merely busy applying a long write stays caught up.
+    /// Whether this node has the cluster's data. After a start, a snapshot installation or a long
+    /// loss of contact, this is false until the node has applied the entries committed in the
+    /// meantime. It is also false while committed entries are not reaching the node. A node that is
+    /// merely busy applying a long write stays caught up.
     pub caught_up: bool,
     /// Whether this node has been removed from the cluster.
     pub removed: bool,
@@ -106,8 +107,8 @@ pub struct Status {
     pub out_of_service: Option<String>,
     /// The reason why this node is suspected of divergence, until the check has finished.
     pub in_doubt: Option<String>,
-    /// Whether the log's disk is full. A full node accepts no entries, and remains the leader only
-    /// if no other voter has space.
+    /// Whether the log's disk is full. A node with a full disk accepts no entries, and remains the
+    /// leader only if no other voter has space.
     pub is_full: bool,
     /// The reason why Raft has stopped, if it has. The process must then exit.
     pub failed: Option<String>,

@@ -1,8 +1,8 @@
 //! An in-process network with fault injection.
 //!
-//! A cut drops frames silently, like a network partition: neither the sender nor the receiver gets
-//! an error. A link that has lost a frame never delivers another one, and is reset when the
-//! partition heals.
+//! Cutting the connection between two nodes simulates a network partition. Frames are dropped
+//! silently: neither the sender nor the receiver gets an error. A link that has lost a frame never
+//! delivers another one, and is reset when the partition heals.
 //!
 //! Members are looked up by address, or by id if the address is empty. As in a real handshake, a
 //! connection that reaches the wrong node or data directory is rejected.

@@ -12,7 +12,7 @@ pub(crate) struct ByteReservation {
 
 impl ByteReservation {
     /// Reserves `own` bytes, or returns `None` if that would exceed `bytes_max`. The reservation
-    /// always succeeds if there is no other.
+    /// always succeeds if no other bytes are reserved.
     pub(crate) fn new(all: &Arc<AtomicUsize>, own: usize, bytes_max: usize) -> Option<Self> {
         let before = all.fetch_add(own, Ordering::AcqRel);
         let held = Self {

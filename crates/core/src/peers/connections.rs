@@ -30,14 +30,14 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// Timeout for opening a link.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// A link with calls in flight is considered dead if it receives nothing for one to two of these
-/// periods.
+/// A link with calls in flight is considered dead if it receives nothing for this long. Detection
+/// takes up to twice this time.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Interval at which echo requests and withdrawals are sent while calls are in flight.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Bytes of a frame that are reserved for a request's fixed fields.
+/// Number of bytes in a frame that are reserved for a request's fixed fields.
 const FRAME_MARGIN: usize = 4 << 10;
 
 /// The call number used for echo requests. Regular calls start at the next number.
@@ -225,7 +225,7 @@ fn no_response_error(node: NodeId, sent: bool, ended: bool, waited: Duration) ->
         (false, true) => PeerError::Stopped,
         (false, false) => PeerError::Unreachable {
             node,
-            cause: format!("no connection within {waited:?}"),
+            cause: format!("failed to connect within {waited:?}"),
         },
     }
 }
@@ -293,7 +293,7 @@ impl ConnectionTask {
             .connect(Some(self.node), &self.peer, Lane::Client);
         match tokio::time::timeout(CONNECT_MAX, connect).await {
             Ok(link) => link.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no connection within {CONNECT_MAX:?}")),
+            Err(_) => Err(format!("failed to connect within {CONNECT_MAX:?}")),
         }
     }
 
@@ -320,7 +320,7 @@ impl ConnectionTask {
             cause = session.detect_silence() => cause,
         };
         let node = self.node;
-        tracing::debug!(%node, %cause, "a client link closed");
+        tracing::debug!(%node, %cause, "an outgoing peer connection closed");
         let pending = std::mem::take(&mut *session.pending());
         for Pending { response, .. } in pending.into_values() {
             let cause = cause.clone();
@@ -441,7 +441,8 @@ impl Session<'_> {
         }
     }
 
-    /// The voucher to send before `outgoing`, unless it is the one last `presented` on this link.
+    /// Returns the credentials frame (voucher) to send before `outgoing`. Returns `None` if the
+    /// request needs none, or if the same voucher was already `presented` on this link.
     fn voucher(&self, outgoing: &Outgoing, presented: &mut Bytes) -> Option<RequestFrame> {
         if !outgoing.request.may_change() {
             return None;
@@ -515,7 +516,8 @@ impl Session<'_> {
         Some(RequestFrame { number, request })
     }
 
-    /// Returns when calls were in flight for a whole period in which no frame was received.
+    /// Waits until no frame has been received for a whole `SILENCE_MAX` period while calls were in
+    /// flight.
     async fn detect_silence(&self) -> String {
         let mut before = None;
         loop {
@@ -523,7 +525,7 @@ impl Session<'_> {
                 .has_pending()
                 .then(|| self.frames_received.load(Ordering::Relaxed));
             if now.is_some() && now == before {
-                return format!("nothing was received for {SILENCE_MAX:?}");
+                return format!("the peer sent nothing for {SILENCE_MAX:?}");
             }
             before = now;
             tokio::time::sleep(SILENCE_MAX).await;

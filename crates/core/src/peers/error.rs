@@ -1,4 +1,4 @@
-//! Errors of calls to other members.
+//! Errors from calls to other members.
 
 use crate::{NodeId, Retry};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub enum PeerError {
         limit_bytes: u64,
     },
     /// The request was executed, but its response does not fit in a frame.
-    #[error("the response of node {node} has {bytes} bytes, which is too large to be sent")]
+    #[error("the response from node {node} is too large to send ({bytes} bytes)")]
     AnswerTooLarge {
         /// The target node.
         node: NodeId,

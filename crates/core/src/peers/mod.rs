@@ -67,12 +67,13 @@ pub trait PeerService: Send + Sync {
         Ok(())
     }
 
-    /// Returns the credentials that this node presents to the member `to` before a request that may
-    /// change state, for [`authorize`](Self::authorize). Called after the handshake with `to`.
+    /// Returns a *voucher*: the credentials that this node sends to the member `to` before a
+    /// request that may change state. The receiver checks them with [`authorize`](Self::authorize).
+    /// Called after the handshake with `to`.
     ///
     /// `with_pass` is true if a read replica calls a voter. Otherwise the voucher must not contain
     /// a secret that `to` could reuse. The size limit is 4 KiB. Empty bytes mean no voucher, which
-    /// is required if `to` runs a release without vouchers.
+    /// is required if `to` runs a release that does not support vouchers.
     fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
         let _ = (to, with_pass);
         Bytes::new()

@@ -41,8 +41,7 @@ pub(crate) struct NodeInfo {
     /// The cluster settings, which are empty before the genesis entry.
     pub settings: Bytes,
     pub leader: Option<NodeId>,
-    /// The last applied membership, with the addresses at which the node believes the members to
-    /// be.
+    /// The last applied membership, with each member's current address as far as the node knows.
     pub members: BTreeMap<NodeId, Peer>,
     pub members_at: Option<EntryId>,
     /// `None` until the node has been given its bootstrap plan.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Allowance for the key, entry id or error that accompanies each write of a batch.
+/// Number of bytes allowed for the key, entry id or error that accompanies each write of a batch.
 const BATCH_ITEM_BYTES: usize = 256;
 
 /// A request with its call number.
@@ -104,7 +104,7 @@ pub(crate) enum PeerResponse {
     Space(bool),
     /// The response to `Announce`.
     Announced(ElectionState),
-    /// The results of the first writes of a batch, each as in `Written`.
+    /// The results for a prefix of a batch's writes, each in the format of `Written`.
     BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
 }
 

@@ -126,7 +126,7 @@ impl<M: StateMachine> Client<M> {
         let (link, opening) = self.open_link().await?;
         if self.purpose == Purpose::Heartbeats && since.elapsed() + opening > limit {
             self.control = Some(link);
-            return Err(failed("the link was opened too late for this heartbeat"));
+            return Err(failed("heartbeat skipped: connecting took too long"));
         }
         Ok(link)
     }
@@ -150,8 +150,8 @@ impl<M: StateMachine> Client<M> {
         Ok((opened.map_err(|error| unreachable(&error))?, took))
     }
 
-    /// Sends a heartbeat. Openraft dates the acknowledgement from when it issued the request, so a
-    /// pause here never extends a lease.
+    /// Sends a heartbeat. Openraft measures the lease from the time at which it issued the request,
+    /// so a standby pause here never extends a lease.
     pub(super) async fn heartbeat(
         &mut self,
         request: ControlRequest,

@@ -6,8 +6,8 @@
 //! this saves the request and its response.
 //!
 //! A member that has sent a request to this node needs the commit index in order to act on the
-//! response. There is therefore no delay while such a request is pending, nor for entries that had
-//! been applied when its response was sent.
+//! response. The delay is therefore skipped while such a request is pending. It is also skipped for
+//! entries that this node had already applied when it sent the response.
 //!
 //! Heartbeats also carry the commit index, and are not affected by this module.
 
@@ -67,8 +67,7 @@ impl CommitNotifier {
         PendingRequest(self)
     }
 
-    /// Returns when a follower that knows of the commits up to `announced` may need a newer commit
-    /// index immediately.
+    /// Waits until a follower may urgently need a commit index newer than `announced`.
     pub(super) async fn wait_until_urgent(&self, announced: LogIndex) {
         let mut urgency = self.0.subscribe();
         let unannounced = announced.next();

@@ -20,8 +20,8 @@
 //!   leadership is sent.
 //! - Invariant 2: the leases of all terms before a vote's term are revoked here before the vote
 //!   response is sent.
-//! - Invariant 3: [`Lease::announced_end`] covers the commits that a message reports before any
-//!   message with entries or a commit index is sent.
+//! - Invariant 3: [`Lease::announced_end`] is updated to cover a message's commit index before that
+//!   message is sent. This applies to every message with entries or a commit index.
 //! - Invariant 4: a revoked lease never becomes valid again in the same term.
 //!
 //! # Why a weak read sees the leader's state (rule 42)
@@ -99,8 +99,8 @@ impl Lease {
         term.0 <= self.revoked.load(Ordering::SeqCst)
     }
 
-    /// Returns the term in which `node` is the leader with a currently valid lease of this length,
-    /// according to `metrics`.
+    /// Returns the current term if, according to `metrics`, `node` is the leader and holds an
+    /// unexpired lease of duration `length`.
     pub(super) fn valid_term(
         &self,
         metrics: &RaftMetrics<TypeConfig>,

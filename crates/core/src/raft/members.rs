@@ -1,4 +1,4 @@
-//! Queries and changes of Raft's effective membership, which may not be committed yet.
+//! Reading and changing Raft's effective membership, which may not be committed yet.
 
 use crate::raft::{Raft, TypeConfig, entry_id, node_id};
 use crate::state::{Cluster, ClusterMember, Members};
@@ -49,7 +49,8 @@ pub(crate) struct Follower {
 }
 
 impl Change {
-    /// Converts to openraft's change, and a flag that says whether removed voters remain learners.
+    /// Returns the equivalent openraft change, and a flag that says whether removed voters remain
+    /// learners.
     fn into_raft(self) -> (ChangeMembers<u64, Peer>, bool) {
         let peers = |node: NodeId, peer| BTreeMap::from([(node.get(), peer)]);
         let ids = |node: NodeId| BTreeSet::from([node.get()]);

@@ -47,7 +47,7 @@ impl<M: StateMachine> Raft<M> {
             Lane::Client => unreachable!("the client lane is handled by member::serve"),
         };
         if let Err(error) = served {
-            tracing::debug!(%from, ?lane, %error, "a Raft link failed");
+            tracing::debug!(%from, ?lane, %error, "an incoming Raft connection failed");
         }
     }
 }
@@ -102,7 +102,7 @@ fn request_stream<M: StateMachine>(
                     (request, (receiver, raft, shared))
                 }),
                 Err(error) => {
-                    tracing::debug!(%error, "an append link failed");
+                    tracing::debug!(%error, "an incoming log replication connection failed");
                     None
                 }
             }
@@ -214,8 +214,9 @@ async fn handle_request<M: StateMachine>(
     })
 }
 
-/// The leader's commit index, once it has committed an entry of its own term. Until then the index
-/// may be far too low: after a restart it is the leader's last checkpoint.
+/// Returns the leader's commit index, provided that the leader has committed an entry of its own
+/// term. Until then the index may be far too low: after a restart it is the leader's last
+/// checkpoint.
 fn current_commit(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIndex> {
     let committed = entry_id(request.leader_commit.as_ref()?);
     (committed.term == vote_out(&request.vote).term).then_some(committed.index)

@@ -23,9 +23,10 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// Decides when followers are notified of commits.
     pub commit_notifier: Arc<CommitNotifier>,
     pub timers: Timers,
-    /// The followers that commits currently do not need.
+    /// Tracks the followers whose append requests are delayed because commits do not need them.
     pub append_standby: Arc<Standby>,
-    /// The followers that read confirmations currently do not need.
+    /// Tracks the followers whose heartbeats are delayed because read confirmations do not need
+    /// them.
     pub heartbeat_standby: Standby,
     /// Number of read indexes that a majority has confirmed.
     pub confirmed: AtomicU64,
@@ -37,8 +38,8 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// The index of the newest received membership entry that has a different data directory under
     /// this node's id.
     pub foreign_membership: AtomicU64,
-    /// Whether Raft has started, which changes the snapshot that is reported to it (safety rule 15:
-    /// snapshot position).
+    /// Whether Raft has started. This determines which snapshot is reported to Raft (safety rule
+    /// 15: snapshot position).
     pub running: AtomicBool,
     /// Number of commands proposed by this node.
     pub proposed: AtomicU64,

@@ -1,9 +1,9 @@
 //! Batching for followers that the quorum does not need.
 //!
-//! Commits and read confirmations need only a majority. When they follow each other at intervals
-//! shorter than [`PAUSE`], a voter that responded too late for the previous one goes on *standby*:
-//! it receives a single request for everything that accumulated during a pause. This saves the
-//! voter most of its syncs, and the leader most of its messages to that voter.
+//! Commits and read confirmations need only a majority. When they occur less than [`PAUSE`] apart,
+//! a voter that responded too late to count toward the previous majority goes on *standby*: it
+//! receives a single request for everything that accumulated during a pause. This saves the voter
+//! most of its syncs, and the leader most of its messages to that voter.
 //!
 //! ```text
 //!   leader      1  2  3  4  5  6  7
@@ -17,8 +17,9 @@
 //! nearby voter that was late once does not make clients depend on a distant voter.
 //!
 //! Standby affects only when a request is sent, never what counts as acknowledged. If a voter in
-//! the majority stalls, clients wait until the pause ends, and the voter that was then needed
-//! leaves standby. Read replicas are never on standby, because their purpose is to be up to date.
+//! the majority stalls, clients wait until the pause ends. The voter on standby is then needed for
+//! the majority, so it leaves standby. Read replicas are never on standby, because their purpose is
+//! to be up to date.
 
 use crate::NodeId;
 use crate::state::Cluster;

@@ -102,8 +102,8 @@ impl Window {
         *self.complete.borrow() && self.is_drained()
     }
 
-    /// Returns once all requests have been sent and have a response. Call it again after each
-    /// response.
+    /// Waits until all requests have been sent and have received a response. Call it again after
+    /// each response.
     async fn finished(&self) {
         let mut complete = self.complete.subscribe();
         let known = complete.wait_for(|complete| *complete).await.is_ok();
@@ -288,8 +288,8 @@ impl Responses {
     }
 }
 
-/// Returns when log retention gives up on a follower at position `matched` (safety rule 17: log
-/// retention).
+/// Waits until the log no longer retains entries for a follower at position `matched` (safety rule
+/// 17: log retention).
 async fn cut_off(
     matched: Option<LogIndex>,
     cut_offs: &mut watch::Receiver<Option<LogIndex>>,
@@ -305,7 +305,7 @@ async fn cut_off(
     matched
 }
 
-/// Returns when requests have been in flight for a whole period of `limit`. The caller drops this
+/// Waits until requests have been in flight for the whole duration `limit`. The caller drops this
 /// future when a response arrives.
 async fn silence(window: &Window, limit: Duration) {
     let mut before = false;
@@ -326,8 +326,8 @@ mod tests {
     use crate::memory::{MemoryLog, MemoryNetwork};
     use crate::state::Retention;
 
-    /// Rule 17: a follower that needs entries that must be purged is cut off. A follower that is
-    /// past them, or whose position is not known yet, is not.
+    /// Rule 17: replication to a follower is cut off if it needs entries that must be purged. It
+    /// continues if the follower is past those entries or its position is not known yet.
     #[tokio::test(start_paused = true)]
     async fn a_follower_too_far_behind_is_cut_off() {
         let retention = Retention::new(Arc::new(MemoryLog::default()));

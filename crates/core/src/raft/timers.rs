@@ -28,7 +28,7 @@ pub(crate) struct Timers {
 
 impl Timers {
     /// Records a received heartbeat. The thread is already awake, so this is a cheap moment to
-    /// reset the timer. Append requests are too frequent to do the same.
+    /// reset the timer. Append requests do not reset it, because they are too frequent.
     pub(super) fn record_heartbeat(&self) {
         self.heartbeat.notify_one();
     }

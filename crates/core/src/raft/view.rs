@@ -151,7 +151,8 @@ impl<M: StateMachine> Raft<M> {
         let mut changes = self.changes();
         let (least, most) = POLL_INTERVAL;
         tokio::time::sleep(least).await;
-        // The caller checks again whether the wait saw a change, a timeout or a closed channel.
+        // The result does not matter: the caller checks the leader again after a change, a timeout
+        // or a closed channel.
         let commit_notifier = tokio::time::timeout(most - least, changes.next()).await;
         drop(commit_notifier);
         Instant::now() < deadline
@@ -162,9 +163,9 @@ impl<M: StateMachine> Raft<M> {
         Duration::from_millis(self.state().settings.election_timeout_max_ms)
     }
 
-    /// Returns the leader if there has been recent contact with it. Raft itself keeps reporting a
-    /// failed leader until another is elected, the previous leader after a restart, and this node
-    /// even after it has lost its quorum.
+    /// Returns the leader if there has been recent contact with it. Raft's own value can be stale:
+    /// it may name a failed leader until another is elected, the previous leader after a restart,
+    /// or this node after it has lost its quorum.
     pub(crate) fn recent_leader(&self) -> Option<NodeId> {
         let leader = self.view().leader?;
         let is_recent = |age: Duration| age < 2 * self.election_timeout_max();

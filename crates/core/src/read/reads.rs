@@ -301,7 +301,7 @@ impl<M: StateMachine> Reads<M> {
         }
     }
 
-    /// Returns when the log does not contain the entry `at` and has no space for it.
+    /// Waits until the log is full and does not contain the entry `at`.
     async fn wait_until_full(&self, at: Option<EntryId>) {
         let log = &self.state.log;
         loop {

@@ -3,8 +3,8 @@
 //! The checkpoint and the log share a device, and every client write waits for a log sync. Between
 //! two steps of at most 1 MiB, a checkpoint therefore waits while a log sync is pending or running
 //! (safety rule 12: paced checkpoints). The state machine limits that wait, and shortens it as its
-//! memory fills. There is no wait while a caller is waiting for a checkpoint. A checkpoint thus
-//! always makes progress, however busy the log is.
+//! memory usage grows. The wait is skipped if a caller has requested a checkpoint and is waiting
+//! for it. A checkpoint thus always makes progress, however busy the log is.
 //!
 //! Invariant 1 (safety rules 15 (snapshot position) and 17 (log retention)): the log's floor is
 //! raised to the durable position before that position is reported.

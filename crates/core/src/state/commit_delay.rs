@@ -19,8 +19,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-/// Number of entries for which the delay is disabled after the first miss. It doubles with each
-/// further miss, up to `PAUSE_MAX`.
+/// Number of entries for which the delay is disabled after clients first fail to return in time. It
+/// doubles with each further failure, up to `PAUSE_MAX`.
 const PAUSE_MIN: u64 = 64;
 const PAUSE_MAX: u64 = 4096;
 
@@ -124,8 +124,8 @@ impl CommitDelay {
         }
     }
 
-    /// Waits for the next requests of the clients that got a response, unless the delay is backed
-    /// off. Only one task may call this.
+    /// Waits for the clients that got a response to send their next requests, unless backoff has
+    /// disabled the delay. Only one task may call this.
     pub(crate) async fn wait_for_clients(&self) {
         let entry = Duration::from_micros(self.entry_us.load(Ordering::Relaxed));
         if self.expected.load(Ordering::Acquire) > 0 && self.client_wait.is_enabled() {

@@ -1,31 +1,33 @@
-//! A follower's contact with its leader: when it last heard the leader, and how old its data is.
+//! Tracks when a follower last heard from its leader, and how old the follower's data is.
 //!
-//! A message can wait in a socket for a long time, for example while this process is paused. So a
-//! contact counts from the estimated time at which the leader sent the message, not from its
-//! arrival. The leader sends a heartbeat only after it has received the response to the previous
-//! one on the same connection, or after it has opened a new connection. That local event, plus one
-//! heartbeat interval, bounds the estimate. Append requests are pipelined, so their send
-//! time is estimated from the newest heartbeat.
+//! A message can wait in a socket for a long time, for example while this process is paused. The
+//! time of a contact is therefore the estimated time at which the leader sent the message, not its
+//! arrival time. The leader sends a heartbeat only after it has received the response to the
+//! previous one on the same connection, or after it has opened a new connection. The follower knows
+//! when that happened, and estimates the send time as at most one heartbeat interval later. Append
+//! requests are pipelined, so their send time is estimated from the newest heartbeat.
 //!
-//! An *outage* is a period in which this node may have missed commits: everything before its start,
-//! a gap between two contacts, or whatever made a snapshot necessary. The outage is over once the
-//! node has applied what the leader reported as committed afterwards.
+//! An *outage* is a period in which this node may have missed commits: the time before it started,
+//! a gap between two contacts, or the lag that made a snapshot necessary. The outage is over once
+//! the node has applied what the leader reported as committed afterwards.
 //!
 //! Raft's safety doesn't depend on any of this. A clock that jumps only affects readiness and the
-//! freshness of reads at level none.
+//! freshness of reads at consistency level `none`.
 
 use crate::{LogIndex, Settings};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// If applying a backlog took longer than this, the commits made meanwhile are a backlog too.
+/// If catching up after an outage takes longer than this, the node must also apply the entries that
+/// were committed in the meantime, in another round.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of backlogs to wait for, so that constant load can't prolong an outage forever.
+/// Maximum number of catch-up rounds, so that constant load can't prolong an outage forever.
 const ROUNDS_MAX: u32 = 3;
 
-/// Outages up to this many election timeouts don't affect readiness. A failover is shorter.
+/// Longest outage that does not affect readiness, in election timeouts. A normal failover takes
+/// less time.
 const TOLERATED_ELECTIONS: u32 = 4;
 
 /// The leader's commit index at one moment.
@@ -38,10 +40,10 @@ struct Commit {
 /// A period in which this node may have missed commits that it hasn't applied yet.
 #[derive(Clone, Copy)]
 struct Outage {
-    /// `Duration::MAX` if it is unknown.
+    /// The length of the outage, or `Duration::MAX` if it is unknown.
     length: Duration,
     ended: Instant,
-    /// Backlogs that were applied since `ended`.
+    /// Number of catch-up rounds completed since `ended`.
     rounds: u32,
 }
 
@@ -68,7 +70,7 @@ struct State {
     /// The next commit to reach. It stays fixed until it is applied, because a busy follower may
     /// never reach `newest`.
     target: Option<Commit>,
-    /// Everything that was committed at this time is applied here.
+    /// The latest time for which this node has applied everything that was committed by then.
     caught_up: Option<Instant>,
     outage: Option<Outage>,
 }
@@ -88,8 +90,8 @@ impl State {
         self.target = self.target.or(self.newest);
     }
 
-    /// Records that everything that was committed at the time `at` is applied, while newer commits
-    /// aren't yet.
+    /// Records that this node has applied all entries committed by the time `at`, but not yet the
+    /// newer ones.
     fn finish_round(&mut self, at: Instant) {
         if let Some(outage) = self.outage.as_mut().filter(|outage| at >= outage.ended) {
             outage.rounds += 1;
@@ -114,9 +116,10 @@ impl State {
 /// The follower's view of its leader.
 pub(crate) struct Contact {
     heartbeat_interval: Duration,
-    /// A longer gap between two contacts is an outage.
+    /// Longest gap between two contacts that does not count as an outage.
     gap_max: Duration,
-    /// A longer outage makes this node unready until it has caught up.
+    /// Longest outage that does not affect readiness. After a longer outage, this node is not ready
+    /// until it has caught up.
     tolerated: Duration,
     state: Mutex<State>,
 }
@@ -204,7 +207,8 @@ impl Contact {
     }
 
     /// Returns whether the leader was in contact within `limit`, and this node has caught up after
-    /// every longer outage. With `strict`, the applied data itself must not be older than `limit`.
+    /// every outage longer than `limit`. With `strict`, the applied data itself must not be older
+    /// than `limit`.
     pub(crate) fn is_fresh(&self, limit: Duration, strict: bool) -> bool {
         let state = self.state();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() <= limit);
@@ -242,7 +246,7 @@ mod tests {
         Contact::new(&Settings::default(), applied)
     }
 
-    /// Receives this many heartbeats on time.
+    /// Simulates the given number of heartbeats, each arriving on time.
     async fn beat(contact: &Contact, heartbeats: u32, committed: Option<LogIndex>) {
         for _ in 0..heartbeats {
             let responded = Instant::now();
@@ -251,7 +255,8 @@ mod tests {
         }
     }
 
-    /// Whether the node is caught up, fresh, and strictly fresh, with a limit of one second.
+    /// Returns whether the node is caught up, fresh, and strictly fresh, with a limit of one
+    /// second.
     fn state(contact: &Contact) -> [bool; 3] {
         let fresh = |strict| contact.is_fresh(SECOND, strict);
         [contact.is_caught_up(at(1000)), fresh(false), fresh(true)]

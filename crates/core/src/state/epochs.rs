@@ -79,7 +79,7 @@ impl<T, R, C> Running<T, R, C> {
 
 /// Results of a batch.
 pub(crate) struct BatchResult<T, R> {
-    /// One per request, in order.
+    /// One step per request, in order.
     pub steps: Vec<(T, crate::Step<R>)>,
     /// The sealed command or its first part, or the reason why the epoch ended.
     pub sealed: Result<Option<Sealed>, EpochEnd>,
@@ -238,8 +238,8 @@ impl<M: StateMachine> Epochs<M> {
         alive.wait_for(ended).await.ok();
     }
 
-    /// Interrupts the live epoch and queues its drop if it satisfies `wanted`. Returns whether it
-    /// does.
+    /// If the live epoch satisfies `wanted`, interrupts it and queues a job to drop it. Returns
+    /// whether the epoch matched.
     fn mark_and_queue(&self, wanted: &impl Fn(EpochId) -> bool) -> bool {
         match mark(&self.gate, wanted) {
             Marked::Nothing => return false,

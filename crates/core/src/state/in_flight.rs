@@ -4,8 +4,8 @@
 //! Each command gets exactly one outcome. It comes either from the apply worker (applied, or
 //! rejected on every node) or from Raft (never appended, or discarded with an unknown result).
 //!
-//! Invariant 1: each command in the table holds one of the slots of safety rule 21 (entries in
-//! flight). The slot is released only when the command has its outcome.
+//! Invariant 1: each command in the table holds an in-flight slot, as required by safety rule 21
+//! (entries in flight). The slot is released only when the command has its outcome.
 //!
 //! Invariant 2: all commands in the table belong to one epoch, because a new epoch begins only when
 //! the table is empty (safety rule 24: epochs).
@@ -117,12 +117,13 @@ pub(crate) struct Batch<Q, R> {
 
 struct InFlightCommand<Q, R> {
     batch: Batch<Q, R>,
-    /// Notified of whether the command was applied. Replies that were computed on top of the
-    /// command wait for this (safety rule 25: confirmed replies).
+    /// Channels that report whether the command was applied. Replies that were computed on top of
+    /// the command wait for this (safety rule 25: confirmed replies).
     dependents: Vec<oneshot::Sender<bool>>,
 }
 
-/// The status of the commands on top of which a reply without its own entry was computed.
+/// The status of the earlier commands that a reply depends on, for a reply that has no log entry of
+/// its own.
 #[derive(Debug)]
 pub(crate) enum Base {
     /// All of the commands have been applied.

@@ -201,7 +201,7 @@ impl<M: StateMachine> Applier<M> {
         tracing::info!(
             node = %self.state.node,
             entry = %at.index,
-            "replaced the database with the loaded one"
+            "database load complete; replaced the previous database"
         );
         Ok(true)
     }
@@ -301,7 +301,9 @@ impl<M: StateMachine> LocalState<M> {
             MachineError::new(error, retry)
         })?;
         let Some(Payload::Command(bytes)) = entries.first().map(|entry| &entry.payload) else {
-            let missing = std::io::Error::other(format!("log entry {index} of a load is missing"));
+            let missing = std::io::Error::other(format!(
+                "log entry {index}, which holds part of a database load, is missing"
+            ));
             return Err(MachineError::new(missing, Retry::Useless));
         };
         let opened = Envelope::open(bytes);

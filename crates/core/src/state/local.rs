@@ -177,8 +177,8 @@ impl<M: StateMachine> LocalState<M> {
         self.update_trust(TrustEvent::Suspect(why));
     }
 
-    /// Withholds all results from `entry` onward, because applying it hit an internal error, until
-    /// the state has been compared with the other nodes.
+    /// Handles an internal error that occurred while applying `entry`. All results from that entry
+    /// onward are withheld until the state has been compared with the other nodes.
     pub(crate) fn withhold(&self, entry: EntryId, what: &str) {
         tracing::error!(
             node = %self.node,

@@ -72,7 +72,7 @@ impl<M: StateMachine> Replacer<M> {
         }
         let durable = self.state.machine.durable().id;
         if end.id < durable {
-            let what = "the repair is older than this node's durable position";
+            let what = "the repair snapshot is older than this node's durable position";
             return Err(refused(what.to_owned()));
         }
         Ok(())
@@ -96,8 +96,8 @@ impl<M: StateMachine> Replacer<M> {
         };
         let is_overtaken = event == TrustEvent::Overtaken;
         state.update_trust(event);
-        // If the repair was overtaken and the old state is still quarantined, nothing is applied to
-        // it.
+        // If a newer snapshot superseded the repair and the old state is still quarantined, no
+        // entries are applied.
         if state.trust.borrow().applies() {
             self.catch_up().await.map_err(|error| self.failed(error))?;
         }

@@ -1,9 +1,10 @@
 //! Log retention (safety rule 17: log retention). The log keeps all entries after the durable
 //! position, and all entries after a snapshot that is being sent to a follower.
 //!
-//! Invariant 1: the log's floor is the minimum of the durable position and the held indexes, or
-//! `None` before the first checkpoint. It decreases only when a lower index is held. A hold that is
-//! too far behind is cancelled.
+//! Invariant 1: the log's floor (the highest index that may be purged) is the minimum of the
+//! durable position and the indexes held by outgoing snapshots (see [`Hold`]), or `None` before the
+//! first checkpoint. It decreases only when a lower index is held. A hold that is too far behind is
+//! cancelled.
 //!
 //! Invariant 2: the floor is never below a snapshot that this node has installed. Holds for
 //! outgoing transfers from an earlier leadership are cancelled then, because the log continues
@@ -111,7 +112,8 @@ impl Retention {
         });
     }
 
-    /// Returns a channel for watching the index up to which followers cannot retain the log.
+    /// Returns a channel for watching the cut-off index. Entries up to that index are no longer
+    /// retained for lagging followers.
     pub(crate) fn cut_offs(&self) -> watch::Receiver<Option<LogIndex>> {
         self.cut_off.subscribe()
     }
@@ -178,8 +180,8 @@ mod tests {
         assert_eq!(floor(&retention), Some(13));
     }
 
-    /// Rule 17: after a snapshot is installed, the log starts there, regardless of earlier or late
-    /// outgoing transfers.
+    /// Rule 17: after a snapshot is installed, the log starts there, even if an older snapshot is
+    /// still being sent or starts to be sent afterwards.
     #[test]
     fn nothing_is_held_below_an_installed_snapshot() {
         let retention = Arc::new(Retention::new(Arc::new(MemoryLog::default())));

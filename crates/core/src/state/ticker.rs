@@ -1,17 +1,17 @@
 //! Aligned timers for periodic tasks.
 //!
-//! Waking a thread costs more than any of these tasks. All periods are measured from the same
-//! origin, so tasks whose periods are multiples of each other share a wakeup.
+//! Waking a thread costs more than running any of these tasks. All periods are measured from the
+//! same origin, so tasks whose periods are multiples of each other share a wakeup.
 
 use sqlrep_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Offset of a guard timer that is used if the clock has no alarms. Tokio makes a system call to
-/// wake its driver for each new timer that is due before all timers known at the last wakeup, even
-/// on the driver's own thread. A guard timer that is due shortly after the tick, and is then
-/// dropped, avoids that call for all timers that the periodic task sets.
+/// Offset of a guard timer that is used if the clock has no alarms. If a new timer is due before
+/// all the timers that Tokio knew of at its last wakeup, Tokio makes a system call to wake its
+/// driver, even on the driver's own thread. A guard timer that is due shortly after the tick, and
+/// is then dropped, avoids that call for all timers that the periodic task sets.
 const SOON: Duration = Duration::from_millis(10);
 
 /// Produces ticks that are aligned to the node's start time.

@@ -57,7 +57,7 @@ pub(crate) enum Trust {
         fault: Option<Fault>,
         /// Whether the new state is installed and entries are being applied to it.
         applies: bool,
-        /// Any suspicion of the currently installed state.
+        /// The reason why the currently installed state is suspect, if it is.
         suspicion: Option<Suspicion>,
     },
 }

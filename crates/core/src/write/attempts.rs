@@ -120,8 +120,8 @@ impl<M: StateMachine> Attempts<M> {
         outcome(error, self.unknown, of_gateway)
     }
 
-    /// Returns the result to report for a successful write. A replay is hidden from a caller that
-    /// supplied no key.
+    /// Returns the result to report for a successful write. The `replayed` flag is cleared if the
+    /// caller supplied no key.
     pub(crate) fn written(&self, written: Written<M::Reply>) -> Written<M::Reply> {
         let replayed = written.replayed && self.caller_has_key;
         Written {

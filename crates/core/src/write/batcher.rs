@@ -1,5 +1,4 @@
-//! Builds a batch from the write queue. The job that runs the batch builds it at the moment it
-//! starts.
+//! Builds a batch from the write queue. The batch is built only when the job that runs it starts.
 //!
 //! The batch therefore includes all requests that arrived while the previous batch was running, and
 //! the writer is never idle between the two.

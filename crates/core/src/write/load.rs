@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Time without a new part after which a load is abandoned. A staged load blocks checkpoints.
+/// Time after which a load is abandoned if no new part arrives. A staged load blocks checkpoints.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 
 /// Returns the error for a load that cannot continue.

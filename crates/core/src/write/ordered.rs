@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The results of the first writes of a batch.
+/// The results for a prefix of a batch's writes.
 type Results<T> = Vec<Result<T, WriteError>>;
 
 impl<M: StateMachine> Writes<M> {

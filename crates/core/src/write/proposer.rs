@@ -362,10 +362,11 @@ impl<M: StateMachine> Proposer<M> {
         self.state.epochs.end(epoch).await;
     }
 
-    /// Holds replies that have no entry until the commands that they depend on are applied, and a
-    /// round that starts now, after their execution, has confirmed leadership (safety rule 25:
-    /// confirmed replies). A read index from a different term does not count, even if this node is
-    /// the leader in that term too.
+    /// Holds back the replies of requests that needed no log entry (safety rule 25: confirmed
+    /// replies). They are sent once the commands that they depend on are applied and a new round
+    /// has confirmed leadership. That round starts now, after the requests were executed. A read
+    /// index from a different term does not count, even if this node is the leader in that term
+    /// too.
     ///
     /// If the batch produced no command, the replies keep its slot, which limits how many of them
     /// can wait.
@@ -520,7 +521,7 @@ fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Reply>)>) {
 }
 
 /// Waits for the proposals of one set, and fails its clients unless the apply worker has responded
-/// to them. `cut` is the reason why the last part was never submitted, if it wasn't.
+/// to them. If the last part was never submitted, `cut` gives the reason.
 async fn watch_proposals<M: StateMachine>(
     state: &LocalState<M>,
     epoch: EpochId,

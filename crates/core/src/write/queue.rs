@@ -34,7 +34,7 @@ enum Waiting<Q, R, G> {
 }
 
 impl<Q, R, G> Waiting<Q, R, G> {
-    /// Returns the size of a request, or `None` for an exclusive request.
+    /// Returns the size of an ordinary request, or `None` for a request for exclusive use.
     fn bytes(&self) -> Option<usize> {
         match self {
             Self::Request { bytes, .. } => Some(*bytes),

@@ -25,12 +25,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The leader's timeout is shorter than the caller's by this margin, or by an eighth if that is
-/// less. The leader's response, which may be a definite rejection, can then arrive before the
-/// caller's deadline.
+/// Margin by which the leader's timeout is shorter than the caller's. It is capped at an eighth of
+/// the remaining time. The leader's response, which may be a definite rejection, can then arrive
+/// before the caller's deadline.
 const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 
-/// The handling of a write on a node that is not the leader.
+/// Determines how a node that is not the leader handles a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Route {
     /// Forwards the write to the leader, waiting for an election if necessary.
@@ -211,8 +211,8 @@ impl<M: StateMachine> Writes<M> {
         Err(WriteError::Unknown { cause })
     }
 
-    /// Proposes a write that another node has forwarded. If this node is not the leader, that node
-    /// finds the leader itself.
+    /// Proposes a write that another node has forwarded. If this node is not the leader, the write
+    /// fails and the sender looks for the leader again.
     pub(crate) async fn write_here(
         &self,
         request: Keyed<M::Request>,
@@ -247,7 +247,7 @@ impl<M: StateMachine> Writes<M> {
         }
     }
 
-    /// Converts the leader's result of a forwarded write.
+    /// Decodes the result that the leader returned for a forwarded write.
     pub(super) fn decode_result(
         &self,
         leader: NodeId,

@@ -23,7 +23,7 @@ pub(super) struct Staged<S> {
     pub sink: Worker<Option<S>>,
     pub chunks: u64,
     pub bytes: u64,
-    /// Whether to offer existing data to the leader.
+    /// Whether to tell the leader which data this node already has.
     pub offers: bool,
 }
 
@@ -117,8 +117,8 @@ impl<S> InboxLease<S> {
         }
     }
 
-    /// Returns whether a new transfer may reuse existing data. It may not if the last transfer
-    /// failed, because the reused data could make every attempt fail.
+    /// Returns whether a new transfer may reuse existing data. Reuse is not allowed if the last
+    /// transfer failed, because the reused data could make every attempt fail.
     pub(super) fn may_offer(&self) -> bool {
         !std::mem::take(&mut self.inbox.state().failed)
     }

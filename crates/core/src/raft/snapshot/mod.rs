@@ -15,9 +15,9 @@
 //! pins and spilling). After that, or if either side has restarted, a new transfer starts from the
 //! beginning.
 //!
-//! The follower offers the data that it already has, in bounded parts: its own database, and the
-//! remains of an abandoned transfer. The leader sends only what differs. The state machine defines
-//! the format of an offer.
+//! The follower sends *offers*, which are messages of bounded size that describe the data it
+//! already has: its own database, and any data left over from an abandoned transfer. The leader
+//! sends only what differs. The state machine defines the format of an offer.
 //!
 //! An attempt ends when openraft cancels it or when acknowledgements stall (safety rule 18:
 //! snapshot timeouts). Openraft's overall timeout is not used, because no fixed limit suits every

@@ -16,8 +16,8 @@ const RUN_CHUNKS_MAX: usize = WINDOW / 4;
 
 /// The receiving half of a snapshot link, with a read-ahead buffer.
 pub(super) struct ReadAhead<'a> {
-    /// A stream keeps a pending `receive` call alive. A transport may lose a frame if that call is
-    /// cancelled.
+    /// The incoming frames. A stream is used because it keeps a pending `receive` call alive: a
+    /// transport may lose a frame if that call is cancelled.
     frames: BoxStream<'a, Result<Bytes, TransportError>>,
     silence_max: Duration,
     /// The buffered frames, at most one window. All but the last are chunks.

@@ -4,8 +4,9 @@
 //! interrupted transfer is read back and verified before the transfer resumes, and the transfer
 //! restarts if that data is corrupt. Partial data does not survive a process restart.
 //!
-//! A new transfer offers existing data, including the remains of another snapshot. After a failed
-//! transfer, the next one offers nothing.
+//! In a new transfer, the follower tells the leader which data it already has (an *offer*),
+//! including data left over from another snapshot. After a failed transfer, the next transfer
+//! reuses no data.
 
 use super::inbox::{Inbox, InboxLease, Leftover, Staged};
 use super::read_ahead::ReadAhead;

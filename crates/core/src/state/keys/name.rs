@@ -60,8 +60,8 @@ impl IdempotencyKey {
         Self { kind, ..self }
     }
 
-    /// Returns the key for another attempt, after the attempt under this key is known not to have
-    /// run. Every node derives the same successor, so a client's retry finds that attempt too.
+    /// Derives the key for the next attempt, once the attempt with this key is known not to have
+    /// run. Every node derives the same key, so a client's retry also finds the new attempt.
     #[must_use]
     pub fn successor(&self) -> Self {
         let name = format!("~retry-{:032x}", xxh3_128(&self.name)).into();

@@ -122,8 +122,8 @@ impl Plan {
 }
 
 impl Keys {
-    /// Checks a key on the leader, whose log ends at `newest`, before its request is executed.
-    /// Returns `None` if the applied state gives no reason to skip the request.
+    /// Checks a key on the leader before the request is executed. `newest` is the last index of the
+    /// leader's log. Returns `None` if the applied state gives no reason to skip the request.
     pub(crate) fn check(
         &self,
         limits: KeyLimits,

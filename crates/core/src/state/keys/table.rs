@@ -74,8 +74,8 @@ impl Table {
         assert_eq!(names, ages, "a key must only be recorded once");
     }
 
-    /// Returns whether the table rejects new keys, because retention has forced it to several times
-    /// its size limit.
+    /// Returns whether the table rejects new keys, because the minimum retention has forced it to
+    /// grow to several times its size limit.
     pub(crate) fn is_full(&self, limits: KeyLimits) -> bool {
         self.bytes >= limits.table_bytes.saturating_mul(FULL_FACTOR)
     }

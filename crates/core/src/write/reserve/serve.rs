@@ -181,8 +181,8 @@ impl<M: StateMachine> Proposer<M> {
         Ok((closed, claims, outcome))
     }
 
-    /// Claims a commit's key. If the key is already in use, a caller has used it to resolve this
-    /// commit's outcome and was told that the commit will not happen.
+    /// Claims a commit's key. Fails if the key is already in use, because a caller has then used
+    /// the key to resolve this commit's outcome and has been told that the commit will not happen.
     fn claim_key(&self, key: Option<&Key>) -> Result<Claims, WriteError> {
         let mut claims = self.state.in_flight.claims();
         let Some(key) = key else {
