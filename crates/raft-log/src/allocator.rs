@@ -1,8 +1,8 @@
 //! The worker that preallocates the next segment and deletes obsolete segments.
 //!
 //! Deletion has priority because it frees space. Segments are deleted oldest first, with a
-//! directory sync after each, so a crash leaves no gap. If the disk is full, the worker records
-//! that, and retries periodically and whenever an operation is rejected.
+//! directory sync after each, so a crash leaves no gap. If the disk is full, the worker records the
+//! error. It retries periodically and whenever an operation is rejected.
 
 use crate::log::Shared;
 use crate::recover::SegmentFile;

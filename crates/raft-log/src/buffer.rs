@@ -144,7 +144,8 @@ impl LogBuffer {
         (buffer, end, votes)
     }
 
-    /// Returns the error for all new operations if the log has failed or is closing.
+    /// If the log has failed or is closing, returns the error with which new operations are
+    /// rejected.
     pub(crate) fn rejection(&self) -> Option<StorageError> {
         let closed = || self.closing.then(|| LogError::Closed.into());
         self.failed.clone().or_else(closed)
@@ -386,8 +387,8 @@ impl LogBuffer {
         Ok(None)
     }
 
-    /// Returns the last entry that may be purged. Entries above the floor are always kept (safety
-    /// rules 15 (snapshot position) and 17 (log retention)).
+    /// Returns the last entry that may be purged. Entries above the purge floor are always kept
+    /// (safety rules 15 (snapshot position) and 17 (log retention)).
     fn purgeable(&self, upto: EntryId) -> Option<EntryId> {
         let floor = self.floor?;
         let mut upto = if upto.index <= floor {
@@ -597,7 +598,7 @@ fn location(offset: u64, bytes: u64) -> Location {
     }
 }
 
-/// Collects entries until their size reaches `bytes_max`, but at least one.
+/// Collects entries until their total size reaches `bytes_max`. The first entry is always included.
 pub(crate) fn bounded<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     bytes_max: usize,

@@ -28,7 +28,7 @@ pub enum LogError {
         file: String,
     },
     /// A file has a format version that this release doesn't support.
-    #[error("{file} has format {found}; this release reads format {known}")]
+    #[error("{file} has unsupported format {found}; this release reads format {known}")]
     Format {
         /// Path of the file, relative to the data directory.
         file: String,
@@ -38,7 +38,7 @@ pub enum LogError {
         known: u8,
     },
     /// A file belongs to another node or data directory.
-    #[error("{file} belongs to {found}, but expected {expected}")]
+    #[error("{file} belongs to {found}, but should belong to {expected}")]
     Foreign {
         /// Path of the file, relative to the data directory.
         file: String,

@@ -21,7 +21,7 @@
 //! | 4 mark: the last committed entry | optional entry id, 17 |
 //! | 5 begin: starts a segment with the log's state | purged, last, committed: 17 each |
 //! | 6 seal: ends a segment; the next one exists | empty |
-//! | 7 close: ends a batch whose end was torn | empty |
+//! | 7 close: completes a partly written batch | empty |
 //!
 //! An optional entry id consists of a presence byte (1 or 0), the term and the index.
 //!
@@ -69,7 +69,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     (FRAME_HEADER_BYTES + ID_BYTES + entry.payload.size_bytes()) as u64
 }
 
-/// The checksum state for the prefix that all frames of a segment share.
+/// A hasher that already contains the checksum inputs shared by all frames of a segment.
 #[derive(Clone)]
 pub(crate) struct Seed(Hasher);
 
@@ -293,8 +293,8 @@ impl Batch {
         self.previous = crc;
     }
 
-    /// Returns the encoded batch, and the last checksum, from which the next batch continues the
-    /// chain.
+    /// Returns the encoded batch and the checksum of its last frame. The next batch continues the
+    /// checksum chain from that value.
     pub(crate) fn finish(mut self) -> (Vec<u8>, u32) {
         self.end_frame(LAST_OF_BATCH);
         (self.bytes, self.previous)

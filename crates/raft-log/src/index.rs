@@ -210,8 +210,8 @@ impl Index {
         self.committed = at_most(committed, self.last);
     }
 
-    /// Returns the first entry of the newest segments that together hold at least `bytes`, or
-    /// `None` if the whole log is smaller.
+    /// Finds the newest segments that together hold at least `bytes`, and returns the index of
+    /// their first entry. Returns `None` if the whole log is smaller.
     pub(crate) fn retained_from(&self, bytes: u64) -> Option<LogIndex> {
         let mut held = 0;
         for locations in self.segments.values().rev() {

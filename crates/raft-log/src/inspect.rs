@@ -38,7 +38,8 @@ pub struct VoteSummary {
     pub single: bool,
 }
 
-/// Reads and verifies the vote and every frame of the log of `identity`, as opening it would.
+/// Reads and verifies the vote and every frame, as opening the log would. `identity` is the
+/// expected owner of the log.
 ///
 /// # Errors
 ///

@@ -12,15 +12,15 @@
 //! guarantees:
 //!
 //! 1. Batch n+1 is written only after the sync of batch n has returned, so a frame of batch n+1
-//!    proves that batch n was durable. An invalid frame in such a batch is reported as
-//!    [`LogError::Corrupt`], with its file and offset. An invalid frame in the last batch is a torn
-//!    tail.
+//!    proves that batch n was durable. An invalid frame in a batch that is known to be durable is
+//!    reported as [`LogError::Corrupt`], with its file and offset. An invalid frame in the last
+//!    batch is a torn tail.
 //! 2. A torn tail is overwritten with zeros and synced before anything is appended, so none of its
 //!    frames can reappear.
 //! 3. On open, the last batch is rewritten and synced before it counts as durable. The previous
 //!    process may have exited after a failed sync, in which case the kernel returns data that never
 //!    reached the drive.
-//! 4. A failed write or sync is final: nothing is acknowledged afterwards, and the callbacks of
+//! 4. A failed write or sync is fatal: nothing is acknowledged afterwards, and the callbacks of
 //!    [`RaftLog::on_failure`] are called.
 //! 5. A full disk is detected before the write, because only allocating a segment needs space.
 //!    Entries that need an unavailable segment are rejected without changing the log, and are

@@ -91,8 +91,8 @@ impl Shared {
         self.stopped();
     }
 
-    /// Records that a worker that modifies the directory has stopped. After the last one, the
-    /// directory can be reopened.
+    /// Records that a worker that modifies the directory has stopped. Once all such workers have
+    /// stopped, the directory can be reopened.
     pub(crate) fn stopped(&self) {
         let closed = {
             let mut closing = self.closing();

@@ -19,8 +19,8 @@ pub struct Options {
     pub cache_bytes_max: usize,
     /// Size at which the writer stops adding operations to a batch.
     pub batch_bytes_max: usize,
-    /// Minimum size of the newest entries that a purge keeps for lagging followers, rounded up to
-    /// whole segments. With 0, a purge is exact. A purge beyond the end of the log, after a
+    /// Minimum number of bytes of recent entries that a purge keeps for lagging followers, rounded
+    /// up to whole segments. With 0, a purge is exact. A purge beyond the end of the log, after a
     /// snapshot install, keeps nothing.
     pub retention_bytes: u64,
 }

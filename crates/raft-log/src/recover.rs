@@ -167,7 +167,7 @@ fn list_segments(disk: &dyn Disk) -> Result<Vec<u64>, LogError> {
 
 /// Returns the start of the newest run of consecutive segment numbers.
 ///
-/// A deleted segment before that run may have reappeared, if a directory sync failed and the
+/// An older, deleted segment can reappear after a crash if a directory sync failed and only the
 /// deletion of a later segment became durable. [`Scan::check_complete`] distinguishes this from a
 /// lost file.
 fn newest_run(numbers: &[u64]) -> usize {
@@ -190,8 +190,8 @@ fn is_blank(disk: &dyn Disk, numbers: &[u64]) -> Result<bool, LogError> {
     Ok(true)
 }
 
-/// Creates an empty log. Files that an earlier attempt left are recreated, so that their names are
-/// durable too.
+/// Creates an empty log. Files left over from an earlier attempt are recreated, so that their names
+/// are durable too.
 fn create_empty(
     disk: &dyn Disk,
     identity: LogIdentity,
@@ -485,8 +485,8 @@ impl Scan {
             ));
         }
         let bad = self.batch + u64::from(self.closed);
-        // Segments after the first have an earlier history, so the oldest one must start with a
-        // valid frame.
+        // If earlier segments were deleted, the oldest remaining segment must start with a valid
+        // frame.
         let unstarted = !self.started && number > 1;
         if newest <= bad && !unstarted {
             return Ok(());
@@ -578,6 +578,6 @@ fn newest_batch(seed: &Seed, offset: u64, bytes: &[u8], batch: u64) -> u64 {
     newest
 }
 
-/// Upper bound on how far a valid frame's batch number can be ahead. It lets the search skip most
-/// checksum computations.
+/// Maximum amount by which a valid frame's batch number can exceed that of the last replayed batch.
+/// It lets the search skip most checksum computations.
 const BATCHES_AHEAD_MAX: u64 = 1 << 32;

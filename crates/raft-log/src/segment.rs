@@ -26,7 +26,7 @@ pub(crate) const DIRECTORY: &str = "log";
 pub(crate) const HEADER_BYTES: u64 = 512;
 const MAGIC: [u8; 8] = *b"sqlrplog";
 const FORMAT: u8 = 1;
-/// Number of zeros written per sync. Small steps let the log's own syncs run in between.
+/// Number of zero bytes written per sync. Small steps let the log's own syncs run in between.
 const FILL_STEP_BYTES: u64 = 1 << 20;
 
 pub(crate) fn path(number: u64) -> String {
@@ -157,9 +157,9 @@ pub(crate) fn fill(file: &dyn File, from: u64, bytes: u64) -> Result<(), DiskErr
     Ok(())
 }
 
-/// Renames an unused segment away and back, so that the next directory sync makes its name durable.
-/// The previous process may have exited after a failed directory sync, and another sync alone would
-/// then guarantee nothing.
+/// Renames an unused segment to a temporary name and back, so that the next directory sync makes
+/// its name durable. The previous process may have exited after a failed directory sync, and
+/// another sync alone would then guarantee nothing.
 pub(crate) fn resync_name(disk: &dyn Disk, number: u64) -> Result<(), DiskError> {
     disk.rename(&path(number), &unfinished_path(number))?;
     disk.rename(&unfinished_path(number), &path(number))

@@ -1,6 +1,6 @@
 //! The file `log/vote`, which stores the newest vote in two slots (safety rule 6: two slots).
 //!
-//! A vote is written and synced to one slot after the other. The slot with the newest valid vote is
+//! A vote is written and synced to each slot in turn. The slot with the newest valid vote is
 //! overwritten last, so the disk always has at least one complete copy. Readers use the newest
 //! valid copy.
 //!
@@ -77,7 +77,7 @@ impl VoteFile {
     ///
     /// # Errors
     ///
-    /// Fails if no slot is valid although a vote was once complete, or if `log_term`, the highest
+    /// Fails if a vote was saved earlier but neither slot is valid, or if `log_term`, the highest
     /// term of an entry, proves that a newer vote was lost.
     pub(crate) fn open(
         disk: &dyn Disk,

@@ -68,7 +68,7 @@ impl Worker for Writer {
             Work::Batch(ready, ops) => self.batch(&ready, ops),
         };
         if let Err((error, ops)) = done {
-            // Any error in a preallocated segment is final, even a full disk. Mark the log as
+            // Any error in a preallocated segment is fatal, even a full disk. Mark the log as
             // failed before the callbacks run, so that none of them sees a working log.
             let source = Arc::new(error);
             let error = StorageError::Failed { source };
@@ -120,7 +120,7 @@ impl Writer {
         Work::Seal(buffer.files[&self.end.segment].clone())
     }
 
-    /// Takes the operations for the next batch from the queue, at least one.
+    /// Takes the operations for the next batch from the queue. It always takes at least one.
     fn take_batch(&self, buffer: &mut LogBuffer, segment_bytes: u64) -> Vec<Op> {
         let (mut ops, mut bytes) = (Vec::new(), 0);
         while let Some(op) = buffer.queue.front() {
