@@ -1,6 +1,5 @@
-//! Tracks connection attempts from members of a cluster that this node doesn't belong to, when they
-//! expect a particular node at this address. Such attempts reveal that this node may have lost its
-//! data directory.
+//! Tracks connection attempts in which a member of another cluster expects a particular node at
+//! this address. Such attempts reveal that this node may have lost its data directory.
 
 use crate::hello::{Hello, NodeInfo};
 use sqlrep_core::{MemberCall, NodeId};
@@ -8,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of other expected nodes that are remembered.
+/// Maximum number of recorded attempts that were addressed to other node names.
 const EXPECTED_MAX: usize = 16;
 
 /// Interval at which the error about a second cluster is repeated.
@@ -16,8 +15,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Callers {
-    /// The latest attempt for each expected node name, from the time before this node had a
-    /// cluster.
+    /// The latest attempt for each expected node name. Attempts are recorded only while this node
+    /// has no cluster.
     calls: BTreeMap<NodeId, MemberCall>,
     reported: Option<Instant>,
 }

@@ -36,7 +36,7 @@ pub struct LinkTls {
     pub plain_too: bool,
 }
 
-/// A [`Sockets`] implementation that adds TLS to another one.
+/// A wrapper that adds TLS to a [`Sockets`] implementation.
 pub struct TlsSockets {
     sockets: Arc<dyn Sockets>,
     tls: LinkTls,

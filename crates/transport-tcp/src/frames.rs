@@ -1,7 +1,8 @@
 //! Length-prefixed framing on a byte stream.
 //!
 //! Invariant 1: memory for a frame is allocated only after its length was checked against the
-//! limit, and at most one step ahead of the bytes received.
+//! limit, and the allocation grows only as the frame's bytes arrive, beyond an initial
+//! `STEP_BYTES`.
 //!
 //! Invariant 2: [`FrameReader::next`] is cancel safe. No received data is lost if its future is
 //! dropped.
@@ -20,7 +21,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 /// Maximum initial allocation for a frame, before more of it has arrived.
 const STEP_BYTES: usize = 1 << 20;
 
-/// An error from reading a frame.
+/// An error that occurs while reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error(transparent)]

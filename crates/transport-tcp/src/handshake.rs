@@ -25,7 +25,7 @@ pub(crate) enum Failure {
     Io(#[from] io::Error),
     #[error("{0}")]
     Foreign(Foreign),
-    #[error("the peer uses protocol version {0}")]
+    #[error("the peer uses protocol version {0}, which this release does not support")]
     Version(u16),
     #[error(transparent)]
     Hello(#[from] HelloError),
@@ -80,7 +80,8 @@ impl Foreign {
         }
     }
 
-    /// Returns the end of an error message for the operator who configured the address.
+    /// Returns advice for the operator, which completes the sentence "connected to an address
+    /// that".
     fn advice(self) -> &'static str {
         match self {
             Self::Http => {
@@ -94,7 +95,7 @@ impl Foreign {
 }
 
 impl Failure {
-    /// Converts the failure to the error that the side connecting to `address` reports.
+    /// Converts the failure of an outgoing connection to `address` into a [`TransportError`].
     pub(crate) fn into_transport_error(self, us: &NodeInfo, address: &str) -> TransportError {
         let message = match self {
             Self::Io(source) => {

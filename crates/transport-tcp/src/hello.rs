@@ -80,7 +80,7 @@ enum LaneCode {
     Client,
 }
 
-/// An error from decoding a handshake message. The texts are noun phrases, because
+/// An error that occurs while decoding a handshake message. The texts are noun phrases, because
 /// `TransportError::Malformed` reports them as something that the peer sent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {

@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Both sides compare the cluster, mode, node ids and data directories with the same function, and
-//! send each other their decision. A rejection is returned as an error to the caller, and is logged
-//! by the listener.
+//! send each other their decision. The connecting node reports a rejection as an error, and the
+//! listening node logs it.
 //!
 //! # Wire format
 //!

@@ -1,4 +1,4 @@
-//! The identity, limits and statistics of a transport.
+//! Node identity, transport limits and transport statistics.
 
 use sqlrep_core::{DirectoryId, NodeId};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ pub struct Identity {
     pub release: String,
 }
 
-/// The limits and timeouts of a transport. None of them may be zero.
+/// Transport limits and timeouts. None of them may be zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Maximum number of open links, incoming and outgoing together.
@@ -42,8 +42,8 @@ pub struct Options {
     pub handshake_timeout: Duration,
     /// Time after which a link fails if the peer accepts no data or is unreachable.
     pub write_stall_max: Duration,
-    /// TCP keepalive interval, which detects a vanished peer on an idle link. It is used in whole
-    /// seconds, and is at least one second.
+    /// TCP keepalive interval, used to detect a dead peer on an idle link. It has a resolution of
+    /// one second and a minimum of one second.
     pub keepalive: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Default for Options {
     }
 }
 
-/// Statistics of a transport.
+/// Transport statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {

@@ -29,8 +29,8 @@ impl SelfConnectDetector {
         is_own
     }
 
-    /// Runs `connecting`, which makes `call`. A rejection by this node's own listener is returned
-    /// as `Failure::Itself`.
+    /// Runs `connecting`, the handshake that sends `call`. A rejection by this node's own listener
+    /// is returned as `Failure::Itself`.
     pub(crate) async fn classify<T>(
         &self,
         call: &Hello,

@@ -109,7 +109,7 @@ impl SystemSockets {
     }
 
     /// Disables Nagle's algorithm so that frames are sent immediately, and enables keepalive so
-    /// that a vanished peer is detected on an idle link.
+    /// that a dead peer is detected on an idle link.
     fn configure(&self, socket: &TcpStream) -> io::Result<()> {
         socket.set_nodelay(true)?;
         let socket = SockRef::from(socket);
@@ -132,7 +132,7 @@ impl Sockets for SystemSockets {
 
     async fn connect(&self, address: &str) -> io::Result<Halves> {
         if resolve::is_service(address) {
-            let why = "no SRV record of this name resolves to a node";
+            let why = "the service name has no SRV record that resolves to a node";
             return Err(io::Error::new(io::ErrorKind::NotFound, why));
         }
         self.halves(TcpStream::connect(address).await?)

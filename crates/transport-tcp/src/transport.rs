@@ -24,8 +24,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 pub(crate) type Arrival = (NodeId, Lane, Link);
 
-/// Maximum number of peers whose release is recorded before this node has a cluster. Any of them
-/// may be a founding member.
+/// Maximum number of peers whose release version is recorded while this node has no cluster. Any of
+/// them may be a founding member.
 const FOUNDERS_MAX: usize = 64;
 
 /// This node's identity, cluster membership and links.
@@ -34,7 +34,7 @@ const FOUNDERS_MAX: usize = 64;
 struct TransportState {
     node_info: NodeInfo,
     members: BTreeMap<NodeId, DirectoryId>,
-    /// The release that each peer reported in its latest handshake.
+    /// The release version that each peer reported in its latest handshake.
     releases: BTreeMap<NodeId, String>,
     callers: Callers,
     open_links: Vec<Weak<LinkState>>,
@@ -191,7 +191,7 @@ impl Shared {
         acquired.map_err(|_| format!("the limit of {} links is reached", self.options.links_max))
     }
 
-    /// Records a connection attempt that may be intended for this node's identity from before it
+    /// Records a connection attempt that may be addressed to the id that this node had before it
     /// lost its data.
     pub(crate) fn record_call(&self, us: &NodeInfo, call: &Hello) {
         let Some(call) = self.state().callers.record(us, call) else {
@@ -231,9 +231,9 @@ impl Shared {
         validate::check_directory(us, peer.directory, listener)
     }
 
-    /// Records a peer's release if the peer belongs to this cluster or may come to. Founding
-    /// members connect before they have a cluster, and a joining node may already be a member
-    /// before it knows the cluster id.
+    /// Records a peer's release version if the peer belongs to this cluster or may join it.
+    /// Founding members connect before they have a cluster, and a joining node may already be a
+    /// member before it knows the cluster id.
     pub(crate) fn record_release(&self, other: &NodeInfo) {
         let mut state = self.state();
         let own = state.node_info.cluster;
@@ -312,7 +312,8 @@ pub(crate) async fn wait_for_close(closed: &mut watch::Receiver<bool>) {
     closed.wait_for(|closed| *closed).await.ok();
 }
 
-/// Logs a warning if the two nodes have different SQLite builds, once per append link.
+/// Logs a warning if the two nodes have different SQLite builds. To limit repetition, it does so
+/// only for connections that replicate log entries ([`Lane::Append`]).
 pub(crate) fn warn_if_engines_differ(us: &NodeInfo, other: &NodeInfo, lane: Lane) {
     if lane == Lane::Append
         && let Some(difference) = validate::engines_differ(us, other)

@@ -144,7 +144,7 @@ pub(crate) fn check_directory(
 }
 
 /// Returns a warning if the two nodes have different SQLite builds. Their databases may then
-/// diverge at the byte level, which is repaired and counted.
+/// diverge at the byte level. The cluster repairs such differences and counts the repairs.
 pub(crate) fn engines_differ(us: &NodeInfo, other: &NodeInfo) -> Option<String> {
     let same = us.engine == other.engine && us.engine_digest == other.engine_digest;
     (!same).then(|| {
