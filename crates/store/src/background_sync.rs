@@ -41,7 +41,7 @@ impl Syncer {
         }
     }
 
-    /// Waits for a running sync, if any, and returns a pending error.
+    /// Waits for a running sync to finish, and returns any error that has not been reported yet.
     fn outcome(&self) -> Result<(), DiskError> {
         self.lock().take().map_or(Ok(()), Err)
     }

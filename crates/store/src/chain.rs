@@ -115,8 +115,8 @@ impl Chain {
         self.0.insert(0, link);
     }
 
-    /// Protects the image that equals the base file's copy, if the chain has one, from being
-    /// pruned. Call this before the base file is overwritten.
+    /// If the chain has the image that equals the base file's copy, protects that image from
+    /// pruning. Call this before the base file is overwritten.
     pub(crate) fn shield_base(&mut self, base: Version) {
         if let Some(own) = self.0.iter_mut().rev().find(|link| link.version <= base) {
             own.shield = true;
@@ -143,7 +143,8 @@ impl Chain {
             .map(|at| versions[at] > keep.committed || seen(at))
             .collect();
         // Invariant 3: at or below the base file's version, keep only the images that an older
-        // reader needs. If any is kept, keep the image that equals the base file's too.
+        // reader needs. If any of them is kept, also keep the image that equals the base file's
+        // copy.
         let within = keep.base_pages.contains(page);
         let in_base = if within {
             versions.partition_point(|version| *version <= keep.base)

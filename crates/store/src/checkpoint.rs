@@ -1,4 +1,4 @@
-//! Checkpoints: writing the state of an applied state into the base file.
+//! Checkpoints, which write an applied state to the base file.
 //!
 //! ```text
 //!   allocate … ─► table … ─► journal … ─► journal synced (commit point)
@@ -249,8 +249,9 @@ impl CheckpointState {
         Ok(false)
     }
 
-    /// Preallocates the base file and the sums, so that a full disk is detected before the commit
-    /// point. Then starts writing the table if it has changed, or else the journal.
+    /// Preallocates the base file and the page hash file, so that a full disk is detected before
+    /// the commit point. Then starts writing the key table if it has changed, and the journal
+    /// otherwise.
     fn allocate(&mut self, generation: &Generation, disk: &dyn Disk) -> Result<(), StoreError> {
         let base_bytes = self.end.pages.file_bytes(generation.page_size);
         let sums_bytes = u64::from(self.end.pages.0) * SUM_BYTES as u64;
@@ -331,8 +332,8 @@ impl CheckpointState {
         self.journal(generation, disk)
     }
 
-    /// Returns as many pages, starting at index `from`, as fit in the given number of bytes at
-    /// `page_bytes` each. Returns at least one page if any remain.
+    /// Returns the next pages to write, starting at index `from`. It returns as many as fit in
+    /// `available_bytes`, counting `page_bytes` for each. Returns at least one page if any remain.
     fn slice(
         &self,
         generation: &Generation,
@@ -495,8 +496,8 @@ fn grow(file: &dyn File, length: u64, slice_bytes: u64) -> Result<u64, StoreErro
     Ok(grown)
 }
 
-/// Preserves the base file's image of `page` for the pins that read it there, before the page is
-/// overwritten. The image becomes the oldest in the page's chain. If the spill file is full, pins
+/// Saves the base file's image of `page` before it is overwritten, for the pins that still read
+/// that image. The image becomes the oldest in the page's chain. If the spill file is full, pins
 /// are revoked instead (safety rule 11: pins and spilling).
 fn shield(generation: &Generation, page: PageNumber, target: Version) -> Result<(), StoreError> {
     let base = generation.state().durable.version;

@@ -3,8 +3,8 @@
 use crate::{Checksum, PageCount, Position, Table, Version};
 use bytes::Bytes;
 
-/// Replicated state other than the pages. It is opaque to the store, and consists of one part each
-/// for `core` and the mode, and a table that may be large.
+/// Replicated state other than the pages. It is opaque to the store, and has three parts: cluster
+/// metadata, the replication mode's state, and a key table that may be large.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// Cluster membership and settings.

@@ -1,4 +1,4 @@
-//! Errors of the page store, classified by how the caller must react.
+//! Page store errors, classified by how the caller must react.
 
 use crate::{PageNumber, PageSize};
 use sqlrep_disk::{DiskError, Operation};
@@ -30,7 +30,7 @@ pub enum StoreError {
         page: PageNumber,
     },
     /// A file has a format version that this release doesn't support.
-    #[error("{file} has format {found}; this release reads format {known}")]
+    #[error("{file} has unsupported format {found}; this release reads format {known}")]
     Format {
         /// Path of the file, relative to the data directory.
         file: String,

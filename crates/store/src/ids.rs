@@ -12,7 +12,7 @@ pub type Image = bytes::Bytes;
 pub struct PageNumber(NonZeroU32);
 
 impl PageNumber {
-    /// Returns `None` if `number` is 0.
+    /// Creates a page number. Returns `None` if `number` is 0.
     #[must_use]
     pub const fn new(number: u32) -> Option<Self> {
         match NonZeroU32::new(number) {
@@ -57,7 +57,7 @@ impl PageSize {
     /// SQLite's default page size, 4096 bytes.
     pub const DEFAULT: Self = Self(4096);
 
-    /// Returns `None` if SQLite doesn't support this page size.
+    /// Creates a page size. Returns `None` if SQLite doesn't support that size.
     #[must_use]
     pub const fn new(bytes: u32) -> Option<Self> {
         if bytes >= 512 && bytes <= 65536 && bytes.is_power_of_two() {

@@ -157,8 +157,8 @@ impl Inspection {
         opened.map_err(|error| self.errors.push(error.into())).ok()
     }
 
-    /// Reads every page and compares it with its hash. Also compares all pages together with the
-    /// checksum, which works even without hashes.
+    /// Reads every page and compares it with its hash. Also verifies the database checksum, which
+    /// works even if the stored hashes are missing.
     fn compare(
         &mut self,
         record: &Record,

@@ -1,9 +1,9 @@
 //! Receives a complete database into a new generation (safety rule 3: atomic installs).
 //!
 //! The live generation is not touched. An installer that is dropped removes its directory, and
-//! after a crash the next open removes it. Pages must arrive in ascending order, which rules out
-//! missing and duplicate pages. The pages of an interrupted install can be read back and reused by
-//! the next attempt.
+//! after a crash the directory is removed when the store is next opened. Pages must arrive in
+//! ascending order, which rules out missing and duplicate pages. The pages of an interrupted
+//! install can be read back and reused by the next attempt.
 
 use crate::background_sync::BackgroundSync;
 use crate::current::generation_dir;
@@ -230,7 +230,7 @@ impl Installer {
         self.sums.iter().for_each(|hash| checksum.toggle(*hash));
         if checksum != self.record.checksum {
             let what = format!(
-                "its checksum is {checksum}, but {} was announced",
+                "its checksum is {checksum}, but the sender announced {}",
                 self.record.checksum
             );
             return Err(StoreError::Received { what });

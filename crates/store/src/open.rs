@@ -38,8 +38,7 @@ pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), Stor
 /// Creates the first generation, an empty database.
 ///
 /// A crash before `db/current` is written leaves a directory without an applied entry, which is
-/// recreated. A directory that has an applied entry although `db/current` is empty indicates
-/// corruption.
+/// recreated. If `db/current` is empty but a directory has an applied entry, the data is corrupt.
 fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreError> {
     const FIRST: u64 = 1;
     let disk = &*options.disk;
@@ -131,7 +130,10 @@ pub(crate) fn live_position(disk: &dyn Disk, number: u64) -> Result<(Slots, Reco
     };
     let record = record.ok_or_else(|| corrupt("the file is empty".to_owned()))?;
     if record.generation != number {
-        let what = format!("the record belongs to generation {}", record.generation);
+        let what = format!(
+            "the record belongs to a different generation ({})",
+            record.generation
+        );
         return Err(corrupt(what));
     }
     Ok((slots, record))
@@ -239,8 +241,9 @@ fn replay(journal: &JournalReader, (base, sums): (&dyn File, &dyn File)) -> Resu
     Ok(())
 }
 
-/// Reads the page hashes and compares them with the checksum. This detects a position, base file
-/// and sums that don't belong together before any data is served (safety rule 6: two slots).
+/// Reads the page hashes and compares them with the checksum. This detects a mismatch between the
+/// position record, the base file and the hashes before any data is served (safety rule 6: two
+/// slots).
 pub(crate) fn check_sums(
     at: &str,
     record: &Record,

@@ -89,8 +89,8 @@ impl Pins {
             .min()
     }
 
-    /// Revokes the oldest pin of the lowest kind, considering only kinds up to `most`. Returns
-    /// whether there was such a pin.
+    /// Revokes the oldest pin of the lowest-priority kind, considering only kinds up to `most`.
+    /// Returns whether there was such a pin.
     pub(crate) fn revoke_one(&self, most: PinKind) -> bool {
         let mut state = self.state();
         let first = state

@@ -33,8 +33,8 @@ impl Retired {
         }
     }
 
-    /// Returns whether the generation has no readers. This can't revert, because new pins use the
-    /// live generation.
+    /// Returns whether the generation has no readers. Once true, this stays true, because new pins
+    /// use the live generation.
     pub(crate) fn has_no_readers(&self) -> bool {
         self.generation.strong_count() == 0
     }

@@ -1,7 +1,7 @@
 //! Two-slot files, which protect a record against torn writes by storing two copies.
 //!
-//! The second slot starts at offset `slot_bytes`. A record is written and synced to one slot after
-//! the other, so the disk always has at least one complete copy. Readers use the newest valid copy
+//! The second slot starts at offset `slot_bytes`. A record is written and synced to each slot in
+//! turn, so the disk always has at least one complete copy. Readers use the newest valid copy
 //! (safety rule 6: two slots).
 //!
 //! | offset in slot | size | field, little-endian |
@@ -73,7 +73,7 @@ impl Slots {
     ///
     /// # Errors
     ///
-    /// Fails if no slot is valid although a record was completely written at some point.
+    /// Fails if a record was completely written earlier but neither slot is valid.
     pub(crate) fn open(
         kind: SlotKind,
         file: Arc<dyn File>,

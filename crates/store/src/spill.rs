@@ -31,7 +31,8 @@ pub(crate) struct Spill {
     bytes_max: u64,
     /// Locked during writes to the file.
     state: Mutex<State>,
-    /// Bytes in use, for status requests, which must not wait for a write.
+    /// Number of bytes in use. It is kept outside the lock so that status requests never wait for a
+    /// write.
     used_bytes: AtomicU64,
 }
 

@@ -18,12 +18,12 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-/// While a transaction is published, memory is reclaimed after each 1/16 of the version memory
-/// budget. Reclaiming scans all pages, so doing it per page would be too slow.
+/// While a transaction is being published, memory is reclaimed each time it has added 1/16 of
+/// `version_bytes_max`. Reclaiming scans all pages, so doing it per page would be too slow.
 const RECLAIM_STEPS: u64 = 16;
 
-/// Maximum number of changed pages for a transaction to be merged into the open version. A larger
-/// transaction gets its own version.
+/// Maximum number of pages that a transaction can change and still be merged into the open version.
+/// A larger transaction gets its own version.
 const MERGE_PAGES_MAX: usize = 256;
 
 /// Options for opening a store.
@@ -44,9 +44,9 @@ pub struct Options {
     /// journal and temporary files together. The default is 32 MiB; the excess goes to scratch
     /// files.
     pub transaction_bytes_max: u64,
-    /// Number of bytes that a checkpoint step writes before it syncs, but at least one page. The
-    /// default and maximum is 1 MiB; a lower value delays the log less but makes checkpoints
-    /// slower.
+    /// Number of bytes that a checkpoint step writes before it syncs. A step always writes at least
+    /// one page. The default and maximum is 1 MiB; a lower value delays the log less but makes
+    /// checkpoints slower.
     pub checkpoint_slice_bytes: usize,
 }
 
@@ -433,8 +433,8 @@ impl Store {
         }
     }
 
-    /// Starts a checkpoint of the newest anchor, provided that the anchor is at or before
-    /// `log_durable`. `None` means no limit.
+    /// Starts a checkpoint of the [anchor](Self::anchor) state, provided that this state is at or
+    /// before `log_durable`. `None` means no limit.
     ///
     /// Returns `None` if there is nothing to checkpoint or a checkpoint is already in progress.
     #[must_use]
@@ -504,8 +504,8 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes part of a replaced database that no longer has readers. Returns whether there was
-    /// such a database.
+    /// Performs one step of deleting a replaced database that no longer has readers. Returns
+    /// `false` if there is no such database.
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
-//! The table: the part of the metadata that can grow large. Applied states share an unchanged
-//! table, and it is encoded only when it is written or sent (safety rules 5 (versioned metadata)
-//! and 29 (stored replies)).
+//! The idempotency key table, which is the part of the metadata that can grow large. Applied states
+//! share an unchanged table, and it is encoded only when it is written or sent (safety rules 5
+//! (versioned metadata) and 29 (stored replies)).
 //!
 //! Layout of `main.keys.<index>`, where `<index>` is the log index that the table belongs to:
 //!
@@ -88,7 +88,7 @@ impl Table {
         all.freeze()
     }
 
-    /// Returns whether both tables are known to be equal without encoding them.
+    /// Returns whether the two tables are identical. Unlike `==`, this does not encode them.
     pub(crate) fn is(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (Some(one), Some(two)) => Arc::ptr_eq(one, two),
