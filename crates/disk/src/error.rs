@@ -117,7 +117,7 @@ pub enum DiskError {
         /// The memory limit.
         limit_bytes: u64,
     },
-    /// Any other I/O error. For writes and syncs, the error is final (fsync rules 5 and 6).
+    /// Any other I/O error. For writes and syncs, the error is fatal (fsync rules 5 and 6).
     #[error("failed to {operation} {path}: {source}")]
     Io {
         /// The operation that failed.

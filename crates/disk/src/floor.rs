@@ -1,5 +1,5 @@
-//! A disk wrapper that enforces a minimum sync latency. It shows on a fast disk how the upper
-//! layers behave on a slow one, and makes benchmarks independent of the disk's varying speed.
+//! A disk wrapper that enforces a minimum sync latency. It lets a fast disk emulate a slow one, and
+//! makes benchmarks independent of the disk's varying speed.
 //!
 //! The wrapper preserves all fsync rules of the underlying disk. Only [`File::sync`] and
 //! [`Disk::sync_dir`] are slowed down; reads and writes are unaffected, and no sync gets faster.
@@ -18,7 +18,8 @@ pub struct SyncFloor {
 }
 
 impl SyncFloor {
-    /// Creates a floor of duration `duration`, measured by `clock`, which must be a real clock.
+    /// Creates a minimum sync time of `duration`. It is measured by `clock`, which must be a real
+    /// clock.
     #[must_use]
     pub fn new(duration: Duration, clock: Arc<dyn Clock>) -> Self {
         Self { duration, clock }

@@ -8,17 +8,17 @@
 //! # The fsync rules
 //!
 //! The rules are numbered because storage code cites them.
-//! 1. Bytes survive power loss only after [`File::sync`] of their file.
-//! 2. A name (a creation, a rename, a removal) survives only after [`Disk::sync_dir`] of its
-//!    directory; until then any subset of the changed names may survive.
-//! 3. [`Disk::rename`] replaces atomically: after power loss there is the old file or the new one,
-//!    complete if it was synced.
+//! 1. Written data is durable only after [`File::sync`] on its file.
+//! 2. A creation, rename or removal is durable only after [`Disk::sync_dir`] on its directory.
+//!    Until then, any subset of these changes may survive a power loss.
+//! 3. [`Disk::rename`] is atomic: after a power loss, the name refers to either the old file or the
+//!    new one. That file is complete if it was synced.
 //! 4. Unsynced data may survive completely, partly (512-byte sectors, in any order) or not at all.
-//! 5. An error of a sync is final. The kernel may have dropped the dirty pages and report the next
-//!    sync as a success (Rebello et al., ATC 2020): the caller stops the process and never syncs
+//! 5. A sync error is fatal. The kernel may have dropped the dirty pages and report the next sync
+//!    as a success (Rebello et al., ATC 2020): the caller must stop the process and never sync
 //!    again.
-//! 6. A full disk is [`DiskError::Full`] and leaves the range as it was or partly written; every
-//!    other write error is as final as a failed sync.
+//! 6. A write to a full disk returns [`DiskError::Full`] and leaves the range unchanged or partly
+//!    written. Every other write error is fatal, like a failed sync.
 //!
 //! Paths are relative to the data directory, use `/` as the separator, and must not contain `..`;
 //! see [`valid_path`].
@@ -160,7 +160,7 @@ pub trait Disk: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Any error is final (fsync rule 5).
+    /// Any error is fatal (fsync rule 5).
     fn sync_dir(&self, dir: &str) -> Result<(), DiskError>;
 
     /// Returns the number of bytes available for new data.
@@ -170,8 +170,8 @@ pub trait Disk: Send + Sync {
     /// Fails on an I/O error.
     fn free_bytes(&self) -> Result<u64, DiskError>;
 
-    /// Claims the directory for this process by locking the file `lock`. Dropping the result
-    /// releases the lock.
+    /// Claims the directory for this process by locking the file `lock`. Dropping the returned
+    /// guard releases the lock.
     ///
     /// # Errors
     ///
@@ -202,7 +202,7 @@ pub trait File: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Returns [`DiskError::Full`] if the disk is full. Any other error is final (fsync rule 6).
+    /// Returns [`DiskError::Full`] if the disk is full. Any other error is fatal (fsync rule 6).
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
     /// Truncates the file, or extends it with zeros.
@@ -224,7 +224,7 @@ pub trait File: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Any error is final (fsync rule 5).
+    /// Any error is fatal (fsync rule 5).
     fn sync(&self) -> Result<(), DiskError>;
 
     /// Hints that a range won't change again, so the operating system can start writing it back and

@@ -237,7 +237,8 @@ impl File for RealFile {
         let mut filled = 0;
         while filled < buf.len() {
             let at = offset.saturating_add(filled as u64);
-            // The kernel rejects offsets that overflow its signed type, and no file is that large.
+            // The kernel rejects offsets that overflow a signed 64-bit integer, and no file is that
+            // large.
             let available = usize::try_from(OFFSET_MAX.saturating_sub(at)).unwrap_or(usize::MAX);
             let rest = &mut buf[filled..];
             let count = rest.len().min(available);

@@ -10,7 +10,8 @@
 //! Invariant 2: memory use is bounded by an explicit limit. Beyond it, writes fail with
 //! [`DiskError::Overlay`].
 //!
-//! Nothing is persisted: syncs succeed, and all changes are discarded with the last handle.
+//! Nothing is persisted: syncs succeed, and all changes are discarded when the last handle is
+//! dropped.
 
 mod file;
 

@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 const UNLIMITED_FREE_BYTES: u64 = 1 << 40;
 
 impl SimulatedDisk {
-    /// Runs a directory operation. Under a fault, it takes effect either completely or not at all.
+    /// Runs a directory operation. If a fault triggers, the operation takes effect either
+    /// completely or not at all.
     fn call<T>(
         &self,
         operation: Operation,

@@ -33,7 +33,7 @@ impl Fault {
         Self::new(nth, io::ErrorKind::Other)
     }
 
-    /// Creates a fault that fails the `nth` call once with a full disk.
+    /// Creates a fault that fails the `nth` call once with a disk-full error.
     ///
     /// # Panics
     ///

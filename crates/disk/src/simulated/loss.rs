@@ -8,7 +8,7 @@ use sqlrep_env::SimulatedEntropy;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The data that a crash loses.
+/// Specifies which data is lost in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing is lost: only the process crashed, and the kernel still has its writes. They remain

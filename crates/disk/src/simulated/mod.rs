@@ -68,8 +68,7 @@ struct State {
 }
 
 impl State {
-    /// Returns `end`, limited to the length to which the free space lets a file of `len` bytes
-    /// grow.
+    /// Returns how far a file of `len` bytes can grow toward `end` with the remaining free space.
     fn limit_growth(&self, len: u64, end: u64) -> u64 {
         match self.free_bytes {
             Some(free) if end > len => end.min(len.saturating_add(free)),

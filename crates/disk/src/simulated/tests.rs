@@ -99,7 +99,8 @@ fn rule_2_a_directory_needs_a_sync_of_its_parent() {
     );
 }
 
-/// Fsync rule 3: after a rename there is the old file or the new one, complete if it was synced.
+/// Fsync rule 3: after a rename, the name refers to either the old file or the new one, which is
+/// complete if it was synced.
 #[test]
 fn rule_3_rename_is_atomic() {
     let disk = SimulatedDisk::new(1);
@@ -151,7 +152,7 @@ fn rule_3_a_file_never_has_two_names_in_a_directory() {
     );
 }
 
-/// Limit of fsync rule 3: a durable name doesn't make the file's unsynced bytes durable.
+/// Fsync rule 3 covers only names: a durable name doesn't make the file's unsynced bytes durable.
 #[test]
 fn rule_3_a_renamed_file_that_was_not_synced_may_be_empty() {
     let disk = SimulatedDisk::new(1);
@@ -373,7 +374,7 @@ fn rule_6_a_full_disk_is_not_final() {
     file.preallocate(1 << 30).unwrap();
 }
 
-/// Fsync rule 6: every other write error is final, and leaves the contents of the range unknown.
+/// Fsync rule 6: every other write error is fatal, and leaves the contents of the range unknown.
 #[test]
 fn rule_6_a_failed_write_is_final() {
     let mut left = BTreeSet::new();
