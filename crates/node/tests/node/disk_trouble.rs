@@ -1,6 +1,8 @@
-//! Disk trouble under a whole node. A disk fills up: writes are refused by name before anything fails half way, reads go on,
-//! and writes go on when space is back, without anybody's help. A write, a sync or a read of the log fails: the node says that its
-//! process has to end.
+//! Disk failures on a single node.
+//!
+//! When the disk fills up, writes are rejected with `DiskFull` before they can fail partway, reads
+//! continue, and writes resume automatically once space is available. When a write, a sync or a log
+//! read fails, the node reports that its process must exit.
 
 use crate::lone::{options, start, value};
 use sqlrep_core::{ReadError, WriteError};
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Overwrites one row with a megabyte, so that the log grows and the database doesn't.
+/// Overwrites one row with 1 MiB, so that the log grows but the database doesn't.
 async fn megabyte(node: &Node, number: u8) -> Result<(), WriteError> {
     let statement = Statement {
         sql: "REPLACE INTO t VALUES (1, ?)".to_owned(),
@@ -30,14 +32,14 @@ async fn first_byte(node: &Node) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_are_refused_reads_go_on_and_it_heals() {
+async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let disk = SimulatedDisk::new(1);
     let node = start(&disk, &[]).await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     node.execute(Request::execute(create)).await.unwrap();
     disk.set_free_bytes(Some(0));
     let (mut written, mut refused) = (0_u8, None);
-    // Two segments of 64 MiB are there already; the third can't be made.
+    // The preallocated log segments still accept writes. Creating the next segment fails.
     while refused.is_none() && written < 250 {
         match megabyte(&node, written + 1).await {
             Ok(()) => written += 1,
@@ -63,7 +65,8 @@ async fn writes_are_refused_reads_go_on_and_it_heals() {
     Box::pin(again.stop()).await;
 }
 
-/// Writes until the node says that it has failed; how many writes were acknowledged, and why it failed.
+/// Writes until the node reports a failure. Returns the number of acknowledged writes and the
+/// failure.
 async fn until_failed(node: &Node) -> (u8, Failure) {
     let mut written = 0;
     let writing = async {
@@ -83,7 +86,7 @@ async fn until_failed(node: &Node) -> (u8, Failure) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_write_or_sync_ends_the_process_and_loses_nothing() {
+async fn failed_write_or_sync_is_fatal_and_loses_no_acknowledged_write() {
     for (operation, folder) in [
         (Operation::Sync, "log/"),
         (Operation::Sync, "db/"),
@@ -105,10 +108,10 @@ async fn a_failed_write_or_sync_ends_the_process_and_loses_nothing() {
         let disk = disk.crash(Loss::Everything);
         let again = start(&disk, &[]).await;
         let Value::Text(found) = first_byte(&again).await else {
-            panic!("a digit pair");
+            panic!("expected two hex digits");
         };
         let found = u8::from_str_radix(&found, 16).unwrap();
-        // The last one may have been under way.
+        // The write that was in flight may have been committed too.
         assert!(
             found == written || found == written + 1,
             "{operation:?} {folder}: {found} of {written}"
@@ -117,7 +120,8 @@ async fn a_failed_write_or_sync_ends_the_process_and_loses_nothing() {
     }
 }
 
-/// What a start on `disk` ends with, or what the node says once it runs; none if nothing is in its way.
+/// Starts a node on `disk`. Returns the startup error or the failure that the running node reports,
+/// or `None` if the node becomes ready.
 async fn trouble(disk: &SimulatedDisk) -> Option<Result<Failure, NodeError>> {
     let node = match Box::pin(Node::start(seldom(disk))).await {
         Ok(node) => node,
@@ -133,7 +137,8 @@ async fn trouble(disk: &SimulatedDisk) -> Option<Result<Failure, NodeError>> {
     }
 }
 
-/// A node that writes no checkpoint in this story, so that a start applies all of its log again.
+/// Returns options under which no checkpoint becomes due during the test, so that a restart replays
+/// the whole log.
 fn seldom(disk: &SimulatedDisk) -> NodeOptions {
     let mut options = options(disk, &[]);
     options.checkpoint = CheckpointPolicy {
@@ -143,16 +148,16 @@ fn seldom(disk: &SimulatedDisk) -> NodeOptions {
     options
 }
 
-/// Rule 6: a log that can't be read ends the process as one that can't be written does, whichever read fails: of the start, which looks through
-/// all of it, or of what is applied again and not in memory.
+/// Rule 6: a failed log read is fatal, like a failed log write. This holds for the startup scan of
+/// the whole log, and for reads of replayed entries that aren't cached in memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_read_of_the_log_ends_the_process() {
+async fn failed_log_read_is_fatal() {
     let disk = SimulatedDisk::new(4);
     let node = Box::pin(Node::start(seldom(&disk))).await.unwrap();
     node.ready(LIMIT).await.unwrap();
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     node.execute(Request::execute(create)).await.unwrap();
-    // More than the log keeps in memory.
+    // Write more than the log caches in memory.
     for number in 0..36 {
         megabyte(&node, number).await.unwrap();
     }
@@ -171,12 +176,12 @@ async fn a_failed_read_of_the_log_ends_the_process() {
         }
         assert!(disk.injected() > 0);
     }
-    assert!(struck > 5, "{struck} reads");
+    assert!(struck > 5, "only {struck} reads failed");
 }
 
-/// Rule 7: a page that reads back wrong is never served, and the node that holds it serves nothing any more.
+/// Rule 7: a corrupt page is never served, and the node that finds it stops serving all reads.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_page_takes_the_node_out_of_service() {
+async fn corrupt_page_quarantines_the_node() {
     let disk = SimulatedDisk::new(3);
     let node = start(&disk, &[]).await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
@@ -184,7 +189,8 @@ async fn a_damaged_page_takes_the_node_out_of_service() {
     for sql in [create, quiet] {
         node.execute(Request::execute(sql)).await.unwrap();
     }
-    // Enough for a reset point: only there the base file is written. What the log writes again at the start isn't read from it.
+    // Write enough to reach a reset point, because the base file is only written then. Pages that
+    // log replay rewrites at startup aren't read from the base file.
     for number in 0..40 {
         megabyte(&node, number).await.unwrap();
     }

@@ -1,15 +1,15 @@
-//! The examples do what they tell, on real files and sockets.
+//! Runs the examples on real files and sockets, and checks their results.
 
 #[path = "../../examples/three.rs"]
-#[allow(dead_code, reason = "its main is for those who run it")]
+#[allow(dead_code, reason = "the tests don't call the example's `main`")]
 mod three;
 
 #[path = "../../examples/transaction.rs"]
-#[allow(dead_code, reason = "its main is for those who run it")]
+#[allow(dead_code, reason = "the tests don't call the example's `main`")]
 mod transaction;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_is_run_again_behind_a_conflict() {
+async fn transaction_is_retried_after_a_conflict() {
     let folder = tempfile::tempdir().unwrap();
     let shown = Box::pin(transaction::transaction(folder.path()))
         .await

@@ -1,4 +1,5 @@
-//! Functions of the program's own in page mode: whatever they answer, replicas are equal byte for byte.
+//! Application-defined SQL functions in page mode. Replicas stay byte-identical regardless of what
+//! the functions return.
 
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// No two nodes, and no two calls, have the same functions.
+/// Registers functions whose results differ between nodes and between calls, and a function that
+/// panics.
 fn with_functions(builder: NodeBuilder) -> NodeBuilder {
     let (calls, entropy) = (Arc::new(AtomicI64::new(0)), Env::real().entropy);
     builder
@@ -23,7 +25,7 @@ fn with_functions(builder: NodeBuilder) -> NodeBuilder {
             [Value::Integer(sides)] => Ok(Value::Integer(
                 i64::try_from(entropy.next() >> 1).unwrap() % sides,
             )),
-            other => Err(format!("a dice has sides, not {other:?}")),
+            other => Err(format!("expected a number of sides, found {other:?}")),
         })
         .function("breaks", Some(0), |_| panic!("on purpose"))
 }
@@ -72,7 +74,7 @@ async fn rows(node: &Node, sql: &str) -> Vec<Vec<Value>> {
     }
 }
 
-/// The database file of a stopped node.
+/// Returns the contents of a stopped node's database file.
 fn file(folder: &Path, id: u64) -> Vec<u8> {
     let generations = std::fs::read_dir(folder.join(id.to_string()).join("db")).unwrap();
     let mut files = generations.map(|one| one.unwrap().path().join("main.db"));
@@ -102,10 +104,11 @@ async fn changes(node: &Node) {
     .await;
 }
 
-/// Rule 22: what a leader computes travels as pages, so functions that count, draw and ask clocks give equal replicas; a
-/// follower that becomes the leader goes on with its own.
+/// Rule 22: the leader replicates its results as pages, so functions that use counters, random
+/// numbers or clocks still produce identical replicas. After a failover, the new leader uses its
+/// own functions.
 #[tokio::test(flavor = "multi_thread")]
-async fn functions_that_differ_from_call_to_call_give_equal_replicas() {
+async fn nondeterministic_functions_produce_identical_replicas() {
     let folder = tempfile::tempdir().unwrap();
     let mut nodes = Box::pin(three(folder.path())).await;
     for sql in SCHEMA {
@@ -136,10 +139,10 @@ async fn functions_that_differ_from_call_to_call_give_equal_replicas() {
     assert!(files[0] == files[1] && files[1] == files[2]);
 }
 
-/// Rule 36: an error and a panic of a function are errors of its statement, on connections that write, read and in sessions; the
-/// node goes on.
+/// Rule 36: an error or a panic in a function fails only the calling statement, whether that is a
+/// write or a read. The node keeps running, and sessions can still call functions.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_fails_fails_its_statement() {
+async fn failing_function_fails_only_its_statement() {
     let folder = tempfile::tempdir().unwrap();
     let node = Box::pin(builder(folder.path(), 1).start()).await.unwrap();
     Box::pin(node.ready(LIMIT)).await.unwrap();
@@ -152,7 +155,7 @@ async fn a_function_that_fails_fails_its_statement() {
         );
     }
     let told = refused(&node, "INSERT INTO t VALUES (dice('six'))").await;
-    assert!(told.starts_with("a dice has sides"), "{told}");
+    assert!(told.starts_with("expected a number of sides"), "{told}");
     let told = refused(&node, "CREATE INDEX i ON t (dice(6))").await;
     assert!(told.contains("non-deterministic"), "{told}");
     for _ in 0..3 {
@@ -182,9 +185,9 @@ async fn a_function_that_fails_fails_its_statement() {
     Box::pin(node.stop()).await;
 }
 
-/// In statement mode every node would have to have the same function.
+/// Statement mode rejects functions because every node would need an identical implementation.
 #[tokio::test(flavor = "multi_thread")]
-async fn functions_are_refused_in_statement_mode_and_bad_names_everywhere() {
+async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
     let folder = tempfile::tempdir().unwrap();
     let start = async |builder: NodeBuilder| match Box::pin(builder.start()).await {
         Err(error @ NodeError::Refused { .. }) => error.to_string(),
@@ -198,7 +201,7 @@ async fn functions_are_refused_in_statement_mode_and_bad_names_everywhere() {
     );
     let node = Box::pin(statement().start()).await.unwrap();
     Box::pin(node.stop()).await;
-    // What the directory holds counts where no mode is named.
+    // Without an explicit mode, the mode recorded in the data directory applies.
     let told = start(with_functions(Node::builder(folder.path()))).await;
     assert!(
         told.contains("calls") && told.contains("statement mode"),

@@ -1,4 +1,4 @@
-//! The embedding API with idempotency keys, on a lone node with a simulated disk.
+//! Idempotency keys in the embedding API, on a single node with a simulated disk.
 
 use crate::lone::{start, value};
 use sqlrep_core::{IdempotencyKey, WriteError};
@@ -16,9 +16,11 @@ async fn count(node: &Node) -> Value {
     value(node, "SELECT count(*) FROM t").await
 }
 
-/// Rule 29: counts, rowids and errors come again; rows don't, and the retry learns where they were made. A crash changes nothing.
+/// Rule 29: a retry returns the original row counts, rowids and errors, even after a crash. Result
+/// rows aren't stored, so the retry of a write that returned rows reports the write's log position
+/// instead.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_retry_gets() {
+async fn retry_returns_the_stored_reply() {
     let disk = SimulatedDisk::new(1);
     let node = start(&disk, &[]).await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x NOT NULL)";
@@ -55,9 +57,10 @@ async fn what_a_retry_gets() {
     node.stop().await;
 }
 
-/// Rule 28: the retention is a cluster setting; what is forgotten isn't done again.
+/// Rule 28: key retention is a cluster setting, and a write whose key has expired isn't executed
+/// again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_after_the_retention_is_told_so() {
+async fn retry_after_the_retention_period_fails_with_key_expired() {
     let settings = [("key_retention_entries", "5"), ("key_table_bytes", "65536")];
     let node = start(&SimulatedDisk::new(2), &settings).await;
     node.execute(Request::execute("CREATE TABLE t (x)"))
@@ -69,7 +72,7 @@ async fn a_retry_after_the_retention_is_told_so() {
     let write = || node.execute_once(insert.clone(), early.clone());
     assert!(!write().await.unwrap().replayed);
     assert!(write().await.unwrap().replayed);
-    // About 130 bytes each: more than the table's share.
+    // At about 130 bytes each, these keys exceed the size limit of the key table.
     for n in 0..600 {
         let key = format!("{n:060}");
         once(&node, &key, "DELETE FROM t WHERE x > 1")
@@ -82,7 +85,7 @@ async fn a_retry_after_the_retention_is_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_keyed_request_that_was_not_started_runs_once_when_it_is_sent_again() {
+async fn request_that_was_not_started_runs_once_when_retried() {
     let node = start(&SimulatedDisk::new(3), &[("steps_max", "20000")]).await;
     once(&node, "create", "CREATE TABLE t (x)").await.unwrap();
     let endless =
@@ -103,7 +106,7 @@ async fn a_keyed_request_that_was_not_started_runs_once_when_it_is_sent_again() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_means_that_nothing_changed_also_in_a_retry() {
+async fn failed_flag_means_that_nothing_changed_even_on_a_retry() {
     let node = start(&SimulatedDisk::new(4), &[]).await;
     let schema = "CREATE TABLE t (x PRIMARY KEY); INSERT INTO t VALUES (1);
         CREATE TABLE logged (x UNIQUE); INSERT INTO logged VALUES (1);

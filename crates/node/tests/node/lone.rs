@@ -1,4 +1,4 @@
-//! A lone node on a simulated disk, in real time.
+//! Fixture for a single node on a simulated disk, in real time.
 
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::Switchboard;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A node of its own on `disk`, with these cluster settings.
+/// Returns the options of a single-node cluster on `disk` with the given cluster settings.
 pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOptions {
     let node = NodeId::new(1).unwrap();
     let mut options = NodeOptions::new("node");
@@ -31,7 +31,7 @@ pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOp
     options
 }
 
-/// Starts it with these cluster settings, and waits until it serves.
+/// Starts a single node with the given cluster settings, and waits until it is ready.
 pub(crate) async fn start(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> Node {
     let node = Box::pin(Node::start(options(disk, settings)))
         .await
@@ -40,7 +40,7 @@ pub(crate) async fn start(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> No
     node
 }
 
-/// The one value that a query gives.
+/// Runs a query and returns the first value of its first row.
 pub(crate) async fn value(node: &Node, sql: &str) -> Value {
     let answer = node
         .query(Request::query(sql), QueryOptions::linearizable())

@@ -1,4 +1,4 @@
-//! A node that was killed replays its log, and tells how much that was.
+//! A node that was killed replays its log, and reports the replayed amount in its metrics.
 
 use sqlrep_node::{Mode, Node};
 use sqlrep_sql::Request;
@@ -22,7 +22,7 @@ fn replayed(node: &Node) -> [f64; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_replayed_is_told() {
+async fn metrics_report_the_replayed_entries_and_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let node = Box::pin(start(folder.path())).await;
     assert_eq!(replayed(&node), [0.0, 0.0], "a new log is empty");
@@ -30,7 +30,7 @@ async fn what_is_replayed_is_told() {
     for sql in ["CREATE TABLE t (x)", &format!("INSERT INTO t {big}")] {
         node.execute(Request::execute(sql)).await.unwrap();
     }
-    drop(node); // like a crash
+    drop(node); // Simulates a crash.
     let node = Box::pin(start(folder.path())).await;
     let [entries, bytes] = replayed(&node);
     assert!(entries >= 2.0 && bytes > 10_000.0, "{entries}, {bytes}");

@@ -1,4 +1,4 @@
-//! Three nodes in this process that back themselves up, with clocks that can be set.
+//! Fixture for a three-node, in-process cluster with continuous backup and adjustable clocks.
 
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_disk::RealDisk;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-/// Clocks are up to so far behind.
+/// Maximum time by which a node's wall clock lags real time.
 pub(crate) const JUMP_MAX_MS: u64 = 7_200_000;
 
-/// One node's clocks, of which the one on the wall is set now and then.
+/// A node's clock, whose wall time the test can move.
 pub(crate) struct Jumping {
     real: Arc<dyn Clock>,
     pub(crate) ahead_ms: AtomicU64,
@@ -31,7 +31,8 @@ impl Clock for Jumping {
     }
 }
 
-/// What a node gets that is started as the so-manieth of its cluster.
+/// Creates the backup configuration for a node, given the cluster-wide sequence number of the
+/// node's start.
 type Backup = Box<dyn Fn(usize) -> ContinuousBackup + Send + Sync>;
 
 pub(crate) struct Cluster {
@@ -40,7 +41,7 @@ pub(crate) struct Cluster {
     backup: Backup,
     pub(crate) clocks: [Arc<Jumping>; 3],
     addresses: Vec<String>,
-    /// With the number of each one's start.
+    /// The running nodes, each with the sequence number of its start.
     pub(crate) nodes: Vec<Option<(usize, Node)>>,
     starts: usize,
 }
@@ -76,7 +77,7 @@ impl Cluster {
         &self.nodes[at].as_ref().unwrap().1
     }
 
-    /// Ends a node as a crash does, and starts it again a little later.
+    /// Drops a node to simulate a crash, and restarts it after a short delay.
     pub(crate) async fn crash(&mut self, at: usize) {
         drop(self.nodes[at].take());
         sleep(Duration::from_millis(200)).await;
@@ -95,7 +96,8 @@ impl Cluster {
             .profile(Profile::Fast)
             .with(|options| {
                 options.backup = Some(backup.clone());
-                // Threads of a node that is dropped end soon behind it, unless one makes a long file then.
+                // Small segments let the threads of a dropped node exit promptly, instead of first
+                // filling a large file.
                 options.log_segment_bytes = 1 << 20;
                 let disk = RealDisk::open(&options.directory).unwrap();
                 options.surroundings = Some(Surroundings {
@@ -115,7 +117,7 @@ impl Cluster {
         };
         let node = loop {
             match builder.clone().start().await {
-                // One that just crashed may still be letting go of its port.
+                // The crashed node may not have released its port yet.
                 Err(NodeError::Listen { .. }) => sleep(Duration::from_millis(50)).await,
                 started => break started.unwrap(),
             }
@@ -134,7 +136,7 @@ impl Cluster {
         }
     }
 
-    /// Writes `id`, whatever it takes; where in the log that is.
+    /// Inserts the row `id`, retrying until the write succeeds. Returns the write's log index.
     pub(crate) async fn write(&self, id: i64) -> LogIndex {
         let key = IdempotencyKey::new(&format!("write {id}")).unwrap();
         let insert = format!("INSERT INTO t VALUES ({id}, randomblob(500))");

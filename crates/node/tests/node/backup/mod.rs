@@ -1,5 +1,5 @@
-//! A cluster that backs itself up, while leaders change, nodes end, clocks jump and its place fails: whatever the place has leads to a state
-//! that the log had.
+//! Continuous backup under leader changes, crashes, clock jumps and destination failures. Every
+//! file at the destination must restore to a state that the Raft log went through.
 
 mod cluster;
 mod moody;
@@ -67,7 +67,8 @@ async fn story(mode: Mode, seed: u64) {
     let mut cluster = Cluster::start(mode, Box::new(move |_| backup.clone())).await;
     let mut written = BTreeMap::new();
     let mut stored = 0;
-    // Writes that come together are stored together, so it is up to the machine how many make so many files.
+    // Writes that arrive close together share a file, so the number of writes needed for enough
+    // files depends on the host's speed.
     for id in 1..=10 * WRITES {
         if id > WRITES {
             stored = known(&*place).await.unwrap().len();
@@ -80,7 +81,7 @@ async fn story(mode: Mode, seed: u64) {
         match dice.next() % 40 {
             0 => {
                 let admin = cluster.node(at).admin();
-                // It may lead already.
+                // The request may fail, depending on which node is the leader.
                 admin.step_down(None, LIMIT).await.ok();
             }
             1 => cluster.crash(at).await,
@@ -95,14 +96,14 @@ async fn story(mode: Mode, seed: u64) {
     }
     assert!(stored > 20, "{stored}");
     let newest = *written.last_key_value().unwrap().1;
-    until("every node knows that the backup has all", || {
+    until("every node should see that the last write is backed up", || {
         let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
         cluster.running().all(stored)
     })
     .await;
-    // A proof asks for more than such a place gives in one go.
+    // Verification needs more consecutive successful calls than the flaky store allows.
     is_calm.store(true, Ordering::Relaxed);
-    until("the backup is proved", || {
+    until("the backup should be verified", || {
         let status = |node: &Node| node.status().backup.unwrap();
         cluster
             .running()
@@ -116,7 +117,8 @@ async fn story(mode: Mode, seed: u64) {
     }
 }
 
-/// What is restored behind a file's last transaction is what the log had there.
+/// Checks that restoring to the last transaction of `file` yields exactly the rows written up to
+/// that log index.
 async fn compare(place: &Arc<dyn Store>, file: FileId, written: &BTreeMap<i64, LogIndex>) {
     let aside = TempDir::new().unwrap();
     let plan = Plan::find(place, Goal::Txid(file.max)).await.unwrap();
@@ -124,18 +126,18 @@ async fn compare(place: &Arc<dyn Store>, file: FileId, written: &BTreeMap<i64, L
     let restored = restore(place.clone(), plan, to).await.unwrap();
     let expected = written.iter().filter(|(_, index)| index.0 <= file.max.0);
     let expected: Vec<i64> = expected.map(|(id, _)| *id).collect();
-    // Before the table there is nothing to compare.
+    // The table may not exist before the first insert.
     if !expected.is_empty() {
         assert_eq!(ids(restored.path()), expected, "{file}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_state_in_the_backup_is_one_of_the_log() {
+async fn every_backup_state_matches_the_log() {
     Box::pin(story(Mode::Statement, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_state_in_the_backup_is_one_of_the_log_in_page_mode() {
+async fn every_backup_state_matches_the_log_in_page_mode() {
     Box::pin(story(Mode::Page, 2)).await;
 }

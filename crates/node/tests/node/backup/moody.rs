@@ -1,4 +1,5 @@
-//! A place that refuses, loses answers and connections, takes its time, and lists late.
+//! A backup store that randomly fails requests, loses responses, truncates uploads, adds latency
+//! and returns stale listings.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The first half of what is stored. It isn't whole, and never ends while the writer is held.
+/// Returns a stream with the first half of the first chunk of `content`. The stream is incomplete,
+/// and stays open as long as the returned writer exists.
 pub(crate) async fn half(mut content: Content) -> (ContentWriter, Content) {
     let (writer, half) = Content::pipe();
     if let Ok(Some(piece)) = content.next().await {
@@ -36,16 +38,18 @@ impl Moody {
     fn gone(&self) -> BackupError {
         BackupError::Store {
             place: self.place.name(),
-            source: "it has a bad day".into(),
+            source: "injected failure".into(),
         }
     }
 
-    /// One call in `of` is struck.
+    /// Returns `true` for one in `one_in` calls on average, unless faults are disabled.
     fn strikes(&self, of: u64) -> bool {
         !self.is_calm.load(Ordering::Relaxed) && self.dice.next().is_multiple_of(of)
     }
 
-    /// Fails one call in 32: half of them before, half of them behind it. To begin anew takes a dozen calls that all succeed.
+    /// Runs `call` and fails one call in 32, half of them before the call takes effect and half
+    /// after. The rate is low because restarting the backup takes about a dozen consecutive
+    /// successful calls.
     async fn does<T>(
         &self,
         call: impl Future<Output = Result<T, BackupError>>,
@@ -88,7 +92,7 @@ impl Store for Moody {
             let (lost, half) = half(content).await;
             drop(lost);
             let stored = self.place.put(file, unix_ms, half).await;
-            assert!(stored.is_err(), "{file}: half of it was taken for a file");
+            assert!(stored.is_err(), "{file}: a truncated upload was stored as a complete file");
             return stored;
         }
         self.does(self.place.put(file, unix_ms, content)).await

@@ -61,13 +61,15 @@ impl Fixture {
         node
     }
 
-    /// Stops a node and ends its lease, for which a successor would wait 30 seconds.
+    /// Stops a node and deletes its lease, so that a successor doesn't wait 30 seconds for the
+    /// lease to expire.
     async fn stop(&self, node: Node) {
         Box::pin(node.stop()).await;
         self.store.set_note("lock.json", None).await.unwrap();
     }
 
-    /// Backs up a cluster with the ids 1 and 2, stops it, and returns it as an owner.
+    /// Backs up a cluster that contains the rows 1 and 2, stops it, and returns its identity as the
+    /// backup's owner.
     async fn first_cluster(&self) -> Owner {
         let node = self.start("first", &[]).await;
         insert_durably(&node, 1).await;
@@ -201,14 +203,14 @@ async fn an_unrelated_cluster_needs_a_takeover_that_names_the_owner() {
     let second = Owner::Cluster(node.status().cluster.0);
     fixture.stop(node).await;
 
-    // The same options after the next disaster.
+    // Another new cluster can't reuse the same takeover option, because the owner has changed.
     let node = fixture.start("third", &[first]).await;
     assert_refused(&fixture, &node, second).await;
     fixture.stop(node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_of_litestream_needs_a_grant() {
+async fn a_litestream_replica_needs_a_grant() {
     let fixture = Fixture::new();
     fixture.plant_snapshot("backup", 7, Origin::default()).await;
     let node = fixture.start("first", &[]).await;
@@ -228,7 +230,7 @@ async fn a_replica_of_litestream_needs_a_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_survivor_succeeds_its_cluster_but_not_the_reverse() {
+async fn a_recovered_cluster_takes_over_from_its_predecessor_but_not_the_reverse() {
     let fixture = Fixture::new();
     fixture.first_cluster().await;
     copy_directory(&fixture.path("first"), &fixture.path("survivor"));
@@ -311,7 +313,7 @@ async fn a_leader_without_a_majority_stores_nothing_over_newer_data() {
     fixture.end_outage();
     let before = known(&*fixture.store).await.unwrap();
     let node = cluster.node(leader);
-    until("the leader gives up", || {
+    until("the leader should stop trying to store the backup", || {
         let failing = node.status().backup.unwrap().failing;
         failing.is_none_or(|why| why.contains("failed to confirm leadership"))
             || node.admin().role() != Role::Leader
@@ -328,7 +330,7 @@ async fn a_damaged_newest_file_is_repaired_at_startup_without_a_write() {
     let newest = changes.map(|file| file.unwrap().path()).max().unwrap();
     fs::write(newest, "").unwrap();
     let node = fixture.start("first", &[]).await;
-    until("the repair", || node.admin().backed_up_index().is_some()).await;
+    until("the backup should be repaired", || node.admin().backed_up_index().is_some()).await;
     assert_eq!(fixture.restored_ids().await, [1, 2]);
     fixture.stop(node).await;
 }
@@ -341,7 +343,7 @@ async fn a_lost_base_is_repaired_while_idle() {
     insert_durably(&node, 2).await;
     let before = node.admin().backed_up_index();
     fs::remove_dir_all(fixture.path("backup/ltx/9")).unwrap();
-    until("the repair", || node.admin().backed_up_index() > before).await;
+    until("the backup should be repaired", || node.admin().backed_up_index() > before).await;
     assert_eq!(fixture.restored_ids().await, [1, 2]);
     fixture.stop(node).await;
 }

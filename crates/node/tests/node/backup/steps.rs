@@ -1,4 +1,5 @@
-//! The leader ends at each step of its backup: before, behind and in the middle of each kind of call to the place.
+//! Crashes the leader at each step of its backup: before, during and after each kind of call to the
+//! backup store.
 
 use super::cluster::Cluster;
 use super::moody::half;
@@ -17,7 +18,8 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// How far all clocks go on with each write, so that whatever a backup does is due soon.
+/// Time by which all clocks advance after each write, so that periodic backup tasks soon become
+/// due.
 const AHEAD_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +66,8 @@ enum Point {
     Behind,
 }
 
-/// The next step at which a node ends. Whoever comes there says so, and gets no further.
+/// The step at which the next node crashes. The node that reaches this step notifies the test and
+/// then blocks forever.
 struct Trap {
     step: Mutex<Option<(Call, Point)>>,
     caught: mpsc::UnboundedSender<usize>,
@@ -81,7 +84,7 @@ impl Trap {
     }
 }
 
-/// The place as one start of a node sees it.
+/// A backup store that checks for the trap. Each start of a node gets its own instance.
 struct Trapped {
     place: Arc<dyn Store>,
     trap: Arc<Trap>,
@@ -204,31 +207,33 @@ async fn story(mode: Mode) {
                     };
                     match cluster.nodes.iter().position(started) {
                         Some(at) => return cluster.crash(at).await,
-                        // It had ended at the step before, and came here on its way out.
+                        // The trap caught a node that had crashed at the previous step and was
+                        // still shutting down.
                         None => trap.set((call, point)),
                     }
                 }
             };
             let ended = timeout(LIMIT, ends_there).await;
-            ended.unwrap_or_else(|_| panic!("nobody ended at {call:?}, {point:?}"));
+            ended.unwrap_or_else(|_| panic!("no node reached {call:?}, {point:?}"));
         }
     }
     let newest = written[&id];
     let told = |node: &Node| format!("{:?}", node.status().backup);
-    let all = until("every node knows that the backup has all", || {
+    let all = until("every node should see that the last write is backed up", || {
         let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
         cluster.running().all(stored)
     });
     if timeout(Duration::from_secs(60), all).await.is_err() {
         let states: Vec<String> = cluster.running().map(told).collect();
-        panic!("{newest:?} isn't stored: {states:#?}");
+        panic!("{newest:?} was not backed up: {states:#?}");
     }
     cluster.stop().await;
     let files = known(&*place).await.unwrap();
     let merged = files.iter().filter(|file| file.id.level == Level(1));
     let merged = merged.map(|file| file.id.max).max().unwrap();
     for file in files {
-        // Those that are merged are on their way out: some that lead to them may be gone.
+        // Skip change files that have been merged. They are being deleted, so their predecessors
+        // may be gone.
         if file.id.level > Level::CHANGES || file.id.max > merged {
             compare(&place, file.id, &written).await;
         }
@@ -236,11 +241,11 @@ async fn story(mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_may_end_at_every_step() {
+async fn backup_survives_a_leader_crash_at_every_step() {
     Box::pin(story(Mode::Statement)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_may_end_at_every_step_in_page_mode() {
+async fn backup_survives_a_leader_crash_at_every_step_in_page_mode() {
     Box::pin(story(Mode::Page)).await;
 }

@@ -1,9 +1,12 @@
-//! Every call that a node makes to its disk fails once, fails for ever, or is the one in which its process dies with each
-//! kind of loss: what was acknowledged is there after the next start, what was refused isn't, and the node works.
+//! Injects a fault at every disk call that a node makes: a transient error, a permanent error, a
+//! full disk, or a crash with each kind of data loss. After a restart the node must work,
+//! acknowledged writes must be present, and rejected writes must be absent.
 //!
-//! Two lives: a cluster of one from its first call on (identity, votes, log, checkpoint, position, a second start), and a
-//! node of three that is found wrong and repaired (conviction, snapshot install, catching up). Log, store and snapshots
-//! have loops of their own over far more states, beside their code; here they run together.
+//! There are two scenarios. The first is the lifecycle of a single-node cluster from its first disk
+//! call (identity, votes, log, checkpoint, position, restart). The second is the repair of a
+//! diverged node in a three-node cluster (quarantine, snapshot installation, catching up). The log,
+//! the store and snapshots have their own crash tests, which cover far more states. These tests
+//! cover the combination.
 
 use super::divergence::{agree, alter, equal};
 use super::mode::test_in_mode;
@@ -15,18 +18,19 @@ use sqlrep_sql::{Request, Value};
 use std::io::Write;
 use std::time::Duration;
 
-/// More than lie between two reset points, so that the base file holds rows.
+/// Number of initial rows. It exceeds the number of writes between two reset points, so that the
+/// base file contains rows.
 const FILLED: i64 = 100;
 
-/// The node that is struck.
+/// Index of the node whose disk fails.
 const SICK: usize = 0;
 
-/// Fewer states than these are another story than the one that was measured; the numbers are below what one kind of strike
-/// for each call comes to.
+/// Minimum number of injected faults, which detects a scenario that has become trivial by accident.
+/// Both minimums are below the counts measured with one kind of fault per call.
 const LIFE_STATES_MIN: u64 = 100;
 const REPAIR_STATES_MIN: u64 = 100;
 
-/// What happens at one call.
+/// The fault to inject at one disk call.
 #[derive(Clone, Copy, Debug)]
 enum Strike {
     FailsOnce,
@@ -44,7 +48,8 @@ const STRIKES: [Strike; 6] = [
     Strike::Dies(Loss::Random { seed: 1 }),
 ];
 
-/// With this set every call meets every kind, else each the one whose turn it is.
+/// Environment variable that tests every kind of fault at every call. By default, successive calls
+/// rotate through the kinds.
 const EVERY: &str = "SQLREP_TEST_EVERY_STRIKE";
 
 fn strikes(call: u64) -> Vec<Strike> {
@@ -65,12 +70,13 @@ impl Strike {
         }
     }
 
-    /// Whether the strike fell; if not, the call that it waited for was never made.
+    /// Returns whether the fault was injected. If it wasn't, asserts that the run ended before
+    /// reaching `call`.
     fn fell(self, disk: &SimulatedDisk, before: u64, call: u64) -> bool {
         let (fell, made) = (disk.injected() > 0, disk.calls() - before);
         assert!(
             fell || made < call,
-            "{self:?} at {call} didn't fall, of {made} calls"
+            "{self:?} was not injected at call {call} of {made}"
         );
         fell
     }
@@ -84,11 +90,11 @@ impl Strike {
     }
 }
 
-/// States that were tried, over so many calls; told on the terminal, of a passing run too.
+/// Counts of the runs in which a fault was injected and of those in which none was.
 #[derive(Clone, Copy, Default)]
 struct Tried {
     struck: u64,
-    /// The run had ended before.
+    /// Runs that ended before the call that was to fail.
     beyond: u64,
 }
 
@@ -101,21 +107,22 @@ impl Tried {
         } += 1;
     }
 
-    /// Fails if a run was hardly ever struck, or was hardly one.
+    /// Prints the counts. Fails if too few faults were injected, or if too many runs ended before
+    /// their fault.
     fn tell(self, story: &str, calls: u64, struck_min: u64) {
         let Self { struck, beyond } = self;
-        // eprintln! is hidden where the test passes.
+        // The test harness would hide `eprintln!` output for a passing test.
         let mut terminal = std::io::stderr();
         writeln!(
             terminal,
-            "{story}: {struck} states over {calls} calls; {beyond} runs ended before their strike"
+            "{story}: {struck} states over {calls} calls; {beyond} runs ended before their fault"
         )
         .unwrap();
         assert!(struck >= struck_min && beyond <= struck / 10);
     }
 }
 
-/// What became of the writes.
+/// The outcomes of the writes, by row ID.
 #[derive(Default)]
 struct Written {
     acknowledged: Vec<i64>,
@@ -124,7 +131,7 @@ struct Written {
 }
 
 impl Written {
-    /// Inserts the next row; false if the node has failed or has to be given up.
+    /// Inserts the next row. Returns `false` if the node has failed or the write timed out.
     async fn insert(&mut self, node: &Node) -> bool {
         let id = self.next;
         self.next += 1;
@@ -142,7 +149,7 @@ impl Written {
         true
     }
 
-    /// Every acknowledged row is there, no refused one is.
+    /// Asserts that every acknowledged row is present and every rejected row is absent.
     async fn check(&self, node: &Node) {
         let found = rows(
             node,
@@ -161,16 +168,16 @@ impl Written {
         for id in &self.acknowledged {
             assert!(
                 found.contains(id),
-                "acknowledged row {id} is lost: {found:?}"
+                "acknowledged row {id} is missing: {found:?}"
             );
         }
         for id in &self.refused {
-            assert!(!found.contains(id), "refused row {id} is there: {found:?}");
+            assert!(!found.contains(id), "rejected row {id} is present: {found:?}");
         }
     }
 }
 
-/// Starts the node and waits until it serves; none if the fault is in the way.
+/// Starts a node and waits until it is ready. Returns `None` if a fault prevents that.
 async fn started(world: &mut World, at: usize) -> Option<Node> {
     let node = world.start_one(at).await.ok()?;
     tokio::select! {
@@ -181,7 +188,8 @@ async fn started(world: &mut World, at: usize) -> Option<Node> {
     Some(node)
 }
 
-/// A life from the first call on: how far it came is told by what was written.
+/// Starts a new node, writes, restarts it and writes again. Returns at the first failure, with the
+/// progress recorded in `written`.
 async fn life(world: &mut World, written: &mut Written) {
     let Some(node) = started(world, 0).await else {
         return;
@@ -214,11 +222,12 @@ async fn life(world: &mut World, written: &mut Written) {
     }
 }
 
-/// The next start, on what the disk has.
+/// Restarts the node on the surviving disk contents, checks its rows, and checks that it accepts a
+/// write.
 async fn works(world: &mut World, written: &mut Written) {
     let node = started(world, 0)
         .await
-        .expect("a whole disk under a node that was hurt");
+        .expect("the node should start once the disk works again");
     let create = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, text)";
     write(&node, create.to_owned()).await;
     written.check(&node).await;
@@ -227,7 +236,7 @@ async fn works(world: &mut World, written: &mut Written) {
     Box::pin(node.stop()).await;
 }
 
-/// How many calls an undisturbed life makes.
+/// Returns the number of disk calls in a lifecycle without faults.
 fn calls_of_a_life() -> u64 {
     let mut calls = 0;
     simulated(async || {
@@ -252,11 +261,14 @@ fn a_node_survives_trouble_at_any_call_of_its_life() {
             });
         }
     }
-    tried.tell("trouble in a node's life", calls, LIFE_STATES_MIN);
+    tried.tell("faults during a node's lifecycle", calls, LIFE_STATES_MIN);
 }
 
-/// A node whose database was altered while it was stopped starts beside two healthy ones and is found wrong. Its disk
-/// strikes at one call; then it is started again on what the disk has. How many calls there were, and whether it struck.
+/// Starts a node with a diverged database alongside two healthy nodes, and injects a fault at one
+/// disk call of its repair. Then restarts the node on the surviving disk contents, and checks that
+/// all nodes converge.
+///
+/// Returns the number of disk calls, and whether the fault was injected.
 async fn repaired(disks: &[SimulatedDisk], call: u64, strike: Strike) -> (u64, bool) {
     let mut world = World::begin(31);
     world.disks = disks.iter().map(|disk| disk.crash(Loss::Nothing)).collect();
@@ -314,7 +326,7 @@ fn a_node_survives_trouble_at_any_call_of_its_repair() {
             simulated(async || tried.count(repaired(&disks, call, strike).await.1));
         }
     }
-    tried.tell("trouble in a node's repair", calls, REPAIR_STATES_MIN);
+    tried.tell("faults during a node's repair", calls, REPAIR_STATES_MIN);
 }
 
 test_in_mode!(

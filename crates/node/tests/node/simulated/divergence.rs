@@ -1,7 +1,8 @@
-//! A node whose database isn't what the others have: found out, taken out of service, repaired from the leader, back.
+//! A node whose database diverges is detected, quarantined, repaired from the leader and returned
+//! to service.
 //!
-//! Three whole nodes on simulated disks, network and time. What is wrong is put into a data directory while its node is
-//! stopped, so that the product has no part in it.
+//! The tests run three complete nodes with simulated disks, network and time. They damage a data
+//! directory while its node is stopped, so the node needs no fault-injection hooks.
 use super::mode::test_in_both_modes;
 use super::world::{World, rows, simulated, write};
 use sqlrep_core::{NodeId, ReadLevel, WriteError};
@@ -15,7 +16,8 @@ use std::time::Duration;
 
 const ROWS: i64 = 300;
 
-/// Installs the database that is there with one letter changed: every hash, sum and position in it is right.
+/// Reinstalls the database on `disk` with one letter changed, keeping all its hashes, checksums and
+/// positions consistent.
 pub(crate) fn alter(disk: &SimulatedDisk) {
     let store = Store::open(Options::new(Arc::new(disk.clone()))).unwrap();
     let pin = store.pin(PinKind::Backup);
@@ -75,7 +77,8 @@ fn rot_at(disk: &SimulatedDisk, at: impl Fn(u64) -> u64) {
     file.sync().unwrap();
 }
 
-/// Whether the live generation is one that mustn't be used; the former one may still be there.
+/// Returns whether the live generation is marked as distrusted. The previous generation may still
+/// exist.
 fn is_marked(disk: &SimulatedDisk) -> bool {
     let generations = disk.list("db").unwrap();
     let newest = generations
@@ -91,7 +94,7 @@ fn repairs(node: &Node) -> String {
     status.metrics["state_repairs_total"].to_string()
 }
 
-/// Waits until all nodes trust their states and have the same.
+/// Waits until all nodes are in service and have the same state.
 pub(crate) async fn equal(nodes: &[Node]) {
     for _ in 0..6000 {
         let state = |node: &Node| {
@@ -109,10 +112,10 @@ pub(crate) async fn equal(nodes: &[Node]) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let told = nodes.iter().map(|node| format!("{:?}\n", node.status()));
-    panic!("after 60 s not equal: {}", told.collect::<String>());
+    panic!("the nodes did not converge within 60 s: {}", told.collect::<String>());
 }
 
-/// Waits until the sick node was repaired and everything is equal everywhere.
+/// Waits until the damaged node has been repaired and all nodes have converged.
 async fn healed(nodes: &[Node], sick: usize) {
     while repairs(&nodes[sick]) != "1" {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -130,7 +133,7 @@ pub(crate) async fn agree(nodes: &[Node], count: i64) {
     }
 }
 
-/// Has the cluster elect until `wanted` leads.
+/// Forces elections until the node at index `wanted` is the leader.
 async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
     for _ in 0..100 {
         let leads = |node: &Node| node.status().role == Role::Leader;
@@ -151,11 +154,12 @@ async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-    panic!("node {wanted} is never elected");
+    panic!("node {wanted} was never elected");
 }
 
-/// Rules 16 and 31: a database that differs while every hash in it is right is found by the checksums that travel in the
-/// log, whether its node follows or leads; the two others agree, so that one is repaired.
+/// Rules 16 and 31: the checksums in the log detect a database that has diverged even though its
+/// hashes are consistent, on a follower and on the leader. The other two nodes agree, so the
+/// diverged node is repaired.
 fn a_node_that_differs_is_found_and_repaired() {
     for (sick, leader) in [(0, 0), (1, 1), (0, 1), (1, 2), (2, 0)] {
         simulated(async || {
@@ -164,11 +168,12 @@ fn a_node_that_differs_is_found_and_repaired() {
             alter(&world.disks[sick]);
             let nodes = world.ready().await;
             led_by(&world, &nodes, leader).await;
-            // Its own checksum travels with the entry behind it.
+            // Write twice, because the checksum after an entry is sent with the next entry.
             for id in [-1, -2] {
                 let sql = format!("INSERT INTO t VALUES ({id}, 'new')");
                 let written = Box::pin(nodes[leader].execute(Request::execute(sql))).await;
-                // A leader that finds itself wrong doesn't vouch for what it computed.
+                // A leader that detects its own divergence reports the outcome of its write as
+                // unknown.
                 let is_unknown = matches!(written, Err(WriteError::Unknown { .. }));
                 assert!(
                     written.is_ok() || (is_unknown && leader == sick),
@@ -181,7 +186,7 @@ fn a_node_that_differs_is_found_and_repaired() {
     }
 }
 
-/// Rules 11 and 16: a repair brings the pages that differ; the rest of the database stays where it is.
+/// Rules 11 and 16: a repair transfers only the pages that differ.
 fn a_repair_brings_only_the_pages_that_differ() {
     let damages: [fn(&SimulatedDisk); 2] = [alter, rot];
     for damage in damages {
@@ -217,7 +222,7 @@ fn a_repair_brings_only_the_pages_that_differ() {
     }
 }
 
-/// Rules 7, 16 and 31: a page that rotted on disk is met by a reader, which gets no answer from it; the node is repaired.
+/// Rules 7, 16 and 31: a read that hits a page corrupted on disk fails, and the node is repaired.
 fn a_node_with_a_rotten_page_is_repaired() {
     for sick in 0..3 {
         simulated(async || {
@@ -233,8 +238,8 @@ fn a_node_with_a_rotten_page_is_repaired() {
     }
 }
 
-/// Without its first page SQLite opens nothing: the node started no more, and called for a new disk. Found by the
-/// simulation.
+/// SQLite can't open a database whose first page is corrupt. The node must still start, so that it
+/// can be repaired.
 fn a_node_whose_first_page_is_rotten_starts_and_is_repaired() {
     simulated(async || {
         let mut world = World::begin(14);
@@ -249,7 +254,7 @@ fn a_node_whose_first_page_is_rotten_starts_and_is_repaired() {
     });
 }
 
-/// A node that was found wrong and stopped before its repair serves nothing after the restart either.
+/// A quarantined node that stops before its repair is still quarantined after a restart.
 fn what_a_node_was_found_guilty_of_outlives_it() {
     simulated(async || {
         let mut world = World::begin(13);

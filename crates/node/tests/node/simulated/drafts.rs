@@ -1,4 +1,5 @@
-//! Interactive transactions that keep nobody waiting, as all of statement mode do: their COMMIT may be a conflict.
+//! Optimistic transactions, which block no other writer and whose COMMIT can fail with a conflict.
+//! All write transactions in statement mode are optimistic.
 
 use super::mode::test_in_both_modes;
 use super::sessions::{agree, commit, counted, filled, leader, rollback, run};
@@ -16,7 +17,8 @@ async fn open(node: &Node, begin: Begin) -> SessionId {
     opened.unwrap()
 }
 
-/// Rule 41: what it was shown has changed: a conflict, on all nodes alike, and nothing is done; run again it is.
+/// Rule 41: if a result that the transaction read has changed, its COMMIT fails with a conflict on
+/// every node and has no effect. A retry of the transaction succeeds.
 fn a_concurrent_write_and_a_phantom_are_conflicts() {
     simulated(async || {
         let mut world = World::begin(42);
@@ -56,7 +58,7 @@ fn a_concurrent_write_and_a_phantom_are_conflicts() {
     });
 }
 
-/// Two sessions that each read what the other writes: write skew. One of them commits.
+/// Of two sessions that each read what the other writes (write skew), only one commits.
 fn write_skew_doesnt_happen() {
     simulated(async || {
         let mut world = World::begin(43);
@@ -77,7 +79,8 @@ fn write_skew_doesnt_happen() {
     });
 }
 
-/// Rule 41: while they think, others write; what each did is done at its COMMIT, on top of that. What they drew at random stays.
+/// Rule 41: other clients can write while transactions are open. Each transaction's changes are
+/// applied on top of those writes at COMMIT, with the random values that it originally generated.
 fn nobody_waits_for_who_thinks() {
     simulated(async || {
         let mut world = World::begin(45);
@@ -111,8 +114,8 @@ fn nobody_waits_for_who_thinks() {
     });
 }
 
-/// Rule 41: no leadership has to last. A session goes on when leadership is handed over, and when the
-/// leader dies; its COMMIT is proposed by whoever leads then.
+/// Rule 41: a session survives both a leadership transfer and a leader crash. The node that is the
+/// leader at the time proposes its COMMIT.
 fn the_leader_changes_between_begin_and_commit() {
     simulated(async || {
         let mut world = World::begin(47);
@@ -149,7 +152,8 @@ fn the_leader_changes_between_begin_and_commit() {
     });
 }
 
-/// At its bounds a call is refused as a whole and the transaction stays as it is.
+/// A call that would exceed a transaction limit is rejected as a whole, and leaves the transaction
+/// unchanged.
 fn a_transaction_holds_so_many_statements() {
     simulated(async || {
         let mut world = World::of(51, 1);
@@ -176,7 +180,7 @@ fn a_transaction_holds_so_many_statements() {
     });
 }
 
-/// A COMMIT that had a conflict is in the log under its key, like one that succeeded.
+/// A COMMIT that failed with a conflict is in the log under its key, just like a successful COMMIT.
 fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
     simulated(async || {
         let mut world = World::begin(46);
@@ -188,7 +192,8 @@ fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
         let conflict = nodes[2].database().commit_once(session).await;
         assert_eq!(conflict, Err(WriteError::Conflict.into()));
         nodes.remove(2).stop().await;
-        // A call on a link that is just closing has an unknown outcome, with the same result.
+        // If the connection to the stopped node is still closing, the call's outcome is unknown at
+        // first, but it resolves to the same result.
         let repeated = nodes[0].database().commit_once(session).await;
         assert_eq!(
             repeated,

@@ -1,4 +1,4 @@
-//! A member whose log is lost before its first checkpoint.
+//! A member that loses its log before its first checkpoint.
 
 use super::mode::test_in_mode;
 use super::world::{World, simulated, write};
@@ -6,7 +6,7 @@ use sqlrep_disk::{Disk, Loss, OpenMode, SimulatedDisk};
 use sqlrep_service::Role;
 use std::time::Duration;
 
-/// Waits until the data directory names its cluster.
+/// Waits until the identity file contains a cluster ID.
 async fn belongs(disk: &SimulatedDisk) {
     loop {
         let file = disk.open("identity", OpenMode::Existing).unwrap();
@@ -22,8 +22,9 @@ async fn belongs(disk: &SimulatedDisk) {
     }
 }
 
-/// Rule 6: with its log it has forgotten its vote, and entries that counted as stored on it: it doesn't come back under its id, and says
-/// what to do. The others go on.
+/// Rule 6: a member that lost its log has also lost its vote, and entries that counted toward a
+/// quorum. It must not rejoin under the same ID, and its startup error explains what to do. The
+/// other members continue.
 fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
     simulated(async || {
         let mut world = World::begin(51);
@@ -38,7 +39,7 @@ fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
             .position(|node| node.status().role != Role::Leader);
         let lost = lost.unwrap();
         belongs(&world.disks[lost]).await;
-        assert_eq!(nodes[lost].status().log.durable, None, "no checkpoint yet");
+        assert_eq!(nodes[lost].status().log.durable, None, "expected no checkpoint yet");
         drop(nodes.remove(lost));
         world.power_loss(lost, Loss::Nothing);
         let disk = &world.disks[lost];

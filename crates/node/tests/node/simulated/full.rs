@@ -1,5 +1,6 @@
-//! Disks of a cluster that are full: of one follower, of the leader, of all three. Reads go on, what is refused is refused by
-//! name and isn't there, and everything goes on by itself when space is back.
+//! Full disks in a cluster: on one follower, on the leader, and on all three nodes. Reads continue,
+//! rejected writes fail with `DiskFull` and have no effect, and the cluster recovers automatically
+//! once space is available.
 
 use super::divergence::equal;
 use super::mode::test_in_both_modes;
@@ -10,13 +11,15 @@ use sqlrep_service::Role;
 use sqlrep_sql::{Parameter, Request, Statement, Value};
 use std::time::Duration;
 
-/// A fourth of a segment. One row takes each of them, so that the log grows and the database doesn't.
+/// Size of a large write, a quarter of a log segment. All large writes replace the same row, so
+/// that the log grows but the database doesn't.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// More than the segments that a log has ahead.
+/// Number of large writes that is enough to fill the preallocated log segments.
 const WRITES_MAX: u8 = 40;
 
-/// Begins with the number, and doesn't get smaller in any mode's log.
+/// Returns a blob that starts with `number` and is incompressible, so that it takes its full size
+/// in the log in both modes.
 fn blob(number: u8) -> Vec<u8> {
     let mut word = u64::from(number);
     let noise = std::iter::repeat_with(|| {
@@ -41,7 +44,7 @@ async fn large(node: &Node, number: u8) -> Result<(), WriteError> {
     Box::pin(node.execute(request)).await.map(drop)
 }
 
-/// What the row holds, as `node` sees it.
+/// Returns the first byte of the row in hex, as read on `node`.
 async fn found(node: &Node, level: ReadLevel) -> Value {
     let sql = "SELECT hex(substr(x, 1, 1)) FROM t";
     rows(node, sql, level).await.unwrap().remove(0).remove(0)
@@ -51,7 +54,7 @@ fn number(number: u8) -> Value {
     Value::Text(format!("{number:02X}"))
 }
 
-/// Three nodes with a table, the leader first.
+/// Starts three nodes and creates a table.
 async fn three(world: &mut World) -> Vec<Node> {
     let nodes = world.ready().await;
     let create = Request::execute("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
@@ -64,17 +67,18 @@ fn leader(nodes: &[Node]) -> usize {
     nodes.iter().position(leads).unwrap()
 }
 
-/// Writes at each node in turn until one is refused; the last number that was done, and the refusal.
+/// Writes through each node in turn until a write is rejected. Returns the number of the last
+/// successful write, and the error.
 async fn until_refused(nodes: &[Node]) -> (u8, WriteError) {
     for (node, number) in nodes.iter().cycle().zip(1..WRITES_MAX) {
         if let Err(error) = large(node, number).await {
             return (number - 1, error);
         }
     }
-    panic!("{WRITES_MAX} large writes were done");
+    panic!("none of {WRITES_MAX} large writes was rejected");
 }
 
-/// Waits until each node takes a write again.
+/// Waits until every node accepts writes again, and checks that the nodes converge.
 async fn heals(nodes: &[Node]) {
     let healed = async {
         for node in nodes {
@@ -91,7 +95,8 @@ async fn heals(nodes: &[Node]) {
     }
 }
 
-/// Every node refuses by name and serves strict reads of what was acknowledged last.
+/// Asserts that every node rejects writes with `DiskFull`, and returns the last acknowledged write
+/// at each read level.
 async fn refuse_and_read(nodes: &[Node], last: u8) {
     for node in nodes {
         assert_eq!(large(node, 0xEE).await, Err(WriteError::DiskFull));
@@ -109,12 +114,13 @@ fn a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up() {
         equal(&nodes).await;
         world.disks[full].set_free_bytes(Some(0));
         for write in 1..WRITES_MAX {
-            // Through the full node, too: the leader and the third one are a majority.
+            // Writes through the full node succeed too, because the other two nodes form a
+            // majority.
             large(&nodes[usize::from(write) % 3], write).await.unwrap();
         }
         let applied = |at: usize| nodes[at].status().log.applied;
         assert!(applied(full) < applied(leader(&nodes)));
-        // Read as far as this node has come.
+        // A local read returns the stale state that the full node has applied.
         let old = found(&nodes[full], ReadLevel::None).await;
         assert_ne!(old, number(WRITES_MAX - 1));
         world.disks[full].set_free_bytes(None);
@@ -158,7 +164,7 @@ fn three_full_nodes_refuse_by_name_read_and_heal() {
         let before: Vec<_> = nodes.iter().map(led).collect();
         tokio::time::sleep(LIMIT).await;
         let after: Vec<_> = nodes.iter().map(led).collect();
-        assert_eq!(before, after, "nobody passes the leadership around");
+        assert_eq!(before, after, "leadership must not change while all disks are full");
         fill(None);
         heals(&nodes).await;
     });

@@ -9,11 +9,11 @@ use sqlrep_sql::{Parameter, Request, Value};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// In simulated time.
+/// Maximum duration of a health check, in simulated time.
 const RESPONSE_MAX: Duration = Duration::from_millis(100);
 
 async fn assert_healthy(nodes: &[Node]) {
-    // Lets the statement that runs concurrently reach its worker.
+    // Let the concurrent statement reach its worker.
     sleep(Duration::from_millis(10)).await;
     for node in nodes {
         let started = Instant::now();
@@ -37,7 +37,7 @@ fn a_node_whose_readers_are_busy_is_healthy() {
     });
 }
 
-/// The write takes all the bytes that the link to the leader allows for requests in flight.
+/// The write uses the entire budget for in-flight request bytes on the connection to the leader.
 fn a_follower_that_forwards_a_large_write_is_healthy() {
     simulated(async || {
         let mut world = World::begin(2);

@@ -1,4 +1,5 @@
-//! Page mode's interactive transactions: one of them has the writer at a time, and the others wait in line.
+//! Locking transactions in page mode. One transaction at a time holds the write lock, and other
+//! writers wait in a queue.
 
 use super::mode::test_in_mode;
 use super::sessions::{
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Behind this, whoever was to come into the line has.
+/// Time that is enough for a spawned request to enter the queue.
 const A_MOMENT: Duration = Duration::from_millis(100);
 
 fn patient(begin: Begin) -> SessionOptions {
@@ -29,7 +30,7 @@ async fn open_patient(node: &Node, begin: Begin) -> SessionId {
     node.database().open(patient(begin)).await.unwrap()
 }
 
-/// A write that a client sends now and waits for.
+/// Sends a write from a separate task, and gives it time to enter the queue.
 async fn sent(node: &Node, sql: &str) -> JoinHandle<Result<(), WriteError>> {
     let (database, request) = (node.database(), Request::execute(sql));
     let options = sqlrep_service::WriteOptions::default();
@@ -47,8 +48,8 @@ async fn ids(node: &Node) -> Vec<i64> {
     text.split(' ').map(|id| id.parse().unwrap()).collect()
 }
 
-/// Rule 41: one fair line for sessions and writes of their own: each has its turn in the order in which it came, whichever node it
-/// came to, and what a session read before it wrote is still so at its COMMIT.
+/// Rule 41: sessions and standalone writes share one queue and run in arrival order, whichever node
+/// received them. Data that a session has read is unchanged at its COMMIT.
 fn a_second_writer_waits_for_its_turn() {
     simulated(async || {
         let mut world = World::begin(61);
@@ -66,7 +67,7 @@ fn a_second_writer_waits_for_its_turn() {
         tokio::time::sleep(A_MOMENT).await;
         let last = sent(&nodes[0], "DELETE FROM t WHERE id = 4 AND x = 61").await;
         assert!(!first.is_finished() && !opening.is_finished() && !last.is_finished());
-        assert_eq!(ids(&nodes[1]).await, [1, 2], "readers wait for nobody");
+        assert_eq!(ids(&nodes[1]).await, [1, 2], "reads must not block");
         commit(&nodes[1], one).await.unwrap();
         first.await.unwrap().unwrap();
         let two = opening.await.unwrap();
@@ -80,7 +81,8 @@ fn a_second_writer_waits_for_its_turn() {
     });
 }
 
-/// Rule 41: what would be write skew: the second session waits, and sees what the first one did.
+/// Rule 41: write skew is impossible, because the second session waits and then sees the changes of
+/// the first.
 fn a_transaction_reads_what_the_one_before_it_wrote() {
     simulated(async || {
         let mut world = World::begin(62);
@@ -102,7 +104,7 @@ fn a_transaction_reads_what_the_one_before_it_wrote() {
     });
 }
 
-/// Drivers switch foreign keys on before each transaction, also before those that only read.
+/// Drivers enable foreign keys before every transaction, including transactions that only read.
 fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_written() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -143,8 +145,8 @@ fn a_deferred_transaction_may_begin_with_a_temporary_table() {
     });
 }
 
-/// Rule 41: a client that says nothing holds up the others for as long as it may idle, no longer; and a client that goes away in the
-/// middle of a statement for no time.
+/// Rule 41: an idle client blocks other writers only until its idle timeout. A client that drops
+/// its session releases the write lock immediately.
 fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
     simulated(async || {
         let mut world = World::begin(63);
@@ -172,9 +174,12 @@ fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
     });
 }
 
-/// Rule 41: clients of a follower that go away in line, or just as their turn comes, hold up nobody. The going away travels with a
-/// beat of half a second, and an opening that was granted before it came back to nobody: its session, which no client knew, held the
-/// writer until it had idled for long enough.
+/// Rule 41: a follower's clients that disconnect while queued, or just as they are granted the
+/// write lock, block no other writer.
+///
+/// Cancellations reach the leader only every half second, so the leader may open a session for a
+/// client that is already gone. Unless that session is rolled back, it holds the write lock until
+/// its idle timeout.
 fn an_opening_that_nobody_waits_for_is_undone() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -189,7 +194,7 @@ fn an_opening_that_nobody_waits_for_is_undone() {
         let opening: Vec<_> = (0..3).map(open).collect();
         tokio::time::sleep(A_MOMENT).await;
         for client in opening {
-            assert!(!client.is_finished(), "it waits in line");
+            assert!(!client.is_finished(), "the client should still be queued");
             client.abort();
         }
         rollback(&nodes[leader], held).await.unwrap();
@@ -201,7 +206,8 @@ fn an_opening_that_nobody_waits_for_is_undone() {
     });
 }
 
-/// Rule 41: a deferred session reads one version; it becomes the writer if that is the newest, and else stays a reader.
+/// Rule 41: a deferred session reads one version of the database. It can start writing only if that
+/// version is still the newest. Otherwise it can continue to read.
 fn a_reader_becomes_the_writer_only_on_the_newest_version() {
     simulated(async || {
         let mut world = World::begin(64);
@@ -215,7 +221,7 @@ fn a_reader_becomes_the_writer_only_on_the_newest_version() {
             let refused = run(node, session, &[insert]).await.unwrap_err();
             assert_eq!(refused, SessionError::Outdated);
             let shown = run(node, session, &[count]).await.unwrap();
-            assert_eq!(integers(&shown), [[before]], "it reads its version still");
+            assert_eq!(integers(&shown), [[before]], "the session should still read its original version");
             assert!(!commit(node, session).await.unwrap().wrote);
 
             let session = open(node, Begin::Deferred).await;
@@ -238,7 +244,8 @@ fn a_reader_becomes_the_writer_only_on_the_newest_version() {
     });
 }
 
-/// Rule 41: whose turn doesn't come in time is told so, and nothing was begun; a deferred session goes on as the reader it is.
+/// Rule 41: a client that times out waiting for the write lock gets an error, and no transaction is
+/// started. A deferred session that times out stays open as a reader.
 fn the_wait_for_the_writer_runs_out() {
     simulated(async || {
         let mut world = World::begin(65);
@@ -262,8 +269,8 @@ fn the_wait_for_the_writer_runs_out() {
     });
 }
 
-/// Rule 41: leadership is handed over: at once, and every session of the leader ends with it, those that have the writer and those that
-/// might have become it. Nothing of them is there.
+/// Rule 41: a leadership transfer doesn't wait for sessions. It ends every session that holds the
+/// write lock or could acquire it, and discards their changes.
 fn sessions_end_with_the_leadership() {
     simulated(async || {
         let mut world = World::begin(66);
@@ -292,7 +299,8 @@ fn sessions_end_with_the_leadership() {
     });
 }
 
-/// Rule 41: the leader dies with a session open: nothing of it is anywhere, and whoever asks for it isn't told that it was done.
+/// Rule 41: if the leader crashes with a session open, no node has the session's changes, and a
+/// COMMIT of the session never reports success.
 fn nothing_is_left_of_a_session_whose_node_died() {
     simulated(async || {
         let mut world = World::begin(67);
@@ -316,8 +324,8 @@ fn nothing_is_left_of_a_session_whose_node_died() {
     });
 }
 
-/// Rule 41: a leader that is cut off proposes a COMMIT that never gets a majority: its outcome is unknown until it is known
-/// that it wasn't done, and never told as anything else.
+/// Rule 41: when a partitioned leader proposes a COMMIT that never reaches a majority, it reports
+/// the outcome as unknown.
 fn the_outcome_of_a_lost_commit_is_unknown() {
     simulated(async || {
         let mut world = World::begin(68);
@@ -340,7 +348,8 @@ fn the_outcome_of_a_lost_commit_is_unknown() {
     });
 }
 
-/// Rule 25: a session that only reads as the writer, or takes back what it did, leaves nothing in the log or in the database.
+/// Rule 25: a session that holds the write lock but changes nothing, or rolls back, leaves no trace
+/// in the log or the database.
 fn a_rollback_leaves_no_trace() {
     simulated(async || {
         let mut world = World::of(69, 1);
@@ -365,7 +374,7 @@ fn a_rollback_leaves_no_trace() {
         write(node, "CREATE TABLE u (y)".to_owned()).await;
         let session = open(node, Begin::Immediate).await;
         let ended = run(node, session, &["INSERT OR ROLLBACK INTO t VALUES (1, 1)"]).await;
-        assert!(ended.is_ok(), "the error is an outcome: {ended:?}");
+        assert!(ended.is_ok(), "the error should be a statement outcome: {ended:?}");
         let over = commit(node, session).await.unwrap_err();
         assert_eq!(over, SessionError::Ended(End::Statement));
         write(node, "INSERT INTO u VALUES (1)".to_owned()).await;
@@ -373,8 +382,8 @@ fn a_rollback_leaves_no_trace() {
     });
 }
 
-/// Rule 36: a transaction that changes more pages than one may is refused at its COMMIT, with what to do, and leaves nothing; the line
-/// goes on.
+/// Rule 36: a transaction that changes too many pages is rejected at COMMIT with an error that
+/// names the setting. It has no effect, and the next writer proceeds.
 fn a_transaction_over_the_limit_is_refused() {
     simulated(async || {
         let mut world = World::of(70, 1);

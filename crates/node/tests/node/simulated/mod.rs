@@ -1,6 +1,8 @@
-//! The seams are real: whole nodes, SQLite inside, in one process on one thread. Disks, network, clock, randomness and
-//! threads are simulated; the code between them is the product's. Equal traces from one seed, a slow disk, databases that
-//! differ, pages that rot, full disks, processes that die at any call of the disk.
+//! Deterministic tests of complete nodes, including SQLite, on a single thread.
+//!
+//! Disks, network, clock, randomness and threads are simulated, and everything else is production
+//! code. The tests cover reproducibility from a seed, sessions, snapshots, slow and full disks,
+//! divergence, bit rot, and a crash at every disk call.
 
 mod crash;
 mod divergence;

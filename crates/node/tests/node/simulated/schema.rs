@@ -1,8 +1,10 @@
-//! A seeded mix of schema changes, EXPLAIN, `describe` and cached reads, compared with plain SQLite.
+//! A seeded mix of schema changes, EXPLAIN, `describe` and cached reads, compared with plain
+//! SQLite.
 //!
 //! The query texts repeat, so readers, writers and transactions have them in their statement caches
-//! when the schema changes. The reference compiles every statement afresh. `cargo xtask valgrind`
-//! runs this test under Memcheck, which also finds a use after free that returns the right result.
+//! when the schema changes. The reference database recompiles every statement.
+//! `cargo xtask valgrind` runs this test under Memcheck, which detects a use after free even if the
+//! result is correct.
 
 use super::mode::test_in_both_modes;
 use super::world::{World, simulated};
@@ -16,8 +18,8 @@ use std::sync::Arc;
 
 const STEPS: u64 = 500;
 
-/// `#` stands for the number of the step, so that each new object differs from its predecessor.
-/// There is no CHECK constraint: SQLite omits those from the schema of a read-only connection.
+/// `#` is replaced by the step number, so that each new object differs from its predecessor. There
+/// is no CHECK constraint, because SQLite omits those from the schema of a read-only connection.
 const SCHEMA_CHANGES: [&str; 20] = [
     "DROP TABLE IF EXISTS t; CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT)",
     "DROP TABLE IF EXISTS t; CREATE TABLE t (a ANY, id INT, c# INT DEFAULT #) STRICT",
@@ -118,7 +120,7 @@ struct Mix<'a> {
     connection: Connection<'a>,
     reference: rusqlite::Connection,
     entropy: SimulatedEntropy,
-    /// Everything sent so far, for the message of a failed assertion.
+    /// All statements sent so far, for assertion messages.
     history: String,
 }
 

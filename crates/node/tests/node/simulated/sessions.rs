@@ -1,4 +1,4 @@
-//! Interactive transactions on whole nodes, on simulated disks, network and time.
+//! Interactive transactions on complete nodes, with simulated disks, network and time.
 
 use super::mode::{mode, test_in_both_modes};
 use super::world::{LIMIT, World, rows, simulated, write};
@@ -58,10 +58,10 @@ pub(crate) async fn counted(node: &Node, sql: &str) -> i64 {
 
 pub(crate) fn leader(nodes: &[Node]) -> usize {
     let leads = |node: &Node| node.status().role == Role::Leader;
-    nodes.iter().position(leads).expect("one of them leads")
+    nodes.iter().position(leads).expect("the cluster should have a leader")
 }
 
-/// Which node a session lives on that may write and was asked for at `at`.
+/// Returns the index of the node that owns a writable session opened through node `at`.
 pub(crate) fn home(nodes: &[Node], at: usize) -> usize {
     match mode() {
         Mode::Statement => at,
@@ -84,7 +84,7 @@ pub(crate) async fn filled(world: &mut World) -> Vec<Node> {
     nodes
 }
 
-/// All nodes have the same bytes at the same index.
+/// Asserts that all nodes have the same checksum at the same log index.
 pub(crate) async fn agree(nodes: &[Node]) {
     let at = nodes[0].status().log.applied;
     for node in nodes {
@@ -100,8 +100,8 @@ pub(crate) async fn agree(nodes: &[Node]) {
     assert!(states[0].0 >= at);
 }
 
-/// Rule 41: a session of any node, used through every node, becomes one transaction on all of them; what it drew at random
-/// and saw as now is what they hold.
+/// Rule 41: a session opened on any node can be used through every node, and commits as one
+/// transaction. The committed rows contain the random values and timestamps that the session saw.
 fn a_session_of_each_node_through_each_node() {
     simulated(async || {
         let mut world = World::begin(41);
@@ -146,7 +146,7 @@ fn rollback_savepoints_and_a_dropped_session() {
         assert_eq!(
             rollback(node, session).await,
             Ok(()),
-            "once more does no harm"
+            "a repeated rollback should succeed"
         );
         let over = run(node, session, &["DELETE FROM t"]).await.unwrap_err();
         assert_eq!(over, SessionError::Ended(End::RolledBack));
@@ -185,8 +185,8 @@ pub(crate) fn metric(node: &Node, name: &str) -> f64 {
     node.status().metrics[name]
 }
 
-/// Rule 41: behind a rollback by the server nothing that is sent to the session runs, in autocommit neither, until its client
-/// ends it; and the reason is told.
+/// Rule 41: after the server rolls a session back, every statement sent to that session fails with
+/// the reason for the rollback. None of them runs in autocommit mode.
 fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
     simulated(async || {
         let mut world = World::begin(45);
@@ -217,7 +217,7 @@ fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
             assert_eq!(rollback(node, session).await, Ok(()));
             assert_eq!(counted(node, "SELECT count(*) FROM t").await, 2);
         }
-        // Ten minutes later nobody remembers.
+        // An ended session is forgotten after ten minutes.
         let session = open(node, Begin::Deferred).await;
         rollback(node, session).await.unwrap();
         tokio::time::sleep(Duration::from_secs(601)).await;
@@ -226,7 +226,8 @@ fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
     });
 }
 
-/// Rule 41: a read-only session shows its version and never waits for writers, on any node; it never becomes a writer.
+/// Rule 41: on any node, a read-only session reads one version of the database, never waits for
+/// writers, and can't write.
 fn a_read_only_session_shows_one_version() {
     simulated(async || {
         let mut world = World::begin(46);
@@ -249,10 +250,11 @@ fn a_read_only_session_shows_one_version() {
     });
 }
 
-/// Rule 41: the leader loses its power at some point of a COMMIT. What its client is told is true: committed once, or not at
-/// all, or unknown; and never twice.
+/// Rule 41: the leader loses power at various points during a COMMIT. The reported outcome
+/// (committed, rejected or unknown) is accurate, and the transaction is never applied twice.
 fn the_leader_dies_during_a_commit() {
-    // In page mode no other node ends the COMMIT: some points have to lie behind its end.
+    // In page mode no other node completes the COMMIT, so some crash points must fall after its
+    // completion.
     let step = match mode() {
         Mode::Statement => Duration::from_micros(60),
         Mode::Page => Duration::from_micros(500),
@@ -307,7 +309,7 @@ fn no_more_than_so_many_are_open() {
         let nodes = filled(&mut world).await;
         let mut open = Vec::new();
         for number in 0..SESSIONS_MAX {
-            // One at most is page mode's writer.
+            // In page mode only one session can hold the write lock.
             let second = match mode() {
                 Mode::Statement => Begin::Immediate,
                 Mode::Page => Begin::Deferred,
@@ -334,13 +336,14 @@ fn no_more_than_so_many_are_open() {
                 .is_ok()
         );
         assert_eq!(metric(&nodes[0], "sessions_open"), SESSIONS_MAX as f64);
-        // One that isn't closed for too long makes room by itself.
+        // Idle sessions time out, which frees their slots.
         tokio::time::sleep(Duration::from_secs(6)).await;
         assert_eq!(metric(&nodes[0], "sessions_open"), 0.0);
     });
 }
 
-/// Rule 20: what sessions hold open is taken back, not waited for, and what waits behind one goes on elsewhere.
+/// Rule 20: a stopping node rolls back its open sessions instead of waiting for them, and a write
+/// that was queued after a session completes on another node.
 fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
     simulated(async || {
         let mut world = World::begin(50);
@@ -369,7 +372,8 @@ fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
     });
 }
 
-/// Without a leader a session whose level asks for one isn't begun; one at level none reads what is here.
+/// Without a leader, a session whose read level requires a leader fails to open, while a session at
+/// level `none` reads the local state.
 fn levels_decide_how_fresh_a_session_is() {
     simulated(async || {
         let mut world = World::begin(52);

@@ -1,4 +1,5 @@
-//! A disk that needs 100 ms for each sync, under a storm of writes: reads answer, heartbeats are heard, nobody is elected.
+//! Heavy write load on disks that take 100 ms per sync. Reads stay fast, heartbeats arrive, and no
+//! election takes place.
 
 use super::mode::test_in_both_modes;
 use super::world::{World, rows, simulated};
@@ -15,10 +16,11 @@ use tokio::time::Instant;
 const CLIENTS: usize = 300;
 const WRITES_EACH: usize = 20;
 
-/// After a refusal a client waits, as it is told to; less than the second of HTTP, so that it stays a storm.
+/// Client backoff after a rejection. It is shorter than the HTTP API's one second, to keep the load
+/// high.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// What a client of a busy node may wait for a read in simulated time: a disk is no part of one.
+/// Maximum read latency in simulated time. Reads don't wait for the disk.
 const READ_MAX: Duration = Duration::from_millis(500);
 
 fn cost(worker: &'static str) -> Duration {
@@ -32,7 +34,7 @@ fn terms(nodes: &[Arc<Node>]) -> Vec<Term> {
     nodes.iter().map(|node| node.status().term).collect()
 }
 
-/// What clients were told.
+/// Row IDs of the writes, by the response that the client received.
 #[derive(Default)]
 struct Told {
     done: BTreeSet<usize>,
@@ -55,7 +57,8 @@ async fn client(node: Arc<Node>, number: usize, told: Arc<Mutex<Told>>) {
     }
 }
 
-/// Reads at two levels until the writers are through; how many, and the slowest.
+/// Reads at two levels until the writers finish. Returns the number of reads and the highest
+/// latency.
 async fn reader(node: Arc<Node>, over: Arc<AtomicBool>) -> (usize, Duration) {
     let (mut reads, mut slowest) = (0, Duration::ZERO);
     while !over.load(Ordering::Acquire) {
@@ -96,17 +99,17 @@ async fn storm() {
     over.store(true, Ordering::Release);
     for reader in readers {
         let (reads, slowest) = reader.await.unwrap();
-        assert!(reads > 20, "{reads} reads tell too little");
+        assert!(reads > 20, "too few reads to be meaningful: {reads}");
         assert!(slowest < READ_MAX, "a read took {slowest:?}");
     }
-    assert_eq!(terms(&nodes), before, "an election");
+    assert_eq!(terms(&nodes), before, "unexpected election");
     let told = std::mem::take(&mut *told.lock().unwrap());
     assert!(told.done.len() > 20 && told.refused.len() > 20);
     for node in &nodes {
         let found = rows(node, "SELECT id FROM t", ReadLevel::Linearizable)
             .await
             .unwrap();
-        assert_eq!(found.len(), told.done.len(), "once each, and no other");
+        assert_eq!(found.len(), told.done.len(), "expected exactly one row per acknowledged write");
         let expected = |id: &usize| vec![Value::Integer(i64::try_from(*id).unwrap())];
         let found: BTreeSet<String> = found.iter().map(|row| format!("{row:?}")).collect();
         let done = told.done.iter().map(|id| format!("{:?}", expected(id)));

@@ -1,4 +1,5 @@
-//! A follower that needs a snapshot, and whose network fails while it comes.
+//! Snapshot transfers to a lagging follower, including a transfer that a network failure
+//! interrupts.
 
 use super::divergence::equal;
 use super::mode::test_in_both_modes;
@@ -11,14 +12,14 @@ use std::time::Duration;
 
 const ROWS: i64 = 360;
 
-/// What may be on its way when the network fails, and is sent again: a window of chunks.
+/// Size of one window of chunks, which may be in flight when the network fails and is then resent.
 const WINDOW_BYTES: f64 = 32.0 * 262_144.0;
 
 fn metric(node: &Node, name: &str) -> f64 {
     node.status().metrics[name]
 }
 
-/// Waits until `holds`, in simulated time.
+/// Waits until `condition` returns `true`, in simulated time.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     for _ in 0..200_000 {
         if holds() {
@@ -26,11 +27,11 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    panic!("after 200 s: not {what}");
+    panic!("timed out after 200 s waiting until {what}");
 }
 
-/// Rule 11: half of the database is there when the network fails; when it is back only the other half comes, though the
-/// leader goes on writing and checkpointing meanwhile.
+/// Rule 11: the network fails after half of the database has been transferred. When it recovers,
+/// only the other half is sent, even though the leader has kept writing and checkpointing.
 fn a_snapshot_goes_on_where_the_network_failed() {
     simulated(async || {
         let mut world = World::begin(41);
@@ -60,7 +61,7 @@ fn a_snapshot_goes_on_where_the_network_failed() {
         assert_eq!(sent(), 0.0);
         world.board.set_latency(Duration::from_millis(20));
         world.board.heal();
-        until("half of it is out", || sent() > bytes / 2.0).await;
+        until("half of the snapshot is sent", || sent() > bytes / 2.0).await;
         world.board.isolate(away);
         for id in 1..=5 {
             write(from, format!("UPDATE t SET x = 'new' WHERE id = {id}")).await;
@@ -72,7 +73,7 @@ fn a_snapshot_goes_on_where_the_network_failed() {
         assert_eq!(metric(from, "snapshot_resumes_total"), 1.0);
         assert!(
             sent() < bytes * 1.02 + WINDOW_BYTES,
-            "{} for {bytes}",
+            "sent {} bytes for a database of {bytes}",
             sent()
         );
         let count = rows(to, "SELECT count(*) FROM t", ReadLevel::None).await;
@@ -80,7 +81,8 @@ fn a_snapshot_goes_on_where_the_network_failed() {
     });
 }
 
-/// Rule 11: a follower that has been away for a while, and has most of the database, is sent the pages that changed.
+/// Rule 11: a follower that was disconnected but still has most of the database receives only the
+/// changed pages.
 fn a_follower_that_was_away_is_sent_what_changed() {
     simulated(async || {
         let mut world = World::begin(42);
@@ -100,7 +102,7 @@ fn a_follower_that_was_away_is_sent_what_changed() {
         world.board.isolate(to.id());
         let needed = to.status().log.applied.map(|at| at.index);
         let purged = || from.status().log.purged.map(|at| at.index);
-        // Again and again, so that a checkpoint is due.
+        // Keep updating the same rows until a checkpoint lets the leader purge its log.
         for round in 0.. {
             let new = "SET x = 'new' || hex(randomblob(50000))";
             let id = (1 + round % 4) * 10;

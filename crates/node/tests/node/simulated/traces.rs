@@ -1,4 +1,5 @@
-//! Election, writes, power loss of all nodes at once, recovery; twice with one seed, with equal traces.
+//! Runs an election, writes, a power loss on all nodes and recovery twice with the same seed, and
+//! compares the traces.
 
 use super::mode::test_in_both_modes;
 use super::world::{World, rows, simulated};
@@ -14,7 +15,8 @@ use std::time::Duration;
 const WRITES: usize = 1000;
 const LINEARIZABLE: ReadLevel = ReadLevel::Linearizable;
 
-/// What a worker's turn costs: a sync for those that sync, next to nothing for the others.
+/// Returns the simulated duration of a worker's tick: one sync for workers that sync, and almost
+/// nothing for the others.
 fn cost(worker: &'static str) -> Duration {
     match worker {
         "log" | "checkpoint" => Duration::from_millis(2),
@@ -79,7 +81,8 @@ fn traced(seed: u64) -> String {
     simulated(async || life(seed).await)
 }
 
-/// What a majority has on disk survives the power loss of all, and one seed gives one history.
+/// Data that a majority has synced survives a power loss on all nodes, and the same seed produces
+/// the same history.
 fn three_nodes_lose_power_and_recover_alike_twice() {
     let first = traced(7);
     let second = traced(7);

@@ -1,6 +1,8 @@
-//! What nobody foresaw while an entry ran: every node meets it, none ends, and all serve again once they know that they are equal.
+//! An internal error while applying an entry. Every node hits the error, no node exits, and all
+//! nodes resume service once they have confirmed that their states are equal.
 //!
-//! The first rules have such a thing: EXPLAIN RELEASE was followed as a RELEASE that SQLite had never run.
+//! `Rules::V1` has such an error: it tracks `EXPLAIN RELEASE` as a RELEASE, although SQLite never
+//! executes that RELEASE.
 
 use super::mode::test_in_mode;
 use super::world::{World, rows, simulated};
@@ -53,7 +55,7 @@ fn an_entry_that_fails_inside_everywhere_ends_nobody() {
             assert_eq!(status.metrics["state_repairs_total"], 0.0);
             Box::pin(node.stop()).await;
         }
-        // The log still holds them.
+        // The entries that caused the error are still in the log at the restart.
         let nodes = world.ready().await;
         assert_eq!(count(&nodes[0]).await, 3);
     });

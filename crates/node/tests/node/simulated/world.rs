@@ -1,4 +1,4 @@
-//! Whole nodes on simulated disks, network and time, on one thread.
+//! Fixture that runs complete nodes on one thread, with simulated disks, network and time.
 
 use super::mode::mode;
 use sqlrep_core::memory::{RuntimeTimer, Switchboard};
@@ -27,7 +27,7 @@ pub(crate) struct World {
     pub(crate) board: Switchboard,
     pub(crate) timer: Arc<RuntimeTimer>,
     pub(crate) disks: Vec<SimulatedDisk>,
-    /// What a turn of a worker costs.
+    /// Returns the simulated duration of one tick of the named worker.
     pub(crate) cost: fn(&'static str) -> Duration,
     pub(crate) queue_requests_max: usize,
     pub(crate) log_retention_entries: u64,
@@ -37,7 +37,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Three empty disks.
+    /// Creates a world with three empty disks.
     pub(crate) fn begin(seed: u64) -> Self {
         Self::of(seed, 3)
     }
@@ -66,7 +66,7 @@ impl World {
         nodes
     }
 
-    /// Starts all nodes, and waits until they serve.
+    /// Starts all nodes, and waits until they are ready.
     pub(crate) async fn ready(&mut self) -> Vec<Node> {
         let nodes = self.start().await;
         for node in &nodes {
@@ -75,7 +75,7 @@ impl World {
         nodes
     }
 
-    /// Starts the node of disk `at`.
+    /// Starts the node that uses the disk at index `at`.
     pub(crate) async fn start_one(&mut self, at: usize) -> Result<Node, NodeError> {
         self.runs += 1;
         let size = self.disks.len() as u64;
@@ -88,7 +88,7 @@ impl World {
         options.raft_address = address(id);
         options.join = (1..=size).map(address).collect();
         options.bootstrap_expect = Some(u32::try_from(size).unwrap());
-        // Zeroing segments of the usual size is most of what a start takes.
+        // Zero-filling segments of the default size would dominate the startup time.
         options.log_segment_bytes = 1 << 20;
         options.queue_requests_max = self.queue_requests_max;
         options.log_retention_entries = self.log_retention_entries;
@@ -102,12 +102,12 @@ impl World {
         Box::pin(Node::start(options)).await
     }
 
-    /// The power of disk `at` fails, and whatever faults it had are gone with the process.
+    /// Simulates a power loss on the disk at index `at`, which also clears its injected faults.
     pub(crate) fn power_loss(&mut self, at: usize, loss: Loss) {
         self.disks[at] = self.disks[at].crash(loss);
     }
 
-    /// A cluster with so many rows in it, stopped.
+    /// Starts the cluster, inserts `rows` rows, and stops the cluster.
     pub(crate) async fn filled(&mut self, rows: i64) {
         let nodes = self.ready().await;
         write(
