@@ -10,16 +10,16 @@ mod transaction;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transaction_is_retried_after_a_conflict() {
-    let folder = tempfile::tempdir().unwrap();
-    let shown = Box::pin(transaction::transaction(folder.path()))
+    let directory = tempfile::tempdir().unwrap();
+    let result = Box::pin(transaction::transaction(directory.path()))
         .await
         .unwrap();
-    assert_eq!(shown, (1, 60));
+    assert_eq!(result, (1, 60));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_in_one_process() {
-    let folder = tempfile::tempdir().unwrap();
-    let shown = Box::pin(three::three(folder.path())).await.unwrap();
-    assert_eq!(shown, (4, 4));
+    let directory = tempfile::tempdir().unwrap();
+    let result = Box::pin(three::three(directory.path())).await.unwrap();
+    assert_eq!(result, (4, 4));
 }

@@ -30,16 +30,16 @@ fn with_functions(builder: NodeBuilder) -> NodeBuilder {
         .function("breaks", Some(0), |_| panic!("on purpose"))
 }
 
-fn builder(folder: &Path, id: u64) -> NodeBuilder {
-    let builder = Node::builder(folder.join(id.to_string())).mode(Mode::Page);
+fn builder(directory: &Path, id: u64) -> NodeBuilder {
+    let builder = Node::builder(directory.join(id.to_string())).mode(Mode::Page);
     with_functions(builder.node_id(NodeId::new(id).unwrap()))
 }
 
-async fn three(folder: &Path) -> Vec<Node> {
-    let first = Box::pin(builder(folder, 1).start()).await.unwrap();
+async fn start_cluster(directory: &Path) -> Vec<Node> {
+    let first = Box::pin(builder(directory, 1).start()).await.unwrap();
     let mut nodes = vec![first];
     for id in 2..=3 {
-        let builder = builder(folder, id).join([nodes[0].raft_address()]);
+        let builder = builder(directory, id).join([nodes[0].raft_address()]);
         nodes.push(Box::pin(builder.start()).await.unwrap());
     }
     for node in &nodes {
@@ -49,16 +49,16 @@ async fn three(folder: &Path) -> Vec<Node> {
 }
 
 async fn outcome(node: &Node, sql: &str) -> Outcome {
-    let answer = Box::pin(node.execute(Request::execute(sql))).await.unwrap();
-    answer.reply.outcomes.into_iter().next().unwrap()
+    let response = Box::pin(node.execute(Request::execute(sql))).await.unwrap();
+    response.reply.outcomes.into_iter().next().unwrap()
 }
 
-async fn change(node: &Node, sql: &str) {
+async fn execute_write(node: &Node, sql: &str) {
     let outcome = outcome(node, sql).await;
     assert!(matches!(outcome, Outcome::Written(_)), "{sql}: {outcome:?}");
 }
 
-async fn refused(node: &Node, sql: &str) -> String {
+async fn error_message(node: &Node, sql: &str) -> String {
     match outcome(node, sql).await {
         Outcome::Failed(error) => error.message,
         other => panic!("{sql}: {other:?}"),
@@ -66,17 +66,17 @@ async fn refused(node: &Node, sql: &str) -> String {
 }
 
 async fn rows(node: &Node, sql: &str) -> Vec<Vec<Value>> {
-    let asked = node.query(Request::query(sql), QueryOptions::linearizable());
-    let answer = Box::pin(asked).await.unwrap();
-    match answer.reply.outcomes.into_iter().next().unwrap() {
+    let query = node.query(Request::query(sql), QueryOptions::linearizable());
+    let response = Box::pin(query).await.unwrap();
+    match response.reply.outcomes.into_iter().next().unwrap() {
         Outcome::Rows(rows) => rows.values,
         other => panic!("{sql}: {other:?}"),
     }
 }
 
 /// Returns the contents of a stopped node's database file.
-fn file(folder: &Path, id: u64) -> Vec<u8> {
-    let generations = std::fs::read_dir(folder.join(id.to_string()).join("db")).unwrap();
+fn database_file(directory: &Path, id: u64) -> Vec<u8> {
+    let generations = std::fs::read_dir(directory.join(id.to_string()).join("db")).unwrap();
     let mut files = generations.map(|one| one.unwrap().path().join("main.db"));
     std::fs::read(files.find(|path| path.exists()).unwrap()).unwrap()
 }
@@ -89,15 +89,15 @@ const SCHEMA: [&str; 3] = [
      END",
 ];
 
-async fn changes(node: &Node) {
+async fn write_with_functions(node: &Node) {
     for _ in 0..20 {
-        change(
+        execute_write(
             node,
             "INSERT INTO t (n, d, r) VALUES (calls(), dice(1000000), random())",
         )
         .await;
     }
-    change(
+    execute_write(
         node,
         "UPDATE t SET d = dice(6), r = randomblob(30) WHERE dice(2) = 0",
     )
@@ -109,33 +109,35 @@ async fn changes(node: &Node) {
 /// own functions.
 #[tokio::test(flavor = "multi_thread")]
 async fn nondeterministic_functions_produce_identical_replicas() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes = Box::pin(three(folder.path())).await;
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = Box::pin(start_cluster(directory.path())).await;
     for sql in SCHEMA {
-        change(&nodes[0], sql).await;
+        execute_write(&nodes[0], sql).await;
     }
     for node in &nodes {
-        changes(node).await;
+        write_with_functions(node).await;
     }
     let leader = nodes[0].status().leader.unwrap().id;
     let at = nodes.iter().position(|node| node.id() == leader).unwrap();
     Box::pin(nodes.remove(at).stop()).await;
-    changes(&nodes[0]).await;
-    let shown = "SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM log), (SELECT count(DISTINCT r) FROM log)";
-    let counted = vec![vec![Value::Integer(80); 3]];
-    assert_eq!(rows(&nodes[0], shown).await, counted);
-    let back = builder(folder.path(), leader.get()).start();
-    nodes.push(Box::pin(back).await.unwrap());
-    let every = "SELECT * FROM t, log ORDER BY 1, 2";
-    let first = rows(&nodes[0], every).await;
+    write_with_functions(&nodes[0]).await;
+    let counts = "SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM log), (SELECT count(DISTINCT r) FROM log)";
+    let expected = vec![vec![Value::Integer(80); 3]];
+    assert_eq!(rows(&nodes[0], counts).await, expected);
+    let restarted = builder(directory.path(), leader.get()).start();
+    nodes.push(Box::pin(restarted).await.unwrap());
+    let all_rows = "SELECT * FROM t, log ORDER BY 1, 2";
+    let first = rows(&nodes[0], all_rows).await;
     for node in &nodes {
         Box::pin(node.ready(LIMIT)).await.unwrap();
-        assert_eq!(rows(node, every).await, first);
+        assert_eq!(rows(node, all_rows).await, first);
     }
     for node in nodes {
         Box::pin(node.stop()).await;
     }
-    let files: Vec<_> = (1..=3).map(|id| file(folder.path(), id)).collect();
+    let files: Vec<_> = (1..=3)
+        .map(|id| database_file(directory.path(), id))
+        .collect();
     assert!(files[0] == files[1] && files[1] == files[2]);
 }
 
@@ -143,28 +145,33 @@ async fn nondeterministic_functions_produce_identical_replicas() {
 /// write or a read. The node keeps running, and sessions can still call functions.
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_function_fails_only_its_statement() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Box::pin(builder(folder.path(), 1).start()).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let node = Box::pin(builder(directory.path(), 1).start())
+        .await
+        .unwrap();
     Box::pin(node.ready(LIMIT)).await.unwrap();
-    change(&node, "CREATE TABLE t (x)").await;
+    execute_write(&node, "CREATE TABLE t (x)").await;
     let panicked = "the function breaks panicked: on purpose";
     for _ in 0..3 {
         assert_eq!(
-            refused(&node, "INSERT INTO t VALUES (breaks())").await,
+            error_message(&node, "INSERT INTO t VALUES (breaks())").await,
             panicked
         );
     }
-    let told = refused(&node, "INSERT INTO t VALUES (dice('six'))").await;
-    assert!(told.starts_with("expected a number of sides"), "{told}");
-    let told = refused(&node, "CREATE INDEX i ON t (dice(6))").await;
-    assert!(told.contains("non-deterministic"), "{told}");
+    let message = error_message(&node, "INSERT INTO t VALUES (dice('six'))").await;
+    assert!(
+        message.starts_with("expected a number of sides"),
+        "{message}"
+    );
+    let message = error_message(&node, "CREATE INDEX i ON t (dice(6))").await;
+    assert!(message.contains("non-deterministic"), "{message}");
     for _ in 0..3 {
-        let asked = node.query(
+        let query = node.query(
             Request::query("SELECT breaks()"),
             QueryOptions::linearizable(),
         );
-        let answer = Box::pin(asked).await.unwrap();
-        let outcome = &answer.reply.outcomes[0];
+        let response = Box::pin(query).await.unwrap();
+        let outcome = &response.reply.outcomes[0];
         assert!(matches!(outcome, Outcome::Failed(error) if error.message == panicked));
     }
     assert!(matches!(
@@ -188,26 +195,26 @@ async fn failing_function_fails_only_its_statement() {
 /// Statement mode rejects functions because every node would need an identical implementation.
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let start = async |builder: NodeBuilder| match Box::pin(builder.start()).await {
         Err(error @ NodeError::Refused { .. }) => error.to_string(),
         other => panic!("{:?}", other.map(|node| node.id())),
     };
-    let statement = || Node::builder(folder.path()).mode(Mode::Statement);
-    let told = start(with_functions(statement())).await;
+    let statement = || Node::builder(directory.path()).mode(Mode::Statement);
+    let message = start(with_functions(statement())).await;
     assert!(
-        told.contains("calls") && told.contains("statement mode"),
-        "{told}"
+        message.contains("calls") && message.contains("statement mode"),
+        "{message}"
     );
     let node = Box::pin(statement().start()).await.unwrap();
     Box::pin(node.stop()).await;
     // Without an explicit mode, the mode recorded in the data directory applies.
-    let told = start(with_functions(Node::builder(folder.path()))).await;
+    let message = start(with_functions(Node::builder(directory.path()))).await;
     assert!(
-        told.contains("calls") && told.contains("statement mode"),
-        "{told}"
+        message.contains("calls") && message.contains("statement mode"),
+        "{message}"
     );
-    let page = Node::builder(folder.path().join("page")).mode(Mode::Page);
-    let told = start(page.function("upper", Some(1), |_| Ok(Value::Null))).await;
-    assert!(told.contains("upper"), "{told}");
+    let page = Node::builder(directory.path().join("page")).mode(Mode::Page);
+    let message = start(page.function("upper", Some(1), |_| Ok(Value::Null))).await;
+    assert!(message.contains("upper"), "{message}");
 }

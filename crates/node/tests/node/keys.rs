@@ -1,13 +1,13 @@
 //! Idempotency keys in the embedding API, on a single node with a simulated disk.
 
-use crate::lone::{start, value};
+use crate::single_node::{start, value};
 use sqlrep_core::{IdempotencyKey, WriteError};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_node::Node;
-use sqlrep_service::{Answer, WriteOptions};
+use sqlrep_service::{Response, WriteOptions};
 use sqlrep_sql::{Outcome, Request, Value};
 
-async fn once(node: &Node, key: &str, sql: &str) -> Result<Answer, WriteError> {
+async fn execute_once(node: &Node, key: &str, sql: &str) -> Result<Response, WriteError> {
     let key = IdempotencyKey::new(key).unwrap();
     node.execute_once(Request::execute(sql), key).await
 }
@@ -26,31 +26,31 @@ async fn retry_returns_the_stored_reply() {
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x NOT NULL)";
     node.execute(Request::execute(create)).await.unwrap();
     let insert = "INSERT INTO t (x) VALUES (random())";
-    let first = once(&node, "insert", insert).await.unwrap();
-    let error = once(&node, "error", "INSERT INTO t (x) VALUES (NULL)")
+    let first = execute_once(&node, "insert", insert).await.unwrap();
+    let error = execute_once(&node, "error", "INSERT INTO t (x) VALUES (NULL)")
         .await
         .unwrap();
     let rows = "INSERT INTO t (x) VALUES (1) RETURNING id";
-    let returned = once(&node, "rows", rows).await.unwrap();
+    let returned = execute_once(&node, "rows", rows).await.unwrap();
     assert!(!first.replayed && !error.replayed && !returned.replayed);
 
     drop(node);
     let node = start(&disk.crash(Loss::Everything), &[]).await;
-    let again = once(&node, "insert", insert).await.unwrap();
+    let again = execute_once(&node, "insert", insert).await.unwrap();
     assert!(again.replayed && again.entry == first.entry);
     let [Outcome::Written(written)] = &again.reply.outcomes[..] else {
         panic!("{again:?}");
     };
     assert_eq!((written.last_insert_id, written.rows_affected), (1, 1));
-    let same = once(&node, "error", "INSERT INTO t (x) VALUES (NULL)")
+    let same = execute_once(&node, "error", "INSERT INTO t (x) VALUES (NULL)")
         .await
         .unwrap();
     assert!(same.replayed && same.reply == error.reply, "{same:?}");
     let at = returned.entry.unwrap();
-    let kept_not = once(&node, "rows", rows).await.unwrap_err();
-    assert_eq!(kept_not, WriteError::ReplyNotKept { at });
+    let not_kept = execute_once(&node, "rows", rows).await.unwrap_err();
+    assert_eq!(not_kept, WriteError::ReplyNotKept { at });
     assert_eq!(
-        once(&node, "insert", create).await.unwrap_err(),
+        execute_once(&node, "insert", create).await.unwrap_err(),
         WriteError::KeyReused
     );
     assert_eq!(count(&node).await, Value::Integer(2));
@@ -75,7 +75,7 @@ async fn retry_after_the_retention_period_fails_with_key_expired() {
     // At about 130 bytes each, these keys exceed the size limit of the key table.
     for n in 0..600 {
         let key = format!("{n:060}");
-        once(&node, &key, "DELETE FROM t WHERE x > 1")
+        execute_once(&node, &key, "DELETE FROM t WHERE x > 1")
             .await
             .unwrap();
     }
@@ -87,7 +87,9 @@ async fn retry_after_the_retention_period_fails_with_key_expired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn request_that_was_not_started_runs_once_when_retried() {
     let node = start(&SimulatedDisk::new(3), &[("steps_max", "20000")]).await;
-    once(&node, "create", "CREATE TABLE t (x)").await.unwrap();
+    execute_once(&node, "create", "CREATE TABLE t (x)")
+        .await
+        .unwrap();
     let endless =
         "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i) SELECT max(i) FROM i";
     let insert = "INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)";
@@ -97,9 +99,9 @@ async fn request_that_was_not_started_runs_once_when_retried() {
     let last = results[2].as_ref().unwrap();
     assert!(last.failed && last.answer.reply.is_not_started(&writes[2].0));
     for replayed in [false, true] {
-        let answer = once(&node, "c", insert).await.unwrap();
-        assert!(!answer.reply.all_failed(), "{answer:?}");
-        assert_eq!(answer.replayed, replayed);
+        let response = execute_once(&node, "c", insert).await.unwrap();
+        assert!(!response.reply.all_failed(), "{response:?}");
+        assert_eq!(response.replayed, replayed);
     }
     assert_eq!(count(&node).await, Value::Integer(2));
     node.stop().await;
@@ -111,7 +113,7 @@ async fn failed_flag_means_that_nothing_changed_even_on_a_retry() {
     let schema = "CREATE TABLE t (x PRIMARY KEY); INSERT INTO t VALUES (1);
         CREATE TABLE logged (x UNIQUE); INSERT INTO logged VALUES (1);
         CREATE TRIGGER log BEFORE INSERT ON logged BEGIN INSERT INTO t VALUES (NULL); END";
-    once(&node, "schema", schema).await.unwrap();
+    execute_once(&node, "schema", schema).await.unwrap();
     let cases = [
         ("INSERT INTO t VALUES (2), (1)", true),
         ("INSERT OR FAIL INTO t VALUES (1), (2)", true),
@@ -141,7 +143,7 @@ async fn failed_flag_means_that_nothing_changed_even_on_a_retry() {
                 .await;
             assert_eq!(executed.unwrap().failed, failed, "{sql}");
         }
-        let reply = once(&node, &key, sql).await.unwrap().reply;
+        let reply = execute_once(&node, &key, sql).await.unwrap().reply;
         assert!(matches!(&reply.outcomes[..], [Outcome::Failed(error)] if error.code <= 0xffff));
     }
     node.stop().await;

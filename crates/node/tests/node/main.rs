@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test reports a failure by panicking")]
 
 mod backup;
-mod disk_trouble;
+mod disk_failures;
 mod examples;
 mod functions;
 mod keys;
-mod lone;
 mod restart;
 mod simulated;
+mod single_node;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-async fn start(folder: &Path) -> Node {
-    let node = Node::builder(folder)
+async fn start(directory: &Path) -> Node {
+    let node = Node::builder(directory)
         .mode(Mode::Statement)
         .with(|options| options.sync_floor = Some(Duration::from_micros(100)));
     let node = Box::pin(node.start()).await.unwrap();
@@ -23,15 +23,15 @@ fn replayed(node: &Node) -> [f64; 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_report_the_replayed_entries_and_bytes() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Box::pin(start(folder.path())).await;
+    let directory = tempfile::tempdir().unwrap();
+    let node = Box::pin(start(directory.path())).await;
     assert_eq!(replayed(&node), [0.0, 0.0], "a new log is empty");
     let big = format!("SELECT '{}'", "x".repeat(10_000));
     for sql in ["CREATE TABLE t (x)", &format!("INSERT INTO t {big}")] {
         node.execute(Request::execute(sql)).await.unwrap();
     }
     drop(node); // Simulates a crash.
-    let node = Box::pin(start(folder.path())).await;
+    let node = Box::pin(start(directory.path())).await;
     let [entries, bytes] = replayed(&node);
     assert!(entries >= 2.0 && bytes > 10_000.0, "{entries}, {bytes}");
     Box::pin(node.stop()).await;

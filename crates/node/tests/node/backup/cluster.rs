@@ -3,9 +3,9 @@
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_disk::RealDisk;
 use sqlrep_env::{Clock, Env, Moment, UnixMillis};
-use sqlrep_node::{ContinuousBackup, Mode, Net, Node, NodeError, Profile, Surroundings};
+use sqlrep_node::{ContinuousBackup, Mode, Net, Node, NodeError, Platform, Profile};
 use sqlrep_sql::Request;
-use sqlrep_transport_tcp::machine;
+use sqlrep_transport_tcp::system_sockets;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,12 +16,12 @@ use tokio::time::sleep;
 pub(crate) const JUMP_MAX_MS: u64 = 7_200_000;
 
 /// A node's clock, whose wall time the test can move.
-pub(crate) struct Jumping {
+pub(crate) struct AdjustableClock {
     real: Arc<dyn Clock>,
     pub(crate) ahead_ms: AtomicU64,
 }
 
-impl Clock for Jumping {
+impl Clock for AdjustableClock {
     fn now(&self) -> Moment {
         self.real.now()
     }
@@ -33,13 +33,13 @@ impl Clock for Jumping {
 
 /// Creates the backup configuration for a node, given the cluster-wide sequence number of the
 /// node's start.
-type Backup = Box<dyn Fn(usize) -> ContinuousBackup + Send + Sync>;
+type BackupFactory = Box<dyn Fn(usize) -> ContinuousBackup + Send + Sync>;
 
 pub(crate) struct Cluster {
-    folder: TempDir,
+    directory: TempDir,
     mode: Mode,
-    backup: Backup,
-    pub(crate) clocks: [Arc<Jumping>; 3],
+    backup: BackupFactory,
+    pub(crate) clocks: [Arc<AdjustableClock>; 3],
     addresses: Vec<String>,
     /// The running nodes, each with the sequence number of its start.
     pub(crate) nodes: Vec<Option<(usize, Node)>>,
@@ -47,13 +47,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn start(mode: Mode, backup: Backup) -> Self {
+    pub(crate) async fn start(mode: Mode, backup: BackupFactory) -> Self {
         let mut cluster = Self {
-            folder: TempDir::new().unwrap(),
+            directory: TempDir::new().unwrap(),
             mode,
             backup,
             clocks: [(); 3].map(|()| {
-                Arc::new(Jumping {
+                Arc::new(AdjustableClock {
                     real: Env::real().clock,
                     ahead_ms: AtomicU64::new(JUMP_MAX_MS),
                 })
@@ -86,12 +86,12 @@ impl Cluster {
 
     async fn start_node(&mut self, at: usize) {
         self.starts += 1;
-        let node = self.started(at, (self.backup)(self.starts)).await;
+        let node = self.launch(at, (self.backup)(self.starts)).await;
         self.nodes[at] = Some((self.starts, node));
     }
 
-    async fn started(&self, at: usize, backup: ContinuousBackup) -> Node {
-        let builder = Node::builder(self.folder.path().join(at.to_string()))
+    async fn launch(&self, at: usize, backup: ContinuousBackup) -> Node {
+        let builder = Node::builder(self.directory.path().join(at.to_string()))
             .mode(self.mode)
             .profile(Profile::Fast)
             .with(|options| {
@@ -100,9 +100,11 @@ impl Cluster {
                 // filling a large file.
                 options.log_segment_bytes = 1 << 20;
                 let disk = RealDisk::open(&options.directory).unwrap();
-                options.surroundings = Some(Surroundings {
+                options.surroundings = Some(Platform {
                     disk: Arc::new(disk),
-                    network: Net::Sockets(machine(&sqlrep_transport_tcp::Options::default())),
+                    network: Net::Sockets(
+                        system_sockets(&sqlrep_transport_tcp::Options::default()),
+                    ),
                     env: Env {
                         clock: self.clocks[at].clone(),
                         ..Env::real()
@@ -143,8 +145,8 @@ impl Cluster {
         loop {
             for node in self.running() {
                 let insert = Request::execute(insert.clone());
-                if let Ok(answer) = node.execute_once(insert, key.clone()).await {
-                    return answer.entry.unwrap().index;
+                if let Ok(response) = node.execute_once(insert, key.clone()).await {
+                    return response.entry.unwrap().index;
                 }
             }
             sleep(Duration::from_millis(20)).await;

@@ -2,13 +2,13 @@
 //! file at the destination must restore to a state that the Raft log went through.
 
 mod cluster;
-mod moody;
+mod crash_points;
+mod flaky_store;
 mod ownership;
-mod steps;
 
 use cluster::{Cluster, JUMP_MAX_MS};
-use moody::Moody;
-use sqlrep_backup::{FileId, Goal, Levels, Place, Plan, Store, known, restore};
+use flaky_store::FlakyStore;
+use sqlrep_backup::{Destination, FileId, Goal, Levels, Plan, Store, list_files, restore};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_node::{ContinuousBackup, Mode, Node};
@@ -24,41 +24,41 @@ use tokio::time::sleep;
 const LIMIT: Duration = Duration::from_secs(120);
 const WRITES: i64 = 200;
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waits = async {
-        while !holds() {
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let poll = async {
+        while !condition() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(LIMIT, waits).await.expect(what);
+    tokio::time::timeout(LIMIT, poll).await.expect(what);
 }
 
 fn ids(database: &Path) -> Vec<i64> {
     let database = Connection::open(database).unwrap();
-    let sound = "SELECT integrity_check FROM pragma_integrity_check";
-    let sound: String = database.query_row(sound, [], |row| row.get(0)).unwrap();
-    assert_eq!(sound, "ok");
+    let integrity = "SELECT integrity_check FROM pragma_integrity_check";
+    let integrity: String = database.query_row(integrity, [], |row| row.get(0)).unwrap();
+    assert_eq!(integrity, "ok");
     let mut ids = database.prepare("SELECT id FROM t ORDER BY id").unwrap();
     let ids = ids.query_map([], |row| row.get(0)).unwrap();
     ids.map(Result::unwrap).collect()
 }
 
-async fn story(mode: Mode, seed: u64) {
-    let copies = TempDir::new().unwrap();
-    let place = Place::parse(copies.path().to_str().unwrap(), &|_| None).unwrap();
-    let place = place.open().unwrap();
-    let dice = SimulatedEntropy::new(seed);
+async fn run_scenario(mode: Mode, seed: u64) {
+    let directory = TempDir::new().unwrap();
+    let destination = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let store = destination.open().unwrap();
+    let entropy = SimulatedEntropy::new(seed);
     let levels = Levels {
         merge: vec![Duration::from_secs(1), Duration::from_secs(3)],
         snapshot: Duration::from_secs(4),
         ..Levels::default()
     };
-    let is_calm = Arc::new(AtomicBool::new(false));
+    let faults_disabled = Arc::new(AtomicBool::new(false));
     let backup = ContinuousBackup {
-        store: Arc::new(Moody {
-            place: place.clone(),
-            dice: SimulatedEntropy::new(seed + 1),
-            is_calm: is_calm.clone(),
+        store: Arc::new(FlakyStore {
+            inner: store.clone(),
+            entropy: SimulatedEntropy::new(seed + 1),
+            faults_disabled: faults_disabled.clone(),
         }),
         interval: Duration::from_millis(20),
         levels,
@@ -71,14 +71,14 @@ async fn story(mode: Mode, seed: u64) {
     // files depends on the host's speed.
     for id in 1..=10 * WRITES {
         if id > WRITES {
-            stored = known(&*place).await.unwrap().len();
+            stored = list_files(&*store).await.unwrap().len();
             if stored > 20 {
                 break;
             }
         }
         written.insert(id, cluster.write(id).await);
-        let at = usize::try_from(dice.next() % 3).unwrap();
-        match dice.next() % 40 {
+        let at = usize::try_from(entropy.next() % 3).unwrap();
+        match entropy.next() % 40 {
             0 => {
                 let admin = cluster.node(at).admin();
                 // The request may fail, depending on which node is the leader.
@@ -86,7 +86,7 @@ async fn story(mode: Mode, seed: u64) {
             }
             1 => cluster.crash(at).await,
             2..=4 => {
-                let ahead_ms = dice.next() % JUMP_MAX_MS;
+                let ahead_ms = entropy.next() % JUMP_MAX_MS;
                 cluster.clocks[at]
                     .ahead_ms
                     .store(ahead_ms, Ordering::Relaxed);
@@ -96,14 +96,17 @@ async fn story(mode: Mode, seed: u64) {
     }
     assert!(stored > 20, "{stored}");
     let newest = *written.last_key_value().unwrap().1;
-    until("every node should see that the last write is backed up", || {
-        let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
-        cluster.running().all(stored)
-    })
+    wait_until(
+        "every node should see that the last write is backed up",
+        || {
+            let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
+            cluster.running().all(stored)
+        },
+    )
     .await;
     // Verification needs more consecutive successful calls than the flaky store allows.
-    is_calm.store(true, Ordering::Relaxed);
-    until("the backup should be verified", || {
+    faults_disabled.store(true, Ordering::Relaxed);
+    wait_until("the backup should be verified", || {
         let status = |node: &Node| node.status().backup.unwrap();
         cluster
             .running()
@@ -111,19 +114,23 @@ async fn story(mode: Mode, seed: u64) {
     })
     .await;
     cluster.stop().await;
-    let files = known(&*place).await.unwrap();
+    let files = list_files(&*store).await.unwrap();
     for file in files {
-        compare(&place, file.id, &written).await;
+        assert_restores_to_log_state(&store, file.id, &written).await;
     }
 }
 
 /// Checks that restoring to the last transaction of `file` yields exactly the rows written up to
 /// that log index.
-async fn compare(place: &Arc<dyn Store>, file: FileId, written: &BTreeMap<i64, LogIndex>) {
-    let aside = TempDir::new().unwrap();
-    let plan = Plan::find(place, Goal::Txid(file.max)).await.unwrap();
-    let to = aside.path().join("restored.db");
-    let restored = restore(place.clone(), plan, to).await.unwrap();
+async fn assert_restores_to_log_state(
+    store: &Arc<dyn Store>,
+    file: FileId,
+    written: &BTreeMap<i64, LogIndex>,
+) {
+    let restore_directory = TempDir::new().unwrap();
+    let plan = Plan::find(store, Goal::Txid(file.max)).await.unwrap();
+    let to = restore_directory.path().join("restored.db");
+    let restored = restore(store.clone(), plan, to).await.unwrap();
     let expected = written.iter().filter(|(_, index)| index.0 <= file.max.0);
     let expected: Vec<i64> = expected.map(|(id, _)| *id).collect();
     // The table may not exist before the first insert.
@@ -134,10 +141,10 @@ async fn compare(place: &Arc<dyn Store>, file: FileId, written: &BTreeMap<i64, L
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_backup_state_matches_the_log() {
-    Box::pin(story(Mode::Statement, 1)).await;
+    Box::pin(run_scenario(Mode::Statement, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_backup_state_matches_the_log_in_page_mode() {
-    Box::pin(story(Mode::Page, 2)).await;
+    Box::pin(run_scenario(Mode::Page, 2)).await;
 }

@@ -1,16 +1,16 @@
 //! A cluster extends only its own history, leaves other owners' backups alone, and repairs damage.
 
 use super::cluster::Cluster;
-use super::{LIMIT, ids, until};
+use super::{LIMIT, ids, wait_until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{
-    Goal, Grant, Levels, Origin, Owner, PageSize, PageSource, Place, Plan, Restored, Stamp, Store,
-    Txid, Writer, known, restore,
+    Destination, Goal, Grant, Levels, Origin, Owner, PageSize, PageSource, Plan, Restored, Stamp,
+    Store, Txid, Writer, list_files, restore,
 };
 use sqlrep_core::LogIndex;
 use sqlrep_node::{ContinuousBackup, Mode, Node, Profile, recovery};
-use sqlrep_service::{LoadOptions, Pieces, Role};
+use sqlrep_service::{ByteStream, LoadOptions, Role};
 use sqlrep_sql::Request;
 use std::error::Error;
 use std::fs;
@@ -29,8 +29,8 @@ impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let destination = directory.path().join("backup");
-        let place = Place::parse(destination.to_str().unwrap(), &|_| None).unwrap();
-        let store = place.open().unwrap();
+        let destination = Destination::parse(destination.to_str().unwrap(), &|_| None).unwrap();
+        let store = destination.open().unwrap();
         Self { directory, store }
     }
 
@@ -104,9 +104,10 @@ impl Fixture {
     }
 
     /// Stores a snapshot as another writer would.
-    async fn plant_snapshot(&self, directory: &str, txid: u64, origin: Origin) {
-        let place = Place::parse(self.path(directory).to_str().unwrap(), &|_| None).unwrap();
-        let mut writer = Writer::open(place.open().unwrap()).await.unwrap();
+    async fn store_foreign_snapshot(&self, directory: &str, txid: u64, origin: Origin) {
+        let destination =
+            Destination::parse(self.path(directory).to_str().unwrap(), &|_| None).unwrap();
+        let mut writer = Writer::open(destination.open().unwrap()).await.unwrap();
         let page = Box::new(OnePage(Some(1)));
         writer.put_whole(Txid(txid), page, 0, origin).await.unwrap();
     }
@@ -131,7 +132,7 @@ impl PageSource for OnePage {
 struct File(Option<Bytes>);
 
 #[async_trait]
-impl Pieces for File {
+impl ByteStream for File {
     async fn next(&mut self) -> Result<Option<Bytes>, String> {
         Ok(self.0.take())
     }
@@ -162,18 +163,21 @@ async fn insert_durably(node: &Node, id: i64) {
 
 async fn await_failure(node: &Node, text: &str) {
     let failing = || node.status().backup.unwrap().failing;
-    until(text, || failing().is_some_and(|why| why.contains(text))).await;
+    wait_until(text, || {
+        failing().is_some_and(|reason| reason.contains(text))
+    })
+    .await;
 }
 
 /// Writes, and checks that the write doesn't reach a destination that belongs to `owner`.
-async fn assert_refused(fixture: &Fixture, node: &Node, owner: Owner) {
-    let before = known(&*fixture.store).await.unwrap();
+async fn assert_rejected(fixture: &Fixture, node: &Node, owner: Owner) {
+    let before = list_files(&*fixture.store).await.unwrap();
     let index = insert(node, 99).await;
     await_failure(node, &format!("--backup-takeover={owner}")).await;
     let durable = node.admin().backed_up(index, Duration::ZERO).await;
     assert!(durable.unwrap_err().to_string().contains("refusing"));
     assert_eq!(node.status().metrics["backup_failing"], 1.0);
-    assert_eq!(known(&*fixture.store).await.unwrap(), before);
+    assert_eq!(list_files(&*fixture.store).await.unwrap(), before);
     assert_eq!(fixture.store.note("lock.json").await.unwrap(), None);
 }
 
@@ -194,7 +198,7 @@ async fn an_unrelated_cluster_needs_a_takeover_that_names_the_owner() {
     let fixture = Fixture::new();
     let first = fixture.first_cluster().await;
     let node = fixture.start("second", &[]).await;
-    assert_refused(&fixture, &node, first).await;
+    assert_rejected(&fixture, &node, first).await;
     fixture.stop(node).await;
 
     let node = fixture.start("second", &[first]).await;
@@ -205,16 +209,18 @@ async fn an_unrelated_cluster_needs_a_takeover_that_names_the_owner() {
 
     // Another new cluster can't reuse the same takeover option, because the owner has changed.
     let node = fixture.start("third", &[first]).await;
-    assert_refused(&fixture, &node, second).await;
+    assert_rejected(&fixture, &node, second).await;
     fixture.stop(node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_litestream_replica_needs_a_grant() {
     let fixture = Fixture::new();
-    fixture.plant_snapshot("backup", 7, Origin::default()).await;
+    fixture
+        .store_foreign_snapshot("backup", 7, Origin::default())
+        .await;
     let node = fixture.start("first", &[]).await;
-    assert_refused(&fixture, &node, Owner::External).await;
+    assert_rejected(&fixture, &node, Owner::External).await;
     let grant = Grant {
         successor: node.status().cluster.0,
         predecessor: Owner::External,
@@ -234,7 +240,7 @@ async fn a_recovered_cluster_takes_over_from_its_predecessor_but_not_the_reverse
     let fixture = Fixture::new();
     fixture.first_cluster().await;
     copy_directory(&fixture.path("first"), &fixture.path("survivor"));
-    let survivor = recovery::survive(&fixture.path("survivor")).unwrap();
+    let survivor = recovery::force_new_cluster(&fixture.path("survivor")).unwrap();
     // The survivor lacks this write, so no checksum relates it to the backup.
     let node = fixture.start("first", &[]).await;
     insert_durably(&node, 3).await;
@@ -246,7 +252,7 @@ async fn a_recovered_cluster_takes_over_from_its_predecessor_but_not_the_reverse
     fixture.stop(node).await;
 
     let node = fixture.start("first", &[]).await;
-    assert_refused(&fixture, &node, Owner::Cluster(survivor.clusters[1].0)).await;
+    assert_rejected(&fixture, &node, Owner::Cluster(survivor.clusters[1].0)).await;
     fixture.stop(node).await;
 }
 
@@ -309,17 +315,19 @@ async fn a_leader_without_a_majority_stores_nothing_over_newer_data() {
         index: 1000,
         checksum: 1,
     };
-    fixture.plant_snapshot("away", 1000, newer.origin()).await;
+    fixture
+        .store_foreign_snapshot("away", 1000, newer.origin())
+        .await;
     fixture.end_outage();
-    let before = known(&*fixture.store).await.unwrap();
+    let before = list_files(&*fixture.store).await.unwrap();
     let node = cluster.node(leader);
-    until("the leader should stop trying to store the backup", || {
+    wait_until("the leader should stop trying to store the backup", || {
         let failing = node.status().backup.unwrap().failing;
-        failing.is_none_or(|why| why.contains("failed to confirm leadership"))
+        failing.is_none_or(|reason| reason.contains("failed to confirm leadership"))
             || node.admin().role() != Role::Leader
     })
     .await;
-    assert_eq!(known(&*fixture.store).await.unwrap(), before);
+    assert_eq!(list_files(&*fixture.store).await.unwrap(), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,7 +338,10 @@ async fn a_damaged_newest_file_is_repaired_at_startup_without_a_write() {
     let newest = changes.map(|file| file.unwrap().path()).max().unwrap();
     fs::write(newest, "").unwrap();
     let node = fixture.start("first", &[]).await;
-    until("the backup should be repaired", || node.admin().backed_up_index().is_some()).await;
+    wait_until("the backup should be repaired", || {
+        node.admin().backed_up_index().is_some()
+    })
+    .await;
     assert_eq!(fixture.restored_ids().await, [1, 2]);
     fixture.stop(node).await;
 }
@@ -343,7 +354,10 @@ async fn a_lost_base_is_repaired_while_idle() {
     insert_durably(&node, 2).await;
     let before = node.admin().backed_up_index();
     fs::remove_dir_all(fixture.path("backup/ltx/9")).unwrap();
-    until("the backup should be repaired", || node.admin().backed_up_index() > before).await;
+    wait_until("the backup should be repaired", || {
+        node.admin().backed_up_index() > before
+    })
+    .await;
     assert_eq!(fixture.restored_ids().await, [1, 2]);
     fixture.stop(node).await;
 }

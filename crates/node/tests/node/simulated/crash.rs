@@ -8,7 +8,7 @@
 //! the store and snapshots have their own crash tests, which cover far more states. These tests
 //! cover the combination.
 
-use super::divergence::{agree, alter, equal};
+use super::divergence::{alter_database, assert_rows_intact, wait_until_converged};
 use super::mode::test_in_mode;
 use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, Retry};
@@ -20,71 +20,71 @@ use std::time::Duration;
 
 /// Number of initial rows. It exceeds the number of writes between two reset points, so that the
 /// base file contains rows.
-const FILLED: i64 = 100;
+const ROWS: i64 = 100;
 
 /// Index of the node whose disk fails.
-const SICK: usize = 0;
+const DAMAGED: usize = 0;
 
 /// Minimum number of injected faults, which detects a scenario that has become trivial by accident.
 /// Both minimums are below the counts measured with one kind of fault per call.
-const LIFE_STATES_MIN: u64 = 100;
+const LIFECYCLE_STATES_MIN: u64 = 100;
 const REPAIR_STATES_MIN: u64 = 100;
 
 /// The fault to inject at one disk call.
 #[derive(Clone, Copy, Debug)]
-enum Strike {
+enum Injection {
     FailsOnce,
-    FailsForEver,
+    FailsPermanently,
     Full,
-    Dies(Loss),
+    Crashes(Loss),
 }
 
-const STRIKES: [Strike; 6] = [
-    Strike::FailsOnce,
-    Strike::Dies(Loss::Nothing),
-    Strike::FailsForEver,
-    Strike::Dies(Loss::Everything),
-    Strike::Full,
-    Strike::Dies(Loss::Random { seed: 1 }),
+const INJECTIONS: [Injection; 6] = [
+    Injection::FailsOnce,
+    Injection::Crashes(Loss::Nothing),
+    Injection::FailsPermanently,
+    Injection::Crashes(Loss::Everything),
+    Injection::Full,
+    Injection::Crashes(Loss::Random { seed: 1 }),
 ];
 
 /// Environment variable that tests every kind of fault at every call. By default, successive calls
 /// rotate through the kinds.
-const EVERY: &str = "SQLREP_TEST_EVERY_STRIKE";
+const FULL_VARIABLE: &str = "SQLREP_TEST_FULL";
 
-fn strikes(call: u64) -> Vec<Strike> {
-    match std::env::var_os(EVERY) {
-        Some(_) => STRIKES.to_vec(),
-        None => vec![STRIKES[usize::try_from(call).unwrap() % STRIKES.len()]],
+fn injections(call: u64) -> Vec<Injection> {
+    match std::env::var_os(FULL_VARIABLE) {
+        Some(_) => INJECTIONS.to_vec(),
+        None => vec![INJECTIONS[usize::try_from(call).unwrap() % INJECTIONS.len()]],
     }
 }
 
-impl Strike {
+impl Injection {
     fn arm(self, world: &World, at: usize, call: u64) {
         let disk = &world.disks[at];
         match self {
             Self::FailsOnce => disk.inject(Fault::io(call)),
-            Self::FailsForEver => disk.inject(Fault::io(call).forever()),
+            Self::FailsPermanently => disk.inject(Fault::io(call).forever()),
             Self::Full => disk.inject(Fault::full(call)),
-            Self::Dies(_) => disk.crash_at(call),
+            Self::Crashes(_) => disk.crash_at(call),
         }
     }
 
     /// Returns whether the fault was injected. If it wasn't, asserts that the run ended before
     /// reaching `call`.
-    fn fell(self, disk: &SimulatedDisk, before: u64, call: u64) -> bool {
-        let (fell, made) = (disk.injected() > 0, disk.calls() - before);
+    fn was_injected(self, disk: &SimulatedDisk, before: u64, call: u64) -> bool {
+        let (was_injected, made) = (disk.injected() > 0, disk.calls() - before);
         assert!(
-            fell || made < call,
+            was_injected || made < call,
             "{self:?} was not injected at call {call} of {made}"
         );
-        fell
+        was_injected
     }
 
     fn loss(self, call: u64) -> Loss {
         match self {
-            Self::Dies(Loss::Random { .. }) => Loss::Random { seed: call },
-            Self::Dies(loss) => loss,
+            Self::Crashes(Loss::Random { .. }) => Loss::Random { seed: call },
+            Self::Crashes(loss) => loss,
             _ => Loss::Random { seed: call },
         }
     }
@@ -92,33 +92,33 @@ impl Strike {
 
 /// Counts of the runs in which a fault was injected and of those in which none was.
 #[derive(Clone, Copy, Default)]
-struct Tried {
-    struck: u64,
+struct Coverage {
+    injected: u64,
     /// Runs that ended before the call that was to fail.
-    beyond: u64,
+    missed: u64,
 }
 
-impl Tried {
-    fn count(&mut self, fell: bool) {
-        *if fell {
-            &mut self.struck
+impl Coverage {
+    fn count(&mut self, was_injected: bool) {
+        *if was_injected {
+            &mut self.injected
         } else {
-            &mut self.beyond
+            &mut self.missed
         } += 1;
     }
 
     /// Prints the counts. Fails if too few faults were injected, or if too many runs ended before
     /// their fault.
-    fn tell(self, story: &str, calls: u64, struck_min: u64) {
-        let Self { struck, beyond } = self;
+    fn report(self, scenario: &str, calls: u64, injected_min: u64) {
+        let Self { injected, missed } = self;
         // The test harness would hide `eprintln!` output for a passing test.
         let mut terminal = std::io::stderr();
         writeln!(
             terminal,
-            "{story}: {struck} states over {calls} calls; {beyond} runs ended before their fault"
+            "{scenario}: {injected} states over {calls} calls; {missed} runs ended before their fault"
         )
         .unwrap();
-        assert!(struck >= struck_min && beyond <= struck / 10);
+        assert!(injected >= injected_min && missed <= injected / 10);
     }
 }
 
@@ -126,7 +126,7 @@ impl Tried {
 #[derive(Default)]
 struct Written {
     acknowledged: Vec<i64>,
-    refused: Vec<i64>,
+    rejected: Vec<i64>,
     next: i64,
 }
 
@@ -141,7 +141,7 @@ impl Written {
             outcome = Box::pin(node.execute(request)) => match outcome {
                 Ok(_) => self.acknowledged.push(id),
                 Err(error) if error.retry() == Retry::Ambiguous => {}
-                Err(_) => self.refused.push(id),
+                Err(_) => self.rejected.push(id),
             },
             _ = node.failed() => return false,
             () = tokio::time::sleep(LIMIT) => return false,
@@ -171,14 +171,17 @@ impl Written {
                 "acknowledged row {id} is missing: {found:?}"
             );
         }
-        for id in &self.refused {
-            assert!(!found.contains(id), "rejected row {id} is present: {found:?}");
+        for id in &self.rejected {
+            assert!(
+                !found.contains(id),
+                "rejected row {id} is present: {found:?}"
+            );
         }
     }
 }
 
 /// Starts a node and waits until it is ready. Returns `None` if a fault prevents that.
-async fn started(world: &mut World, at: usize) -> Option<Node> {
+async fn try_start(world: &mut World, at: usize) -> Option<Node> {
     let node = world.start_one(at).await.ok()?;
     tokio::select! {
         biased;
@@ -190,8 +193,8 @@ async fn started(world: &mut World, at: usize) -> Option<Node> {
 
 /// Starts a new node, writes, restarts it and writes again. Returns at the first failure, with the
 /// progress recorded in `written`.
-async fn life(world: &mut World, written: &mut Written) {
-    let Some(node) = started(world, 0).await else {
+async fn run_lifecycle(world: &mut World, written: &mut Written) {
+    let Some(node) = try_start(world, 0).await else {
         return;
     };
     let create = Request::execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, text)");
@@ -212,7 +215,7 @@ async fn life(world: &mut World, written: &mut Written) {
     {
         return;
     }
-    let Some(node) = started(world, 0).await else {
+    let Some(node) = try_start(world, 0).await else {
         return;
     };
     for _ in 0..2 {
@@ -224,8 +227,8 @@ async fn life(world: &mut World, written: &mut Written) {
 
 /// Restarts the node on the surviving disk contents, checks its rows, and checks that it accepts a
 /// write.
-async fn works(world: &mut World, written: &mut Written) {
-    let node = started(world, 0)
+async fn assert_recovers(world: &mut World, written: &mut Written) {
+    let node = try_start(world, 0)
         .await
         .expect("the node should start once the disk works again");
     let create = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, text)";
@@ -237,31 +240,35 @@ async fn works(world: &mut World, written: &mut Written) {
 }
 
 /// Returns the number of disk calls in a lifecycle without faults.
-fn calls_of_a_life() -> u64 {
+fn lifecycle_call_count() -> u64 {
     let mut calls = 0;
     simulated(async || {
-        let mut world = World::of(21, 1);
-        life(&mut world, &mut Written::default()).await;
+        let mut world = World::with_size(21, 1);
+        run_lifecycle(&mut world, &mut Written::default()).await;
         calls = world.disks[0].calls();
     });
     calls
 }
 
-fn a_node_survives_trouble_at_any_call_of_its_life() {
-    let (calls, mut tried) = (calls_of_a_life(), Tried::default());
+fn node_survives_a_fault_at_any_disk_call_of_its_lifecycle() {
+    let (calls, mut coverage) = (lifecycle_call_count(), Coverage::default());
     for call in 1..=calls {
-        for strike in strikes(call) {
+        for injection in injections(call) {
             simulated(async || {
-                let (mut world, mut written) = (World::of(21, 1), Written::default());
-                strike.arm(&world, 0, call);
-                life(&mut world, &mut written).await;
-                tried.count(strike.fell(&world.disks[0], 0, call));
-                world.power_loss(0, strike.loss(call));
-                works(&mut world, &mut written).await;
+                let (mut world, mut written) = (World::with_size(21, 1), Written::default());
+                injection.arm(&world, 0, call);
+                run_lifecycle(&mut world, &mut written).await;
+                coverage.count(injection.was_injected(&world.disks[0], 0, call));
+                world.power_loss(0, injection.loss(call));
+                assert_recovers(&mut world, &mut written).await;
             });
         }
     }
-    tried.tell("faults during a node's lifecycle", calls, LIFE_STATES_MIN);
+    coverage.report(
+        "faults during a node's lifecycle",
+        calls,
+        LIFECYCLE_STATES_MIN,
+    );
 }
 
 /// Starts a node with a diverged database alongside two healthy nodes, and injects a fault at one
@@ -269,8 +276,8 @@ fn a_node_survives_trouble_at_any_call_of_its_life() {
 /// all nodes converge.
 ///
 /// Returns the number of disk calls, and whether the fault was injected.
-async fn repaired(disks: &[SimulatedDisk], call: u64, strike: Strike) -> (u64, bool) {
-    let mut world = World::begin(31);
+async fn run_repair(disks: &[SimulatedDisk], call: u64, injection: Injection) -> (u64, bool) {
+    let mut world = World::new(31);
     world.disks = disks.iter().map(|disk| disk.crash(Loss::Nothing)).collect();
     let mut nodes = vec![
         world.start_one(1).await.unwrap(),
@@ -279,65 +286,65 @@ async fn repaired(disks: &[SimulatedDisk], call: u64, strike: Strike) -> (u64, b
     for node in &nodes {
         Box::pin(node.ready(LIMIT)).await.unwrap();
     }
-    let before = world.disks[SICK].calls();
-    strike.arm(&world, SICK, call);
-    let sick = started(&mut world, SICK).await;
+    let before = world.disks[DAMAGED].calls();
+    injection.arm(&world, DAMAGED, call);
+    let damaged = try_start(&mut world, DAMAGED).await;
     for id in [-1, -2] {
         write(&nodes[0], format!("REPLACE INTO t VALUES ({id}, 'new')")).await;
     }
-    if let Some(sick) = &sick {
+    if let Some(damaged) = &damaged {
         let done = async {
-            while sick.status().metrics["state_repairs_total"] < 1.0 {
+            while damaged.status().metrics["state_repairs_total"] < 1.0 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::select! {
             biased;
-            _ = sick.failed() => {}
+            _ = damaged.failed() => {}
             _ = tokio::time::timeout(LIMIT, done) => {}
         }
     }
-    let calls = world.disks[SICK].calls() - before;
-    let fell = strike.fell(&world.disks[SICK], before, call);
-    drop(sick);
-    world.power_loss(SICK, strike.loss(call));
-    nodes.insert(SICK, world.start_one(SICK).await.unwrap());
+    let calls = world.disks[DAMAGED].calls() - before;
+    let was_injected = injection.was_injected(&world.disks[DAMAGED], before, call);
+    drop(damaged);
+    world.power_loss(DAMAGED, injection.loss(call));
+    nodes.insert(DAMAGED, world.start_one(DAMAGED).await.unwrap());
     for id in [-3, -4] {
         write(&nodes[1], format!("REPLACE INTO t VALUES ({id}, 'new')")).await;
     }
-    equal(&nodes).await;
-    agree(&nodes, FILLED).await;
-    (calls, fell)
+    wait_until_converged(&nodes).await;
+    assert_rows_intact(&nodes, ROWS).await;
+    (calls, was_injected)
 }
 
-fn a_node_survives_trouble_at_any_call_of_its_repair() {
+fn node_survives_a_fault_at_any_disk_call_of_its_repair() {
     let mut disks = Vec::new();
     simulated(async || {
-        let mut world = World::begin(31);
-        world.filled(FILLED).await;
-        alter(&world.disks[SICK]);
+        let mut world = World::new(31);
+        world.populate(ROWS).await;
+        alter_database(&world.disks[DAMAGED]);
         disks = world.disks;
     });
     let mut calls = 0;
-    simulated(async || calls = repaired(&disks, u64::MAX, Strike::FailsOnce).await.0);
-    let mut tried = Tried::default();
+    simulated(async || calls = run_repair(&disks, u64::MAX, Injection::FailsOnce).await.0);
+    let mut coverage = Coverage::default();
     for call in 1..=calls {
-        for strike in strikes(call) {
-            simulated(async || tried.count(repaired(&disks, call, strike).await.1));
+        for injection in injections(call) {
+            simulated(async || coverage.count(run_repair(&disks, call, injection).await.1));
         }
     }
-    tried.tell("faults during a node's repair", calls, REPAIR_STATES_MIN);
+    coverage.report("faults during a node's repair", calls, REPAIR_STATES_MIN);
 }
 
 test_in_mode!(
     page, Page:
-    a_node_survives_trouble_at_any_call_of_its_life,
-    a_node_survives_trouble_at_any_call_of_its_repair,
+    node_survives_a_fault_at_any_disk_call_of_its_lifecycle,
+    node_survives_a_fault_at_any_disk_call_of_its_repair,
 );
 
 test_in_mode!(
     statement, Statement:
-    a_node_survives_trouble_at_any_call_of_its_life,
+    node_survives_a_fault_at_any_disk_call_of_its_lifecycle,
     #[ignore = "slow, and both modes share the repair code; run by `cargo xtask e2e`"]
-    a_node_survives_trouble_at_any_call_of_its_repair,
+    node_survives_a_fault_at_any_disk_call_of_its_repair,
 );

@@ -18,7 +18,7 @@ const ROWS: i64 = 300;
 
 /// Reinstalls the database on `disk` with one letter changed, keeping all its hashes, checksums and
 /// positions consistent.
-pub(crate) fn alter(disk: &SimulatedDisk) {
+pub(crate) fn alter_database(disk: &SimulatedDisk) {
     let store = Store::open(Options::new(Arc::new(disk.clone()))).unwrap();
     let pin = store.pin(PinKind::Backup);
     let end = pin.end().clone();
@@ -59,11 +59,11 @@ pub(crate) fn alter(disk: &SimulatedDisk) {
 }
 
 /// Flips a bit in the middle of the live base file.
-fn rot(disk: &SimulatedDisk) {
-    rot_at(disk, |size| size / 2);
+fn corrupt_page(disk: &SimulatedDisk) {
+    corrupt_at(disk, |size| size / 2);
 }
 
-fn rot_at(disk: &SimulatedDisk, at: impl Fn(u64) -> u64) {
+fn corrupt_at(disk: &SimulatedDisk, at: impl Fn(u64) -> u64) {
     let generation = Store::open(Options::new(Arc::new(disk.clone())))
         .unwrap()
         .generation();
@@ -79,7 +79,7 @@ fn rot_at(disk: &SimulatedDisk, at: impl Fn(u64) -> u64) {
 
 /// Returns whether the live generation is marked as distrusted. The previous generation may still
 /// exist.
-fn is_marked(disk: &SimulatedDisk) -> bool {
+fn is_distrusted(disk: &SimulatedDisk) -> bool {
     let generations = disk.list("db").unwrap();
     let newest = generations
         .iter()
@@ -95,7 +95,7 @@ fn repairs(node: &Node) -> String {
 }
 
 /// Waits until all nodes are in service and have the same state.
-pub(crate) async fn equal(nodes: &[Node]) {
+pub(crate) async fn wait_until_converged(nodes: &[Node]) {
     for _ in 0..6000 {
         let state = |node: &Node| {
             let status = node.status();
@@ -111,19 +111,22 @@ pub(crate) async fn equal(nodes: &[Node]) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let told = nodes.iter().map(|node| format!("{:?}\n", node.status()));
-    panic!("the nodes did not converge within 60 s: {}", told.collect::<String>());
+    let statuses = nodes.iter().map(|node| format!("{:?}\n", node.status()));
+    panic!(
+        "the nodes did not converge within 60 s: {}",
+        statuses.collect::<String>()
+    );
 }
 
 /// Waits until the damaged node has been repaired and all nodes have converged.
-async fn healed(nodes: &[Node], sick: usize) {
-    while repairs(&nodes[sick]) != "1" {
+async fn wait_until_repaired(nodes: &[Node], damaged: usize) {
+    while repairs(&nodes[damaged]) != "1" {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    equal(nodes).await;
+    wait_until_converged(nodes).await;
 }
 
-pub(crate) async fn agree(nodes: &[Node], count: i64) {
+pub(crate) async fn assert_rows_intact(nodes: &[Node], count: i64) {
     for node in nodes {
         for level in [ReadLevel::None, ReadLevel::Linearizable] {
             let sql = "SELECT count(*), sum(text LIKE '%T%' COLLATE BINARY AND text GLOB 'T*') FROM t WHERE id > 0";
@@ -134,7 +137,7 @@ pub(crate) async fn agree(nodes: &[Node], count: i64) {
 }
 
 /// Forces elections until the node at index `wanted` is the leader.
-async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
+async fn elect(world: &World, nodes: &[Node], wanted: usize) {
     for _ in 0..100 {
         let leads = |node: &Node| node.status().role == Role::Leader;
         while !nodes.iter().any(leads) {
@@ -144,12 +147,12 @@ async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
             return;
         }
         let leader = nodes.iter().position(leads).unwrap();
-        world.board.isolate(nodes[leader].id());
+        world.network.isolate(nodes[leader].id());
         let others = || nodes.iter().enumerate().filter(|(at, _)| *at != leader);
         while !others().any(|(_, node)| leads(node)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        world.board.heal();
+        world.network.heal();
         while leads(&nodes[leader]) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -160,14 +163,14 @@ async fn led_by(world: &World, nodes: &[Node], wanted: usize) {
 /// Rules 16 and 31: the checksums in the log detect a database that has diverged even though its
 /// hashes are consistent, on a follower and on the leader. The other two nodes agree, so the
 /// diverged node is repaired.
-fn a_node_that_differs_is_found_and_repaired() {
-    for (sick, leader) in [(0, 0), (1, 1), (0, 1), (1, 2), (2, 0)] {
+fn diverged_node_is_detected_and_repaired() {
+    for (damaged, leader) in [(0, 0), (1, 1), (0, 1), (1, 2), (2, 0)] {
         simulated(async || {
-            let mut world = World::begin(11);
-            world.filled(ROWS).await;
-            alter(&world.disks[sick]);
+            let mut world = World::new(11);
+            world.populate(ROWS).await;
+            alter_database(&world.disks[damaged]);
             let nodes = world.ready().await;
-            led_by(&world, &nodes, leader).await;
+            elect(&world, &nodes, leader).await;
             // Write twice, because the checksum after an entry is sent with the next entry.
             for id in [-1, -2] {
                 let sql = format!("INSERT INTO t VALUES ({id}, 'new')");
@@ -176,118 +179,124 @@ fn a_node_that_differs_is_found_and_repaired() {
                 // unknown.
                 let is_unknown = matches!(written, Err(WriteError::Unknown { .. }));
                 assert!(
-                    written.is_ok() || (is_unknown && leader == sick),
+                    written.is_ok() || (is_unknown && leader == damaged),
                     "{written:?}"
                 );
             }
-            healed(&nodes, sick).await;
-            agree(&nodes, ROWS).await;
+            wait_until_repaired(&nodes, damaged).await;
+            assert_rows_intact(&nodes, ROWS).await;
         });
     }
 }
 
 /// Rules 11 and 16: a repair transfers only the pages that differ.
-fn a_repair_brings_only_the_pages_that_differ() {
-    let damages: [fn(&SimulatedDisk); 2] = [alter, rot];
+fn repair_transfers_only_the_pages_that_differ() {
+    let damages: [fn(&SimulatedDisk); 2] = [alter_database, corrupt_page];
     for damage in damages {
         simulated(async || {
-            let mut world = World::begin(15);
-            world.filled(ROWS).await;
+            let mut world = World::new(15);
+            world.populate(ROWS).await;
             let nodes = world.ready().await;
             let more = "WITH n(i) AS (SELECT 1000 UNION ALL SELECT i + 1 FROM n WHERE i < 5000)
                         INSERT INTO t SELECT i, 'more of it ' || i || hex(zeroblob(100)) FROM n";
             write(&nodes[0], more.to_owned()).await;
-            equal(&nodes).await;
+            wait_until_converged(&nodes).await;
             for node in nodes {
                 Box::pin(node.stop()).await;
             }
-            let sick = 1;
-            damage(&world.disks[sick]);
+            let damaged = 1;
+            damage(&world.disks[damaged]);
             let nodes = world.ready().await;
             write(&nodes[0], "INSERT INTO t VALUES (-1, 'new')".to_owned()).await;
             let all = "SELECT count(*), count(text) FROM t";
-            let _met = rows(&nodes[sick], all, ReadLevel::None).await;
-            healed(&nodes, sick).await;
+            let _read = rows(&nodes[damaged], all, ReadLevel::None).await;
+            wait_until_repaired(&nodes, damaged).await;
             let sum = |name: &str| -> f64 {
                 let metric = |node: &Node| node.status().metrics[name];
                 nodes.iter().map(metric).sum()
             };
             let pages = nodes[0].status().metrics["store_pages"];
             assert!(pages > 200.0, "{pages} pages");
-            let spared = sum("snapshot_spared_pages_total");
+            let skipped = sum("snapshot_spared_pages_total");
             let bytes = sum("snapshot_sent_bytes_total");
-            assert!(spared >= pages - 8.0, "{spared} of {pages} pages");
+            assert!(skipped >= pages - 8.0, "{skipped} of {pages} pages");
             assert!(bytes < 9.0 * 4096.0, "{bytes} bytes for {pages} pages");
         });
     }
 }
 
 /// Rules 7, 16 and 31: a read that hits a page corrupted on disk fails, and the node is repaired.
-fn a_node_with_a_rotten_page_is_repaired() {
-    for sick in 0..3 {
+fn node_with_a_corrupt_page_is_repaired() {
+    for damaged in 0..3 {
         simulated(async || {
-            let mut world = World::begin(12);
-            world.filled(ROWS).await;
-            rot(&world.disks[sick]);
+            let mut world = World::new(12);
+            world.populate(ROWS).await;
+            corrupt_page(&world.disks[damaged]);
             let nodes = world.ready().await;
             let all = "SELECT count(*), count(text) FROM t";
-            assert_eq!(rows(&nodes[sick], all, ReadLevel::None).await, None);
-            healed(&nodes, sick).await;
-            agree(&nodes, ROWS).await;
+            assert_eq!(rows(&nodes[damaged], all, ReadLevel::None).await, None);
+            wait_until_repaired(&nodes, damaged).await;
+            assert_rows_intact(&nodes, ROWS).await;
         });
     }
 }
 
 /// SQLite can't open a database whose first page is corrupt. The node must still start, so that it
 /// can be repaired.
-fn a_node_whose_first_page_is_rotten_starts_and_is_repaired() {
+fn node_with_a_corrupt_first_page_starts_and_is_repaired() {
     simulated(async || {
-        let mut world = World::begin(14);
-        world.filled(ROWS).await;
-        let sick = 2;
-        rot_at(&world.disks[sick], |_| 100);
+        let mut world = World::new(14);
+        world.populate(ROWS).await;
+        let damaged = 2;
+        corrupt_at(&world.disks[damaged], |_| 100);
         let nodes = world.start().await;
-        assert_eq!(rows(&nodes[sick], "SELECT 1", ReadLevel::None).await, None);
-        healed(&nodes, sick).await;
-        agree(&nodes, ROWS).await;
-        assert!(!is_marked(&world.disks[sick]));
+        assert_eq!(
+            rows(&nodes[damaged], "SELECT 1", ReadLevel::None).await,
+            None
+        );
+        wait_until_repaired(&nodes, damaged).await;
+        assert_rows_intact(&nodes, ROWS).await;
+        assert!(!is_distrusted(&world.disks[damaged]));
     });
 }
 
 /// A quarantined node that stops before its repair is still quarantined after a restart.
-fn what_a_node_was_found_guilty_of_outlives_it() {
+fn quarantine_persists_across_a_restart() {
     simulated(async || {
-        let mut world = World::begin(13);
-        world.filled(ROWS).await;
-        let sick = 1;
-        rot(&world.disks[sick]);
+        let mut world = World::new(13);
+        world.populate(ROWS).await;
+        let damaged = 1;
+        corrupt_page(&world.disks[damaged]);
         let nodes = world.ready().await;
         for id in 1..=3u64 {
-            world.board.isolate(NodeId::new(id).unwrap());
+            world.network.isolate(NodeId::new(id).unwrap());
         }
         let all = "SELECT count(*), count(text) FROM t";
-        assert_eq!(rows(&nodes[sick], all, ReadLevel::None).await, None);
-        while nodes[sick].status().out_of_service.is_none() {
+        assert_eq!(rows(&nodes[damaged], all, ReadLevel::None).await, None);
+        while nodes[damaged].status().out_of_service.is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         for node in nodes {
             Box::pin(node.stop()).await;
         }
-        assert!(is_marked(&world.disks[sick]));
-        world.board.heal();
+        assert!(is_distrusted(&world.disks[damaged]));
+        world.network.heal();
         let nodes = world.start().await;
-        assert_eq!(rows(&nodes[sick], "SELECT 1", ReadLevel::None).await, None);
-        healed(&nodes, sick).await;
-        agree(&nodes, ROWS).await;
-        assert!(!is_marked(&world.disks[sick]));
+        assert_eq!(
+            rows(&nodes[damaged], "SELECT 1", ReadLevel::None).await,
+            None
+        );
+        wait_until_repaired(&nodes, damaged).await;
+        assert_rows_intact(&nodes, ROWS).await;
+        assert!(!is_distrusted(&world.disks[damaged]));
     });
 }
 
 test_in_both_modes!(
-    a_node_that_differs_is_found_and_repaired,
-    a_repair_brings_only_the_pages_that_differ,
-    a_node_with_a_rotten_page_is_repaired,
-    a_node_whose_first_page_is_rotten_starts_and_is_repaired,
-    what_a_node_was_found_guilty_of_outlives_it,
+    diverged_node_is_detected_and_repaired,
+    repair_transfers_only_the_pages_that_differ,
+    node_with_a_corrupt_page_is_repaired,
+    node_with_a_corrupt_first_page_starts_and_is_repaired,
+    quarantine_persists_across_a_restart,
 );

@@ -25,7 +25,7 @@ async fn assert_healthy(nodes: &[Node]) {
 
 fn a_node_whose_readers_are_busy_is_healthy() {
     simulated(async || {
-        let mut world = World::begin(1);
+        let mut world = World::new(1);
         world.cost = |worker| match worker {
             "reader" => Duration::from_secs(5),
             _ => Duration::from_micros(50),
@@ -40,7 +40,7 @@ fn a_node_whose_readers_are_busy_is_healthy() {
 /// The write uses the entire budget for in-flight request bytes on the connection to the leader.
 fn a_follower_that_forwards_a_large_write_is_healthy() {
     simulated(async || {
-        let mut world = World::begin(2);
+        let mut world = World::new(2);
         world.cost = |worker| match worker {
             "log" => Duration::from_millis(100),
             _ => Duration::from_micros(50),

@@ -5,17 +5,17 @@
 //! divergence, bit rot, and a crash at every disk call.
 
 mod crash;
+mod determinism;
+mod disk_full;
 mod divergence;
-mod drafts;
-mod forgotten;
-mod full;
 mod health;
-mod holding;
+mod internal_error;
+mod locking_transactions;
+mod lost_log;
 mod mode;
+mod optimistic_transactions;
 mod schema;
 mod sessions;
-mod slow;
+mod slow_disk;
 mod snapshot;
-mod traces;
-mod unforeseen;
 mod world;

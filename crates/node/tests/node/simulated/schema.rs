@@ -164,7 +164,7 @@ impl Mix<'_> {
             let rights = Rights { write: true };
             let response = self
                 .hrana
-                .answer("/v3/pipeline", body.as_bytes(), None, rights);
+                .handle_http("/v3/pipeline", body.as_bytes(), None, rights);
             let response = Box::pin(response).await.body;
             let response: serde_json::Value = serde_json::from_slice(&response).unwrap();
             let described = response["results"][0]["response"]["result"]["cols"].as_array();
@@ -212,7 +212,7 @@ impl Mix<'_> {
 
 /// Runs the mix of one seed on a single node, and counts the successful steps of each kind.
 async fn run_seed(seed: u64) -> BTreeMap<&'static str, u32> {
-    let node = World::of(seed, 1).ready().await.remove(0);
+    let node = World::with_size(seed, 1).ready().await.remove(0);
     let names = Arc::new(SimulatedEntropy::new(seed));
     let hrana = Hrana::new(node.database(), node.admin(), names, Limits::default());
     let reference = rusqlite::Connection::open_in_memory().unwrap();

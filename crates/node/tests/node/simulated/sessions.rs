@@ -10,9 +10,9 @@ use sqlrep_sql::{Begin, Outcome, Reply, Request, Statement, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) type Answered<T> = Result<T, SessionError>;
+pub(crate) type SessionResult<T> = Result<T, SessionError>;
 
-pub(crate) fn texts(texts: &[&str]) -> Request {
+pub(crate) fn request_of(texts: &[&str]) -> Request {
     Request {
         statements: texts.iter().map(|&sql| Statement::text(sql)).collect(),
         ..Request::default()
@@ -24,15 +24,15 @@ pub(crate) async fn open(node: &Node, begin: Begin) -> SessionId {
     opened.unwrap()
 }
 
-pub(crate) async fn run(node: &Node, session: SessionId, sql: &[&str]) -> Answered<Reply> {
-    Box::pin(node.database().run(session, texts(sql))).await
+pub(crate) async fn run(node: &Node, session: SessionId, sql: &[&str]) -> SessionResult<Reply> {
+    Box::pin(node.database().run(session, request_of(sql))).await
 }
 
-pub(crate) async fn commit(node: &Node, session: SessionId) -> Answered<Committed> {
+pub(crate) async fn commit(node: &Node, session: SessionId) -> SessionResult<Committed> {
     Box::pin(node.database().commit(session)).await
 }
 
-pub(crate) async fn rollback(node: &Node, session: SessionId) -> Answered<()> {
+pub(crate) async fn rollback(node: &Node, session: SessionId) -> SessionResult<()> {
     Box::pin(node.database().rollback(session)).await
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn integers(reply: &Reply) -> Vec<Vec<i64>> {
     rows.values.iter().map(row).collect()
 }
 
-pub(crate) async fn counted(node: &Node, sql: &str) -> i64 {
+pub(crate) async fn query_integer(node: &Node, sql: &str) -> i64 {
     let found = rows(node, sql, ReadLevel::Linearizable).await.unwrap();
     match found[0][0] {
         Value::Integer(count) => count,
@@ -58,18 +58,21 @@ pub(crate) async fn counted(node: &Node, sql: &str) -> i64 {
 
 pub(crate) fn leader(nodes: &[Node]) -> usize {
     let leads = |node: &Node| node.status().role == Role::Leader;
-    nodes.iter().position(leads).expect("the cluster should have a leader")
+    nodes
+        .iter()
+        .position(leads)
+        .expect("the cluster should have a leader")
 }
 
 /// Returns the index of the node that owns a writable session opened through node `at`.
-pub(crate) fn home(nodes: &[Node], at: usize) -> usize {
+pub(crate) fn session_owner(nodes: &[Node], at: usize) -> usize {
     match mode() {
         Mode::Statement => at,
         Mode::Page => leader(nodes),
     }
 }
 
-pub(crate) async fn filled(world: &mut World) -> Vec<Node> {
+pub(crate) async fn start_with_rows(world: &mut World) -> Vec<Node> {
     let nodes = world.ready().await;
     write(
         &nodes[0],
@@ -85,7 +88,7 @@ pub(crate) async fn filled(world: &mut World) -> Vec<Node> {
 }
 
 /// Asserts that all nodes have the same checksum at the same log index.
-pub(crate) async fn agree(nodes: &[Node]) {
+pub(crate) async fn assert_same_state(nodes: &[Node]) {
     let at = nodes[0].status().log.applied;
     for node in nodes {
         let count = rows(node, "SELECT count(*) FROM t", ReadLevel::Linearizable).await;
@@ -102,43 +105,46 @@ pub(crate) async fn agree(nodes: &[Node]) {
 
 /// Rule 41: a session opened on any node can be used through every node, and commits as one
 /// transaction. The committed rows contain the random values and timestamps that the session saw.
-fn a_session_of_each_node_through_each_node() {
+fn session_of_any_node_is_usable_through_every_node() {
     simulated(async || {
-        let mut world = World::begin(41);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(41);
+        let nodes = start_with_rows(&mut world).await;
         for (at, owner) in nodes.iter().enumerate() {
             let session = open(owner, Begin::Deferred).await;
-            let home = &nodes[home(&nodes, at)];
-            assert_eq!(session.owner(), home.id());
-            let mut drawn = Vec::new();
+            let session_owner = &nodes[session_owner(&nodes, at)];
+            assert_eq!(session.owner(), session_owner.id());
+            let mut generated = Vec::new();
             for node in &nodes {
                 let sql =
                     "INSERT INTO t (x) VALUES (random() % 1000 + unixepoch()) RETURNING id, x";
                 let reply = run(node, session, &[sql]).await.unwrap();
-                drawn.extend(integers(&reply));
+                generated.extend(integers(&reply));
             }
             assert_eq!(
-                counted(owner, "SELECT count(*) FROM t").await,
+                query_integer(owner, "SELECT count(*) FROM t").await,
                 2 + 3 * at as i64
             );
             let done = commit(&nodes[(at + 1) % 3], session).await.unwrap();
             assert!(done.wrote);
-            assert_eq!(home.status().log.applied.map(|id| id.index), Some(done.at));
-            for [id, x] in drawn.iter().map(|row| [row[0], row[1]]) {
+            assert_eq!(
+                session_owner.status().log.applied.map(|id| id.index),
+                Some(done.at)
+            );
+            for [id, x] in generated.iter().map(|row| [row[0], row[1]]) {
                 let sql = format!("SELECT count(*) FROM t WHERE id = {id} AND x = {x}");
-                assert_eq!(counted(owner, &sql).await, 1);
+                assert_eq!(query_integer(owner, &sql).await, 1);
             }
             let again = commit(&nodes[at], session).await.unwrap_err();
             assert_eq!(again, SessionError::Ended(End::Committed(Some(done.at))));
         }
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
 fn rollback_savepoints_and_a_dropped_session() {
     simulated(async || {
-        let mut world = World::of(44, 1);
-        let nodes = filled(&mut world).await;
+        let mut world = World::with_size(44, 1);
+        let nodes = start_with_rows(&mut world).await;
         let node = &nodes[0];
         let session = open(node, Begin::Deferred).await;
         run(node, session, &["DELETE FROM t"]).await.unwrap();
@@ -148,15 +154,15 @@ fn rollback_savepoints_and_a_dropped_session() {
             Ok(()),
             "a repeated rollback should succeed"
         );
-        let over = run(node, session, &["DELETE FROM t"]).await.unwrap_err();
-        assert_eq!(over, SessionError::Ended(End::RolledBack));
+        let ended = run(node, session, &["DELETE FROM t"]).await.unwrap_err();
+        assert_eq!(ended, SessionError::Ended(End::RolledBack));
 
         let session = open(node, Begin::Deferred).await;
         run(node, session, &["SAVEPOINT a", "DELETE FROM t"])
             .await
             .unwrap();
-        let open_still = commit(node, session).await.unwrap_err();
-        assert!(matches!(open_still, SessionError::Open(_)), "{open_still}");
+        let still_open = commit(node, session).await.unwrap_err();
+        assert!(matches!(still_open, SessionError::Open(_)), "{still_open}");
         run(
             node,
             session,
@@ -165,18 +171,18 @@ fn rollback_savepoints_and_a_dropped_session() {
         .await
         .unwrap();
         commit(node, session).await.unwrap();
-        assert_eq!(counted(node, "SELECT sum(x) FROM t").await, 10);
+        assert_eq!(query_integer(node, "SELECT sum(x) FROM t").await, 10);
 
         let mut dropped = node
             .begin(SessionOptions::new(Begin::Immediate))
             .await
             .unwrap();
-        dropped.run(texts(&["DELETE FROM t"])).await.unwrap();
+        dropped.run(request_of(&["DELETE FROM t"])).await.unwrap();
         drop(dropped);
         while metric(node, "sessions_open") > 0.0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(counted(node, "SELECT count(*) FROM t").await, 2);
+        assert_eq!(query_integer(node, "SELECT count(*) FROM t").await, 2);
         assert!(metric(node, "sessions_ended_rolled_back_total") > 1.5);
     });
 }
@@ -187,10 +193,10 @@ pub(crate) fn metric(node: &Node, name: &str) -> f64 {
 
 /// Rule 41: after the server rolls a session back, every statement sent to that session fails with
 /// the reason for the rollback. None of them runs in autocommit mode.
-fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
+fn timed_out_session_rejects_statements_instead_of_autocommitting() {
     simulated(async || {
-        let mut world = World::begin(45);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(45);
+        let nodes = start_with_rows(&mut world).await;
         let node = &nodes[1];
         let mut options = SessionOptions::new(Begin::Immediate);
         options.idle_max = Duration::from_secs(2);
@@ -215,7 +221,7 @@ fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
                 assert_eq!(late, SessionError::Ended(end.clone()));
             }
             assert_eq!(rollback(node, session).await, Ok(()));
-            assert_eq!(counted(node, "SELECT count(*) FROM t").await, 2);
+            assert_eq!(query_integer(node, "SELECT count(*) FROM t").await, 2);
         }
         // An ended session is forgotten after ten minutes.
         let session = open(node, Begin::Deferred).await;
@@ -228,23 +234,26 @@ fn deadlines_end_a_session_and_nothing_slips_into_autocommit() {
 
 /// Rule 41: on any node, a read-only session reads one version of the database, never waits for
 /// writers, and can't write.
-fn a_read_only_session_shows_one_version() {
+fn read_only_session_reads_one_version() {
     simulated(async || {
-        let mut world = World::begin(46);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(46);
+        let nodes = start_with_rows(&mut world).await;
         for node in &nodes {
-            let before = counted(node, "SELECT count(*) FROM t").await;
+            let before = query_integer(node, "SELECT count(*) FROM t").await;
             let session = open(node, Begin::Read).await;
             write(&nodes[0], "INSERT INTO t (x) VALUES (1)".to_owned()).await;
-            let refused = run(node, session, &["SELECT 1", "DELETE FROM t"])
+            let rejected = run(node, session, &["SELECT 1", "DELETE FROM t"])
                 .await
                 .unwrap_err();
-            assert_eq!(refused, SessionError::ReadOnly);
+            assert_eq!(rejected, SessionError::ReadOnly);
             let reply = run(node, session, &["SELECT count(*) FROM t"])
                 .await
                 .unwrap();
             assert_eq!(integers(&reply), [[before]]);
-            assert_eq!(counted(node, "SELECT count(*) FROM t").await, before + 1);
+            assert_eq!(
+                query_integer(node, "SELECT count(*) FROM t").await,
+                before + 1
+            );
             assert!(!commit(node, session).await.unwrap().wrote);
         }
     });
@@ -252,26 +261,26 @@ fn a_read_only_session_shows_one_version() {
 
 /// Rule 41: the leader loses power at various points during a COMMIT. The reported outcome
 /// (committed, rejected or unknown) is accurate, and the transaction is never applied twice.
-fn the_leader_dies_during_a_commit() {
+fn leader_crash_during_commit_reports_an_accurate_outcome() {
     // In page mode no other node completes the COMMIT, so some crash points must fall after its
     // completion.
     let step = match mode() {
         Mode::Statement => Duration::from_micros(60),
         Mode::Page => Duration::from_micros(500),
     };
-    let mut told = Vec::new();
-    for turn in 0..12_u32 {
-        told.push(simulated(async || {
-            let mut world = World::begin(480 + u64::from(turn));
-            let mut nodes = filled(&mut world).await;
+    let mut outcomes = Vec::new();
+    for round in 0..12_u32 {
+        outcomes.push(simulated(async || {
+            let mut world = World::new(480 + u64::from(round));
+            let mut nodes = start_with_rows(&mut world).await;
             let at = leader(&nodes);
-            let owner = if turn % 2 == 0 { at } else { (at + 1) % 3 };
+            let owner = if round % 2 == 0 { at } else { (at + 1) % 3 };
             let session = open(&nodes[owner], Begin::Deferred).await;
             let insert = "INSERT INTO t (x) VALUES (random()) RETURNING id";
             run(&nodes[owner], session, &[insert]).await.unwrap();
             let database: Arc<dyn Database> = nodes[owner].database();
             let committing = tokio::spawn(async move { database.commit(session).await });
-            tokio::time::sleep(step * turn).await;
+            tokio::time::sleep(step * round).await;
             drop(nodes.remove(at));
             world.power_loss(at, Loss::Everything);
             let outcome = committing.await.unwrap();
@@ -279,8 +288,8 @@ fn the_leader_dies_during_a_commit() {
             for node in &nodes {
                 Box::pin(node.ready(LIMIT)).await.unwrap();
             }
-            let found = counted(&nodes[at], "SELECT count(*) FROM t").await - 2;
-            let word = match &outcome {
+            let found = query_integer(&nodes[at], "SELECT count(*) FROM t").await - 2;
+            let label = match &outcome {
                 Ok(done) => {
                     assert!(done.wrote && found == 1, "{done:?} {found}");
                     "committed"
@@ -291,22 +300,25 @@ fn the_leader_dies_during_a_commit() {
                 }
                 Err(error) => {
                     assert_eq!(found, 0, "{error}");
-                    "refused"
+                    "rejected"
                 }
             };
-            agree(&nodes).await;
-            word
+            assert_same_state(&nodes).await;
+            label
         }));
     }
-    told.sort_unstable();
-    told.dedup();
-    assert!(told.contains(&"committed") && told.len() > 1, "{told:?}");
+    outcomes.sort_unstable();
+    outcomes.dedup();
+    assert!(
+        outcomes.contains(&"committed") && outcomes.len() > 1,
+        "{outcomes:?}"
+    );
 }
 
-fn no_more_than_so_many_are_open() {
+fn number_of_open_sessions_is_limited() {
     simulated(async || {
-        let mut world = World::of(49, 1);
-        let nodes = filled(&mut world).await;
+        let mut world = World::with_size(49, 1);
+        let nodes = start_with_rows(&mut world).await;
         let mut open = Vec::new();
         for number in 0..SESSIONS_MAX {
             // In page mode only one session can hold the write lock.
@@ -344,29 +356,29 @@ fn no_more_than_so_many_are_open() {
 
 /// Rule 20: a stopping node rolls back its open sessions instead of waiting for them, and a write
 /// that was queued after a session completes on another node.
-fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
+fn stopping_node_rolls_back_its_sessions_and_reports_why() {
     simulated(async || {
-        let mut world = World::begin(50);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(50);
+        let nodes = start_with_rows(&mut world).await;
         let session = open(&nodes[1], Begin::Immediate).await;
-        let at = home(&nodes, 1);
+        let at = session_owner(&nodes, 1);
         let (stopping, other) = (&nodes[at], &nodes[(at + 1) % 3]);
         run(stopping, session, &["DELETE FROM t"]).await.unwrap();
-        let behind = write(other, "INSERT INTO t VALUES (7, 7)".to_owned());
-        let ((), ()) = tokio::join!(behind, Box::pin(stopping.retire()));
-        let over = run(stopping, session, &["DELETE FROM t"])
+        let queued_write = write(other, "INSERT INTO t VALUES (7, 7)".to_owned());
+        let ((), ()) = tokio::join!(queued_write, Box::pin(stopping.retire()));
+        let ended = run(stopping, session, &["DELETE FROM t"])
             .await
             .unwrap_err();
-        assert_eq!(over, SessionError::Ended(End::NodeStopped));
-        let refused = stopping
+        assert_eq!(ended, SessionError::Ended(End::NodeStopped));
+        let rejected = stopping
             .database()
             .open(SessionOptions::new(Begin::Read))
             .await;
-        assert!(refused.is_err());
-        assert_eq!(counted(other, "SELECT count(*) FROM t").await, 3);
-        let strange = SessionId::new(other.id(), 1);
+        assert!(rejected.is_err());
+        assert_eq!(query_integer(other, "SELECT count(*) FROM t").await, 3);
+        let unknown_session = SessionId::new(other.id(), 1);
         assert_eq!(
-            run(other, strange, &["SELECT 1"]).await,
+            run(other, unknown_session, &["SELECT 1"]).await,
             Err(SessionError::NotFound)
         );
     });
@@ -374,20 +386,20 @@ fn a_node_that_stops_takes_its_sessions_back_and_says_so() {
 
 /// Without a leader, a session whose read level requires a leader fails to open, while a session at
 /// level `none` reads the local state.
-fn levels_decide_how_fresh_a_session_is() {
+fn read_level_determines_whether_a_session_needs_a_leader() {
     simulated(async || {
-        let mut world = World::begin(52);
-        let mut nodes = filled(&mut world).await;
+        let mut world = World::new(52);
+        let mut nodes = start_with_rows(&mut world).await;
         let last = nodes.remove(2);
         drop(nodes);
         let mut options = SessionOptions::new(Begin::Read);
         options.bound.wait_max = Some(Duration::from_secs(3));
-        let refused = last.database().open(options.clone()).await.unwrap_err();
-        let of_read = matches!(
-            refused,
+        let rejected = last.database().open(options.clone()).await.unwrap_err();
+        let is_read_error = matches!(
+            rejected,
             SessionError::Read(ReadError::NotLeader { .. } | ReadError::Timeout { .. })
         );
-        assert!(of_read, "{refused}");
+        assert!(is_read_error, "{rejected}");
         options.level = ReadLevel::None;
         let session = last.database().open(options).await.unwrap();
         let reply = run(&last, session, &["SELECT count(*) FROM t"])
@@ -398,12 +410,12 @@ fn levels_decide_how_fresh_a_session_is() {
 }
 
 test_in_both_modes!(
-    a_session_of_each_node_through_each_node,
+    session_of_any_node_is_usable_through_every_node,
     rollback_savepoints_and_a_dropped_session,
-    deadlines_end_a_session_and_nothing_slips_into_autocommit,
-    a_read_only_session_shows_one_version,
-    the_leader_dies_during_a_commit,
-    no_more_than_so_many_are_open,
-    a_node_that_stops_takes_its_sessions_back_and_says_so,
-    levels_decide_how_fresh_a_session_is,
+    timed_out_session_rejects_statements_instead_of_autocommitting,
+    read_only_session_reads_one_version,
+    leader_crash_during_commit_reports_an_accurate_outcome,
+    number_of_open_sessions_is_limited,
+    stopping_node_rolls_back_its_sessions_and_reports_why,
+    read_level_determines_whether_a_session_needs_a_leader,
 );

@@ -1,11 +1,11 @@
 //! Fixture that runs complete nodes on one thread, with simulated disks, network and time.
 
 use super::mode::mode;
-use sqlrep_core::memory::{RuntimeTimer, Switchboard};
+use sqlrep_core::memory::{MemoryNetwork, RuntimeTimer};
 use sqlrep_core::{NodeId, ReadBound, ReadLevel};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, Timer};
-use sqlrep_node::{Net, Node, NodeError, NodeOptions, Surroundings};
+use sqlrep_node::{Net, Node, NodeError, NodeOptions, Platform};
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Rules, Value};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 fn address(id: u64) -> String {
-    Switchboard::peer(NodeId::new(id).unwrap()).raft
+    MemoryNetwork::peer(NodeId::new(id).unwrap()).raft
 }
 
 fn cost(_: &'static str) -> Duration {
@@ -24,7 +24,7 @@ fn cost(_: &'static str) -> Duration {
 
 pub(crate) struct World {
     seed: u64,
-    pub(crate) board: Switchboard,
+    pub(crate) network: MemoryNetwork,
     pub(crate) timer: Arc<RuntimeTimer>,
     pub(crate) disks: Vec<SimulatedDisk>,
     /// Returns the simulated duration of one tick of the named worker.
@@ -38,15 +38,15 @@ pub(crate) struct World {
 
 impl World {
     /// Creates a world with three empty disks.
-    pub(crate) fn begin(seed: u64) -> Self {
-        Self::of(seed, 3)
+    pub(crate) fn new(seed: u64) -> Self {
+        Self::with_size(seed, 3)
     }
 
-    pub(crate) fn of(seed: u64, size: u64) -> Self {
+    pub(crate) fn with_size(seed: u64, size: u64) -> Self {
         let disk = |id| SimulatedDisk::new(seed * 10 + id);
         Self {
             seed,
-            board: Switchboard::default(),
+            network: MemoryNetwork::default(),
             timer: RuntimeTimer::begin(),
             disks: (1..=size).map(disk).collect(),
             cost,
@@ -94,9 +94,9 @@ impl World {
         options.log_retention_entries = self.log_retention_entries;
         options.cluster_settings = self.cluster_settings.clone();
         options.rules_max = self.rules_max;
-        options.surroundings = Some(Surroundings {
+        options.surroundings = Some(Platform {
             disk: Arc::new(self.disks[at].clone()) as Arc<dyn Disk>,
-            network: Net::Links(Arc::new(self.board.plug(node))),
+            network: Net::Links(Arc::new(self.network.plug(node))),
             env: Env::simulated(self.seed * 1000 + self.runs, timer, self.cost),
         });
         Box::pin(Node::start(options)).await
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Starts the cluster, inserts `rows` rows, and stops the cluster.
-    pub(crate) async fn filled(&mut self, rows: i64) {
+    pub(crate) async fn populate(&mut self, rows: i64) {
         let nodes = self.ready().await;
         write(
             &nodes[0],
@@ -135,18 +135,18 @@ pub(crate) async fn rows(node: &Node, sql: &str, level: ReadLevel) -> Option<Vec
         bound: ReadBound::default(),
         run_max: None,
     };
-    let answer = Box::pin(node.query(Request::query(sql), options)).await;
-    match answer.ok()?.reply.outcomes.into_iter().next().unwrap() {
+    let response = Box::pin(node.query(Request::query(sql), options)).await;
+    match response.ok()?.reply.outcomes.into_iter().next().unwrap() {
         Outcome::Rows(rows) => Some(rows.values),
         other => panic!("{other:?}"),
     }
 }
 
-pub(crate) fn simulated<T>(story: impl AsyncFnOnce() -> T) -> T {
+pub(crate) fn simulated<T>(test: impl AsyncFnOnce() -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .unwrap();
-    runtime.block_on(Box::pin(story()))
+    runtime.block_on(Box::pin(test()))
 }

@@ -2,11 +2,13 @@
 //! backup store.
 
 use super::cluster::Cluster;
-use super::moody::half;
-use super::{LIMIT, compare, until};
+use super::flaky_store::truncated;
+use super::{LIMIT, assert_restores_to_log_state, wait_until};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_backup::{BackupError, Content, FileId, Level, Levels, Place, Store, Stored, known};
+use sqlrep_backup::{
+    BackupError, Content, Destination, FileId, Level, Levels, Store, StoredFile, list_files,
+};
 use sqlrep_node::{ContinuousBackup, Mode, Node};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +30,7 @@ enum Call {
     Read,
     PutChanges,
     PutMerged,
-    PutWhole,
+    PutSnapshot,
     Delete,
     ReadNote,
     SetNote,
@@ -40,7 +42,7 @@ impl Call {
         Self::Read,
         Self::PutChanges,
         Self::PutMerged,
-        Self::PutWhole,
+        Self::PutSnapshot,
         Self::Delete,
         Self::ReadNote,
         Self::SetNote,
@@ -49,21 +51,21 @@ impl Call {
     fn put(level: Level) -> Self {
         match level {
             Level::CHANGES => Self::PutChanges,
-            Level::SNAPSHOTS => Self::PutWhole,
+            Level::SNAPSHOTS => Self::PutSnapshot,
             _ => Self::PutMerged,
         }
     }
 
-    fn stores(self) -> bool {
-        matches!(self, Self::PutChanges | Self::PutMerged | Self::PutWhole)
+    fn is_upload(self) -> bool {
+        matches!(self, Self::PutChanges | Self::PutMerged | Self::PutSnapshot)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Point {
     Before,
-    Amid,
-    Behind,
+    During,
+    After,
 }
 
 /// The step at which the next node crashes. The node that reaches this step notifies the test and
@@ -78,98 +80,99 @@ impl Trap {
         *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Some(step);
     }
 
-    fn springs(&self, step: (Call, Point)) -> bool {
+    fn triggers(&self, step: (Call, Point)) -> bool {
         let mut next = self.step.lock().unwrap_or_else(PoisonError::into_inner);
         next.take_if(|next| *next == step).is_some()
     }
 }
 
 /// A backup store that checks for the trap. Each start of a node gets its own instance.
-struct Trapped {
-    place: Arc<dyn Store>,
+struct TrappedStore {
+    store: Arc<dyn Store>,
     trap: Arc<Trap>,
     start: usize,
 }
 
-impl fmt::Debug for Trapped {
+impl fmt::Debug for TrappedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.place.fmt(f)
+        self.store.fmt(f)
     }
 }
 
-impl Trapped {
-    async fn stay<T>(&self) -> T {
+impl TrappedStore {
+    async fn block_forever<T>(&self) -> T {
         self.trap.caught.send(self.start).ok();
         std::future::pending().await
     }
 
-    async fn does<T>(&self, call: Call, doing: impl Future<Output = T>) -> T {
-        if self.trap.springs((call, Point::Before)) {
-            return self.stay().await;
+    async fn intercept<T>(&self, call: Call, operation: impl Future<Output = T>) -> T {
+        if self.trap.triggers((call, Point::Before)) {
+            return self.block_forever().await;
         }
-        let done = doing.await;
-        if self.trap.springs((call, Point::Behind)) {
-            return self.stay().await;
+        let result = operation.await;
+        if self.trap.triggers((call, Point::After)) {
+            return self.block_forever().await;
         }
-        done
+        result
     }
 }
 
 #[async_trait]
-impl Store for Trapped {
+impl Store for TrappedStore {
     fn name(&self) -> String {
-        self.place.name()
+        self.store.name()
     }
 
-    async fn list(&self, level: Level) -> Result<Vec<Stored>, BackupError> {
-        self.does(Call::List, self.place.list(level)).await
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
+        self.intercept(Call::List, self.store.list(level)).await
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        self.does(Call::Read, self.place.read(file, range)).await
+        self.intercept(Call::Read, self.store.read(file, range))
+            .await
     }
 
     async fn put(&self, file: FileId, unix_ms: i64, content: Content) -> Result<bool, BackupError> {
         let call = Call::put(file.level);
-        if self.trap.springs((call, Point::Amid)) {
-            let (_open, half) = half(content).await;
+        if self.trap.triggers((call, Point::During)) {
+            let (_open, truncated) = truncated(content).await;
             return tokio::select! {
-                stored = self.place.put(file, unix_ms, half) => stored,
-                never = self.stay() => never,
+                stored = self.store.put(file, unix_ms, truncated) => stored,
+                never = self.block_forever() => never,
             };
         }
-        let put = self.place.put(file, unix_ms, content);
-        self.does(call, put).await
+        let put = self.store.put(file, unix_ms, content);
+        self.intercept(call, put).await
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        self.does(Call::Delete, self.place.delete(file)).await
+        self.intercept(Call::Delete, self.store.delete(file)).await
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        self.does(Call::ReadNote, self.place.note(name)).await
+        self.intercept(Call::ReadNote, self.store.note(name)).await
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        let set = self.place.set_note(name, text);
-        self.does(Call::SetNote, set).await
+        let set = self.store.set_note(name, text);
+        self.intercept(Call::SetNote, set).await
     }
 }
 
-async fn story(mode: Mode) {
-    let copies = TempDir::new().unwrap();
-    let place = Place::parse(copies.path().to_str().unwrap(), &|_| None).unwrap();
-    let place = place.open().unwrap();
-    let (caught, mut ends) = mpsc::unbounded_channel();
+async fn run_scenario(mode: Mode) {
+    let directory = TempDir::new().unwrap();
+    let destination = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let store = destination.open().unwrap();
+    let (caught, mut caught_starts) = mpsc::unbounded_channel();
     let trap = Arc::new(Trap {
         step: Mutex::new(None),
         caught,
     });
     let backup = {
-        let (place, trap) = (place.clone(), trap.clone());
+        let (store, trap) = (store.clone(), trap.clone());
         move |start| ContinuousBackup {
-            store: Arc::new(Trapped {
-                place: place.clone(),
+            store: Arc::new(TrappedStore {
+                store: store.clone(),
                 trap: trap.clone(),
                 start,
             }),
@@ -186,24 +189,25 @@ async fn story(mode: Mode) {
     let mut written = BTreeMap::new();
     let mut id = 0;
     for call in Call::ALL {
-        for point in [Point::Before, Point::Amid, Point::Behind] {
-            if point == Point::Amid && !call.stores() {
+        for point in [Point::Before, Point::During, Point::After] {
+            if point == Point::During && !call.is_upload() {
                 continue;
             }
             trap.set((call, point));
-            let ends_there = async {
+            let crash_at_step = async {
                 loop {
                     id += 1;
                     written.insert(id, cluster.write(id).await);
                     for clock in &cluster.clocks {
                         clock.ahead_ms.fetch_add(AHEAD_MS, Ordering::Relaxed);
                     }
-                    let soon = timeout(Duration::from_millis(20), ends.recv());
+                    let soon = timeout(Duration::from_millis(20), caught_starts.recv());
                     let Ok(Some(start)) = soon.await else {
                         continue;
                     };
                     let started = |node: &Option<(usize, _)>| {
-                        node.as_ref().is_some_and(|(own, _)| *own == start)
+                        node.as_ref()
+                            .is_some_and(|(node_start, _)| *node_start == start)
                     };
                     match cluster.nodes.iter().position(started) {
                         Some(at) => return cluster.crash(at).await,
@@ -213,39 +217,42 @@ async fn story(mode: Mode) {
                     }
                 }
             };
-            let ended = timeout(LIMIT, ends_there).await;
-            ended.unwrap_or_else(|_| panic!("no node reached {call:?}, {point:?}"));
+            let crashed = timeout(LIMIT, crash_at_step).await;
+            crashed.unwrap_or_else(|_| panic!("no node reached {call:?}, {point:?}"));
         }
     }
     let newest = written[&id];
-    let told = |node: &Node| format!("{:?}", node.status().backup);
-    let all = until("every node should see that the last write is backed up", || {
-        let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
-        cluster.running().all(stored)
-    });
+    let backup_status = |node: &Node| format!("{:?}", node.status().backup);
+    let all = wait_until(
+        "every node should see that the last write is backed up",
+        || {
+            let stored = |node: &Node| node.admin().backed_up_index() >= Some(newest);
+            cluster.running().all(stored)
+        },
+    );
     if timeout(Duration::from_secs(60), all).await.is_err() {
-        let states: Vec<String> = cluster.running().map(told).collect();
+        let states: Vec<String> = cluster.running().map(backup_status).collect();
         panic!("{newest:?} was not backed up: {states:#?}");
     }
     cluster.stop().await;
-    let files = known(&*place).await.unwrap();
+    let files = list_files(&*store).await.unwrap();
     let merged = files.iter().filter(|file| file.id.level == Level(1));
     let merged = merged.map(|file| file.id.max).max().unwrap();
     for file in files {
         // Skip change files that have been merged. They are being deleted, so their predecessors
         // may be gone.
         if file.id.level > Level::CHANGES || file.id.max > merged {
-            compare(&place, file.id, &written).await;
+            assert_restores_to_log_state(&store, file.id, &written).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_survives_a_leader_crash_at_every_step() {
-    Box::pin(story(Mode::Statement)).await;
+    Box::pin(run_scenario(Mode::Statement)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_survives_a_leader_crash_at_every_step_in_page_mode() {
-    Box::pin(story(Mode::Page)).await;
+    Box::pin(run_scenario(Mode::Page)).await;
 }

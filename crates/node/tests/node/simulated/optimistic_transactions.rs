@@ -2,7 +2,9 @@
 //! All write transactions in statement mode are optimistic.
 
 use super::mode::test_in_both_modes;
-use super::sessions::{agree, commit, counted, filled, leader, rollback, run};
+use super::sessions::{
+    assert_same_state, commit, leader, query_integer, rollback, run, start_with_rows,
+};
 use super::world::{LIMIT, World, simulated, write};
 use sqlrep_core::WriteError;
 use sqlrep_node::Node;
@@ -21,9 +23,9 @@ async fn open(node: &Node, begin: Begin) -> SessionId {
 /// every node and has no effect. A retry of the transaction succeeds.
 fn a_concurrent_write_and_a_phantom_are_conflicts() {
     simulated(async || {
-        let mut world = World::begin(42);
-        let nodes = filled(&mut world).await;
-        for (shown, meanwhile) in [
+        let mut world = World::new(42);
+        let nodes = start_with_rows(&mut world).await;
+        for (read, concurrent) in [
             (
                 "SELECT x FROM t WHERE id = 1",
                 "UPDATE t SET x = x + 1 WHERE id = 1",
@@ -34,19 +36,19 @@ fn a_concurrent_write_and_a_phantom_are_conflicts() {
             ),
         ] {
             let session = open(&nodes[1], Begin::Immediate).await;
-            let written = [shown, "INSERT INTO t VALUES (99, 0)"];
+            let written = [read, "INSERT INTO t VALUES (99, 0)"];
             run(&nodes[1], session, &written).await.unwrap();
-            write(&nodes[2], meanwhile.to_owned()).await;
-            let refused = commit(&nodes[1], session).await.unwrap_err();
-            assert_eq!(refused, SessionError::Write(WriteError::Conflict));
-            let over = run(&nodes[1], session, &["SELECT 1"]).await.unwrap_err();
+            write(&nodes[2], concurrent.to_owned()).await;
+            let rejected = commit(&nodes[1], session).await.unwrap_err();
+            assert_eq!(rejected, SessionError::Write(WriteError::Conflict));
+            let ended = run(&nodes[1], session, &["SELECT 1"]).await.unwrap_err();
             assert_eq!(
-                over,
+                ended,
                 SessionError::Ended(End::Refused(WriteError::Conflict))
             );
             assert_eq!(rollback(&nodes[1], session).await, Ok(()));
             assert_eq!(
-                counted(&nodes[0], "SELECT count(*) FROM t WHERE id = 99").await,
+                query_integer(&nodes[0], "SELECT count(*) FROM t WHERE id = 99").await,
                 0
             );
         }
@@ -54,15 +56,15 @@ fn a_concurrent_write_and_a_phantom_are_conflicts() {
         let written = ["SELECT x FROM t", "INSERT INTO t VALUES (99, 0)"];
         run(&nodes[1], session, &written).await.unwrap();
         assert!(commit(&nodes[1], session).await.unwrap().wrote);
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
 /// Of two sessions that each read what the other writes (write skew), only one commits.
-fn write_skew_doesnt_happen() {
+fn write_skew_is_prevented() {
     simulated(async || {
-        let mut world = World::begin(43);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(43);
+        let nodes = start_with_rows(&mut world).await;
         let one = open(&nodes[0], Begin::Deferred).await;
         let two = open(&nodes[1], Begin::Deferred).await;
         let sum = "SELECT sum(x) FROM t";
@@ -73,25 +75,25 @@ fn write_skew_doesnt_happen() {
             .await
             .unwrap();
         assert!(commit(&nodes[0], one).await.is_ok());
-        let refused = commit(&nodes[1], two).await.unwrap_err();
-        assert_eq!(refused, SessionError::Write(WriteError::Conflict));
-        assert_eq!(counted(&nodes[2], sum).await, 20);
+        let rejected = commit(&nodes[1], two).await.unwrap_err();
+        assert_eq!(rejected, SessionError::Write(WriteError::Conflict));
+        assert_eq!(query_integer(&nodes[2], sum).await, 20);
     });
 }
 
 /// Rule 41: other clients can write while transactions are open. Each transaction's changes are
 /// applied on top of those writes at COMMIT, with the random values that it originally generated.
-fn nobody_waits_for_who_thinks() {
+fn open_transactions_do_not_block_writers() {
     simulated(async || {
-        let mut world = World::begin(45);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(45);
+        let nodes = start_with_rows(&mut world).await;
         let add = "UPDATE t SET x = x + 1 WHERE id = 1";
         let mut sessions = Vec::new();
         for node in &nodes {
             let session = open(node, Begin::Immediate).await;
             assert_eq!(session.owner(), node.id());
-            let drawn = "INSERT INTO t (id, x) VALUES (abs(random()), 1000) RETURNING id";
-            let reply = run(node, session, &[add, drawn]).await.unwrap();
+            let generated = "INSERT INTO t (id, x) VALUES (abs(random()), 1000) RETURNING id";
+            let reply = run(node, session, &[add, generated]).await.unwrap();
             let [_, Outcome::Rows(rows)] = &reply.outcomes[..] else {
                 panic!("{reply:?}");
             };
@@ -105,21 +107,21 @@ fn nobody_waits_for_who_thinks() {
             let Value::Integer(id) = id else {
                 panic!("{id:?}");
             };
-            let drawn = format!("SELECT count(*) FROM t WHERE id = {id}");
-            assert_eq!(counted(node, &drawn).await, 1);
+            let generated = format!("SELECT count(*) FROM t WHERE id = {id}");
+            assert_eq!(query_integer(node, &generated).await, 1);
         }
         let sum = "SELECT x FROM t WHERE id = 1";
-        assert_eq!(counted(&nodes[2], sum).await, 14);
-        agree(&nodes).await;
+        assert_eq!(query_integer(&nodes[2], sum).await, 14);
+        assert_same_state(&nodes).await;
     });
 }
 
 /// Rule 41: a session survives both a leadership transfer and a leader crash. The node that is the
 /// leader at the time proposes its COMMIT.
-fn the_leader_changes_between_begin_and_commit() {
+fn session_survives_a_leader_change_before_commit() {
     simulated(async || {
-        let mut world = World::begin(47);
-        let mut nodes = filled(&mut world).await;
+        let mut world = World::new(47);
+        let mut nodes = start_with_rows(&mut world).await;
         let first = leader(&nodes);
         let owner = (first + 1) % 3;
         let session = open(&nodes[owner], Begin::Immediate).await;
@@ -148,33 +150,39 @@ fn the_leader_changes_between_begin_and_commit() {
             owner
         };
         assert!(commit(&nodes[owner], session).await.unwrap().wrote);
-        assert_eq!(counted(&nodes[owner], "SELECT sum(id) FROM t").await, 15);
+        assert_eq!(
+            query_integer(&nodes[owner], "SELECT sum(id) FROM t").await,
+            15
+        );
     });
 }
 
 /// A call that would exceed a transaction limit is rejected as a whole, and leaves the transaction
 /// unchanged.
-fn a_transaction_holds_so_many_statements() {
+fn call_that_exceeds_a_transaction_limit_is_rejected() {
     simulated(async || {
-        let mut world = World::of(51, 1);
+        let mut world = World::with_size(51, 1);
         let limits = [("statements_max", 1_024), ("request_bytes_max", 8 << 20)];
         let limits = limits.map(|(name, value)| (name.to_owned(), value.to_string()));
         world.cluster_settings.extend(limits);
-        let nodes = filled(&mut world).await;
+        let nodes = start_with_rows(&mut world).await;
         let session = open(&nodes[0], Begin::Deferred).await;
         let many = vec!["UPDATE t SET x = x + 1 WHERE id = 1"; 1_000];
         run(&nodes[0], session, &many).await.unwrap();
-        let refused = run(&nodes[0], session, &many[..25]).await.unwrap_err();
+        let rejected = run(&nodes[0], session, &many[..25]).await.unwrap_err();
         assert!(
-            matches!(refused, SessionError::TooLong { limit: 1_024, .. }),
-            "{refused}"
+            matches!(rejected, SessionError::TooLong { limit: 1_024, .. }),
+            "{rejected}"
         );
         let long = format!("SELECT '{}'", "x".repeat(9 << 20));
-        let refused = run(&nodes[0], session, &[&long]).await.unwrap_err();
-        assert!(matches!(refused, SessionError::TooLong { .. }), "{refused}");
+        let rejected = run(&nodes[0], session, &[&long]).await.unwrap_err();
+        assert!(
+            matches!(rejected, SessionError::TooLong { .. }),
+            "{rejected}"
+        );
         commit(&nodes[0], session).await.unwrap();
         assert_eq!(
-            counted(&nodes[0], "SELECT x FROM t WHERE id = 1").await,
+            query_integer(&nodes[0], "SELECT x FROM t WHERE id = 1").await,
             1_010
         );
     });
@@ -183,8 +191,8 @@ fn a_transaction_holds_so_many_statements() {
 /// A COMMIT that failed with a conflict is in the log under its key, just like a successful COMMIT.
 fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
     simulated(async || {
-        let mut world = World::begin(46);
-        let mut nodes = filled(&mut world).await;
+        let mut world = World::new(46);
+        let mut nodes = start_with_rows(&mut world).await;
         let session = open(&nodes[2], Begin::Immediate).await;
         let statements = ["SELECT x FROM t", "DELETE FROM t"];
         run(&nodes[2], session, &statements).await.unwrap();
@@ -204,8 +212,8 @@ fn a_conflict_is_not_reported_as_committed_after_the_session_is_lost() {
 
 fn only_one_session_commits_under_a_name() {
     simulated(async || {
-        let mut world = World::begin(47);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(47);
+        let nodes = start_with_rows(&mut world).await;
         let name = |attempt| CommitName { name: 7, attempt };
         let session = open(&nodes[0], Begin::Immediate).await;
         run(&nodes[0], session, &["SELECT x FROM t", "DELETE FROM t"])
@@ -230,16 +238,16 @@ fn only_one_session_commits_under_a_name() {
         assert_eq!(results[1..], [duplicate.clone(), duplicate]);
         let found = nodes[2].database().find_commit(7).await;
         assert_eq!(found, Ok(FoundCommit::Committed(at)));
-        assert_eq!(counted(&nodes[0], "SELECT max(x) FROM t").await, 1);
+        assert_eq!(query_integer(&nodes[0], "SELECT max(x) FROM t").await, 1);
     });
 }
 
 test_in_both_modes!(
     a_concurrent_write_and_a_phantom_are_conflicts,
-    write_skew_doesnt_happen,
-    nobody_waits_for_who_thinks,
-    the_leader_changes_between_begin_and_commit,
-    a_transaction_holds_so_many_statements,
+    write_skew_is_prevented,
+    open_transactions_do_not_block_writers,
+    session_survives_a_leader_change_before_commit,
+    call_that_exceeds_a_transaction_limit_is_rejected,
     a_conflict_is_not_reported_as_committed_after_the_session_is_lost,
     only_one_session_commits_under_a_name,
 );

@@ -25,12 +25,12 @@ fn cost(worker: &'static str) -> Duration {
 }
 
 async fn write(node: &Node, sql: String, trace: &mut String) {
-    let answer = Box::pin(node.execute(Request::execute(sql))).await.unwrap();
-    let at = answer.entry.unwrap();
-    writeln!(trace, "{at} {:?}", answer.reply.outcomes.len()).unwrap();
+    let response = Box::pin(node.execute(Request::execute(sql))).await.unwrap();
+    let at = response.entry.unwrap();
+    writeln!(trace, "{at} {:?}", response.reply.outcomes.len()).unwrap();
 }
 
-fn note(nodes: &[Node], timer: &RuntimeTimer, trace: &mut String) {
+fn trace_status(nodes: &[Node], timer: &RuntimeTimer, trace: &mut String) {
     for node in nodes {
         let status = node.status();
         let (applied, checksum) = (status.log.applied, status.sqlite.checksum);
@@ -45,8 +45,8 @@ fn note(nodes: &[Node], timer: &RuntimeTimer, trace: &mut String) {
     }
 }
 
-async fn life(seed: u64) -> String {
-    let (mut world, mut trace) = (World::begin(seed), String::new());
+async fn run_scenario(seed: u64) -> String {
+    let (mut world, mut trace) = (World::new(seed), String::new());
     world.cost = cost;
     let nodes = world.ready().await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, at TEXT DEFAULT CURRENT_TIMESTAMP, r)";
@@ -55,7 +55,7 @@ async fn life(seed: u64) -> String {
         let sql = format!("INSERT INTO t (id, r) VALUES ({number}, random())");
         write(&nodes[number % 3], sql, &mut trace).await;
     }
-    note(&nodes, &world.timer, &mut trace);
+    trace_status(&nodes, &world.timer, &mut trace);
     for (at, number) in (0..nodes.len()).zip(1..) {
         let seed = seed + number;
         world.power_loss(at, Loss::Random { seed });
@@ -70,22 +70,22 @@ async fn life(seed: u64) -> String {
         assert_eq!(found, Some(expected));
     }
     let all = "SELECT group_concat(r), group_concat(at) FROM t";
-    let drawn = rows(&nodes[0], all, LINEARIZABLE).await.unwrap();
-    writeln!(trace, "{drawn:?}").unwrap();
+    let generated = rows(&nodes[0], all, LINEARIZABLE).await.unwrap();
+    writeln!(trace, "{generated:?}").unwrap();
     write(&nodes[1], "DELETE FROM t".to_owned(), &mut trace).await;
-    note(&nodes, &world.timer, &mut trace);
+    trace_status(&nodes, &world.timer, &mut trace);
     trace
 }
 
-fn traced(seed: u64) -> String {
-    simulated(async || life(seed).await)
+fn trace_of(seed: u64) -> String {
+    simulated(async || run_scenario(seed).await)
 }
 
 /// Data that a majority has synced survives a power loss on all nodes, and the same seed produces
 /// the same history.
-fn three_nodes_lose_power_and_recover_alike_twice() {
-    let first = traced(7);
-    let second = traced(7);
+fn recovery_from_power_loss_is_deterministic() {
+    let first = trace_of(7);
+    let second = trace_of(7);
     assert!(first.lines().count() > WRITES);
     for (one, other) in first.lines().zip(second.lines()) {
         assert_eq!(one, other);
@@ -93,4 +93,4 @@ fn three_nodes_lose_power_and_recover_alike_twice() {
     assert_eq!(first, second);
 }
 
-test_in_both_modes!(three_nodes_lose_power_and_recover_alike_twice,);
+test_in_both_modes!(recovery_from_power_loss_is_deterministic,);

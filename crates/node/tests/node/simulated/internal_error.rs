@@ -27,21 +27,21 @@ async fn count(node: &Node) -> i64 {
     }
 }
 
-fn an_entry_that_fails_inside_everywhere_ends_nobody() {
+fn internal_error_on_every_node_stops_no_node() {
     simulated(async || {
-        let mut world = World::begin(36);
+        let mut world = World::new(36);
         world.rules_max = Rules::V1;
         let nodes = world.ready().await;
-        let made = Request::execute("CREATE TABLE t(a)");
-        Box::pin(nodes[0].execute(made)).await.unwrap();
+        let create = Request::execute("CREATE TABLE t(a)");
+        Box::pin(nodes[0].execute(create)).await.unwrap();
         for round in 1..=3 {
             for node in &nodes {
-                let answer = Box::pin(node.execute(poison())).await.unwrap();
-                let inside = matches!(
-                    answer.reply.outcomes.last(),
+                let response = Box::pin(node.execute(poison())).await.unwrap();
+                let is_internal_error = matches!(
+                    response.reply.outcomes.last(),
                     Some(Outcome::Failed(SqlError { code: 2, .. }))
                 );
-                assert!(inside, "{answer:?}");
+                assert!(is_internal_error, "{response:?}");
             }
             let written = Request::execute("INSERT INTO t VALUES (1)");
             Box::pin(nodes[round - 1].execute(written)).await.unwrap();
@@ -63,5 +63,5 @@ fn an_entry_that_fails_inside_everywhere_ends_nobody() {
 
 test_in_mode!(
     statement, Statement:
-    an_entry_that_fails_inside_everywhere_ends_nobody,
+    internal_error_on_every_node_stops_no_node,
 );

@@ -3,7 +3,8 @@
 
 use super::mode::test_in_mode;
 use super::sessions::{
-    agree, commit, counted, filled, integers, leader, open, rollback, run, texts,
+    assert_same_state, commit, integers, leader, open, query_integer, request_of, rollback, run,
+    start_with_rows,
 };
 use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadLevel, WriteError};
@@ -16,9 +17,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Time that is enough for a spawned request to enter the queue.
-const A_MOMENT: Duration = Duration::from_millis(100);
+const ENQUEUE_DELAY: Duration = Duration::from_millis(100);
 
-fn patient(begin: Begin) -> SessionOptions {
+fn long_timeouts(begin: Begin) -> SessionOptions {
     SessionOptions {
         idle_max: LIMIT,
         total_max: LIMIT,
@@ -26,17 +27,18 @@ fn patient(begin: Begin) -> SessionOptions {
     }
 }
 
-async fn open_patient(node: &Node, begin: Begin) -> SessionId {
-    node.database().open(patient(begin)).await.unwrap()
+async fn open_with_long_timeouts(node: &Node, begin: Begin) -> SessionId {
+    node.database().open(long_timeouts(begin)).await.unwrap()
 }
 
 /// Sends a write from a separate task, and gives it time to enter the queue.
-async fn sent(node: &Node, sql: &str) -> JoinHandle<Result<(), WriteError>> {
+async fn spawn_write(node: &Node, sql: &str) -> JoinHandle<Result<(), WriteError>> {
     let (database, request) = (node.database(), Request::execute(sql));
     let options = sqlrep_service::WriteOptions::default();
-    let sent = tokio::spawn(async move { database.execute(request, options).await.map(drop) });
-    tokio::time::sleep(A_MOMENT).await;
-    sent
+    let spawn_write =
+        tokio::spawn(async move { database.execute(request, options).await.map(drop) });
+    tokio::time::sleep(ENQUEUE_DELAY).await;
+    spawn_write
 }
 
 async fn ids(node: &Node) -> Vec<i64> {
@@ -50,49 +52,52 @@ async fn ids(node: &Node) -> Vec<i64> {
 
 /// Rule 41: sessions and standalone writes share one queue and run in arrival order, whichever node
 /// received them. Data that a session has read is unchanged at its COMMIT.
-fn a_second_writer_waits_for_its_turn() {
+fn writers_run_in_arrival_order() {
     simulated(async || {
-        let mut world = World::begin(61);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(61);
+        let nodes = start_with_rows(&mut world).await;
         let next = "INSERT INTO t SELECT max(id) + 1, sum(x) FROM t RETURNING id";
-        let one = open_patient(&nodes[0], Begin::Immediate).await;
-        let shown = run(&nodes[0], one, &[next]).await.unwrap();
-        assert_eq!(integers(&shown), [[3]]);
-        let first = sent(&nodes[1], "UPDATE t SET x = x + 1 WHERE id = 3").await;
+        let one = open_with_long_timeouts(&nodes[0], Begin::Immediate).await;
+        let result = run(&nodes[0], one, &[next]).await.unwrap();
+        assert_eq!(integers(&result), [[3]]);
+        let first = spawn_write(&nodes[1], "UPDATE t SET x = x + 1 WHERE id = 3").await;
         let database: Arc<dyn Database> = nodes[2].database();
         let opening = tokio::spawn(async move {
-            let opened = database.open(patient(Begin::Immediate)).await;
+            let opened = database.open(long_timeouts(Begin::Immediate)).await;
             opened.unwrap()
         });
-        tokio::time::sleep(A_MOMENT).await;
-        let last = sent(&nodes[0], "DELETE FROM t WHERE id = 4 AND x = 61").await;
+        tokio::time::sleep(ENQUEUE_DELAY).await;
+        let last = spawn_write(&nodes[0], "DELETE FROM t WHERE id = 4 AND x = 61").await;
         assert!(!first.is_finished() && !opening.is_finished() && !last.is_finished());
         assert_eq!(ids(&nodes[1]).await, [1, 2], "reads must not block");
         commit(&nodes[1], one).await.unwrap();
         first.await.unwrap().unwrap();
         let two = opening.await.unwrap();
-        let shown = run(&nodes[0], two, &[next]).await.unwrap();
-        assert_eq!(integers(&shown), [[4]]);
+        let result = run(&nodes[0], two, &[next]).await.unwrap();
+        assert_eq!(integers(&result), [[4]]);
         assert!(!last.is_finished());
         commit(&nodes[0], two).await.unwrap();
         last.await.unwrap().unwrap();
         assert_eq!(ids(&nodes[2]).await, [1, 2, 3]);
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
 /// Rule 41: write skew is impossible, because the second session waits and then sees the changes of
 /// the first.
-fn a_transaction_reads_what_the_one_before_it_wrote() {
+fn transaction_sees_the_writes_of_the_previous_transaction() {
     simulated(async || {
-        let mut world = World::begin(62);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(62);
+        let nodes = start_with_rows(&mut world).await;
         let sum = "SELECT sum(x) FROM t";
         let one = open(&nodes[0], Begin::Immediate).await;
         let database: Arc<dyn Database> = nodes[1].database();
         let other = tokio::spawn(async move {
-            let two = database.open(patient(Begin::Immediate)).await.unwrap();
-            let reply = database.run(two, texts(&[sum])).await.unwrap();
+            let two = database
+                .open(long_timeouts(Begin::Immediate))
+                .await
+                .unwrap();
+            let reply = database.run(two, request_of(&[sum])).await.unwrap();
             database.commit(two).await.unwrap();
             integers(&reply)
         });
@@ -105,13 +110,13 @@ fn a_transaction_reads_what_the_one_before_it_wrote() {
 }
 
 /// Drivers enable foreign keys before every transaction, including transactions that only read.
-fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_written() {
+fn foreign_keys_pragma_takes_no_write_lock_and_applies_to_later_writes() {
     simulated(async || {
-        let mut world = World::begin(66);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(66);
+        let nodes = start_with_rows(&mut world).await;
         let child = "CREATE TABLE child (t REFERENCES t)";
         write(&nodes[0], child.to_owned()).await;
-        let one = open_patient(&nodes[0], Begin::Deferred).await;
+        let one = open_with_long_timeouts(&nodes[0], Begin::Deferred).await;
         let on = "PRAGMA foreign_keys=ON";
         run(&nodes[0], one, &[on]).await.unwrap();
         let sum = run(&nodes[0], one, &["SELECT sum(x) FROM t"]).await;
@@ -121,10 +126,10 @@ fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_w
         rollback(&nodes[0], other).await.unwrap();
         assert!(began.elapsed() < Duration::from_secs(1));
         let orphan = "INSERT INTO child VALUES (7)";
-        let refused = run(&nodes[0], one, &[orphan]).await.unwrap();
+        let rejected = run(&nodes[0], one, &[orphan]).await.unwrap();
         assert!(
-            matches!(&refused.outcomes[..], [sqlrep_sql::Outcome::Failed(error)] if error.code == 787),
-            "{refused:?}"
+            matches!(&rejected.outcomes[..], [sqlrep_sql::Outcome::Failed(error)] if error.code == 787),
+            "{rejected:?}"
         );
         commit(&nodes[0], one).await.unwrap();
     });
@@ -132,8 +137,8 @@ fn a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_w
 
 fn a_deferred_transaction_may_begin_with_a_temporary_table() {
     simulated(async || {
-        let mut world = World::begin(67);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(67);
+        let nodes = start_with_rows(&mut world).await;
         let one = open(&nodes[0], Begin::Deferred).await;
         let made = "CREATE TEMP TABLE own AS SELECT id FROM t";
         let made = run(&nodes[0], one, &[made]).await.unwrap();
@@ -147,30 +152,30 @@ fn a_deferred_transaction_may_begin_with_a_temporary_table() {
 
 /// Rule 41: an idle client blocks other writers only until its idle timeout. A client that drops
 /// its session releases the write lock immediately.
-fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
+fn queue_advances_when_a_session_times_out_or_is_dropped() {
     simulated(async || {
-        let mut world = World::begin(63);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(63);
+        let nodes = start_with_rows(&mut world).await;
         let session = open(&nodes[1], Begin::Immediate).await;
         run(&nodes[1], session, &["DELETE FROM t"]).await.unwrap();
-        let waits = sent(&nodes[2], "INSERT INTO t VALUES (3, 30)").await;
+        let queued = spawn_write(&nodes[2], "INSERT INTO t VALUES (3, 30)").await;
         let began = tokio::time::Instant::now();
-        waits.await.unwrap().unwrap();
+        queued.await.unwrap().unwrap();
         let idle = began.elapsed();
         let idle_max = SessionOptions::new(Begin::Immediate).idle_max;
         assert!(idle <= idle_max && idle > idle_max / 2, "{idle:?}");
-        let over = commit(&nodes[0], session).await.unwrap_err();
-        assert_eq!(over, SessionError::Ended(End::Idle));
+        let ended = commit(&nodes[0], session).await.unwrap_err();
+        assert_eq!(ended, SessionError::Ended(End::Idle));
         for node in &nodes {
-            let mut dropped = node.begin(patient(Begin::Immediate)).await.unwrap();
-            dropped.run(texts(&["DELETE FROM t"])).await.unwrap();
+            let mut dropped = node.begin(long_timeouts(Begin::Immediate)).await.unwrap();
+            dropped.run(request_of(&["DELETE FROM t"])).await.unwrap();
             drop(dropped);
             let began = tokio::time::Instant::now();
             write(node, "UPDATE t SET x = 1 WHERE id = 1".to_owned()).await;
             assert!(began.elapsed() < Duration::from_secs(1));
         }
         assert_eq!(ids(&nodes[0]).await, [1, 2, 3]);
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
@@ -180,19 +185,19 @@ fn the_line_goes_on_when_a_session_idles_or_is_dropped() {
 /// Cancellations reach the leader only every half second, so the leader may open a session for a
 /// client that is already gone. Unless that session is rolled back, it holds the write lock until
 /// its idle timeout.
-fn an_opening_that_nobody_waits_for_is_undone() {
+fn session_opened_for_a_disconnected_client_is_rolled_back() {
     simulated(async || {
-        let mut world = World::begin(66);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(66);
+        let nodes = start_with_rows(&mut world).await;
         let leader = leader(&nodes);
         let follower = &nodes[(leader + 1) % 3];
-        let held = open_patient(&nodes[leader], Begin::Immediate).await;
+        let held = open_with_long_timeouts(&nodes[leader], Begin::Immediate).await;
         let open = |_| {
             let database: Arc<dyn Database> = follower.database();
-            tokio::spawn(async move { database.open(patient(Begin::Immediate)).await })
+            tokio::spawn(async move { database.open(long_timeouts(Begin::Immediate)).await })
         };
         let opening: Vec<_> = (0..3).map(open).collect();
-        tokio::time::sleep(A_MOMENT).await;
+        tokio::time::sleep(ENQUEUE_DELAY).await;
         for client in opening {
             assert!(!client.is_finished(), "the client should still be queued");
             client.abort();
@@ -208,20 +213,24 @@ fn an_opening_that_nobody_waits_for_is_undone() {
 
 /// Rule 41: a deferred session reads one version of the database. It can start writing only if that
 /// version is still the newest. Otherwise it can continue to read.
-fn a_reader_becomes_the_writer_only_on_the_newest_version() {
+fn reader_can_start_writing_only_on_the_newest_version() {
     simulated(async || {
-        let mut world = World::begin(64);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(64);
+        let nodes = start_with_rows(&mut world).await;
         let (count, insert) = ("SELECT count(*) FROM t", "INSERT INTO t (x) VALUES (1)");
         for node in &nodes {
-            let before = counted(node, count).await;
+            let before = query_integer(node, count).await;
             let session = open(node, Begin::Deferred).await;
             run(node, session, &[count]).await.unwrap();
             write(node, insert.to_owned()).await;
-            let refused = run(node, session, &[insert]).await.unwrap_err();
-            assert_eq!(refused, SessionError::Outdated);
-            let shown = run(node, session, &[count]).await.unwrap();
-            assert_eq!(integers(&shown), [[before]], "the session should still read its original version");
+            let rejected = run(node, session, &[insert]).await.unwrap_err();
+            assert_eq!(rejected, SessionError::Outdated);
+            let result = run(node, session, &[count]).await.unwrap();
+            assert_eq!(
+                integers(&result),
+                [[before]],
+                "the session should still read its original version"
+            );
             assert!(!commit(node, session).await.unwrap().wrote);
 
             let session = open(node, Begin::Deferred).await;
@@ -235,33 +244,33 @@ fn a_reader_becomes_the_writer_only_on_the_newest_version() {
                 count,
             ];
             let reply = run(node, session, &sql).await.unwrap();
-            let shown = reply.outcomes.last().cloned().into_iter().collect();
-            let shown = integers(&sqlrep_sql::Reply { outcomes: shown });
-            assert_eq!(shown, [[before + 2]]);
+            let result = reply.outcomes.last().cloned().into_iter().collect();
+            let result = integers(&sqlrep_sql::Reply { outcomes: result });
+            assert_eq!(result, [[before + 2]]);
             assert!(commit(node, session).await.unwrap().wrote);
         }
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
 /// Rule 41: a client that times out waiting for the write lock gets an error, and no transaction is
 /// started. A deferred session that times out stays open as a reader.
-fn the_wait_for_the_writer_runs_out() {
+fn wait_for_the_write_lock_times_out() {
     simulated(async || {
-        let mut world = World::begin(65);
-        let nodes = filled(&mut world).await;
-        let deferred = open_patient(&nodes[0], Begin::Deferred).await;
-        let holder = open_patient(&nodes[1], Begin::Immediate).await;
-        let expired = |error: &SessionError| {
-            let late = matches!(error, SessionError::Write(WriteError::Expired { waited }) if *waited == WRITER_WAIT_MAX);
-            assert!(late, "{error}");
+        let mut world = World::new(65);
+        let nodes = start_with_rows(&mut world).await;
+        let deferred = open_with_long_timeouts(&nodes[0], Begin::Deferred).await;
+        let holder = open_with_long_timeouts(&nodes[1], Begin::Immediate).await;
+        let assert_expired = |error: &SessionError| {
+            let is_expired = matches!(error, SessionError::Write(WriteError::Expired { waited }) if *waited == WRITER_WAIT_MAX);
+            assert!(is_expired, "{error}");
         };
         for node in &nodes {
-            let refused = node.database().open(patient(Begin::Immediate)).await;
-            expired(&refused.unwrap_err());
+            let rejected = node.database().open(long_timeouts(Begin::Immediate)).await;
+            assert_expired(&rejected.unwrap_err());
         }
         let insert = "INSERT INTO t VALUES (3, 3)";
-        expired(&run(&nodes[2], deferred, &[insert]).await.unwrap_err());
+        assert_expired(&run(&nodes[2], deferred, &[insert]).await.unwrap_err());
         rollback(&nodes[0], holder).await.unwrap();
         run(&nodes[2], deferred, &[insert]).await.unwrap();
         commit(&nodes[2], deferred).await.unwrap();
@@ -271,14 +280,14 @@ fn the_wait_for_the_writer_runs_out() {
 
 /// Rule 41: a leadership transfer doesn't wait for sessions. It ends every session that holds the
 /// write lock or could acquire it, and discards their changes.
-fn sessions_end_with_the_leadership() {
+fn leadership_transfer_ends_writable_sessions() {
     simulated(async || {
-        let mut world = World::begin(66);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(66);
+        let nodes = start_with_rows(&mut world).await;
         let at = leader(&nodes);
-        let holder = open_patient(&nodes[at], Begin::Immediate).await;
-        let reader = open_patient(&nodes[(at + 1) % 3], Begin::Deferred).await;
-        let read_only = open_patient(&nodes[at], Begin::Read).await;
+        let holder = open_with_long_timeouts(&nodes[at], Begin::Immediate).await;
+        let reader = open_with_long_timeouts(&nodes[(at + 1) % 3], Begin::Deferred).await;
+        let read_only = open_with_long_timeouts(&nodes[at], Begin::Read).await;
         let delete = ["DELETE FROM t"];
         run(&nodes[0], holder, &delete).await.unwrap();
         run(&nodes[0], reader, &["SELECT 1"]).await.unwrap();
@@ -286,10 +295,10 @@ fn sessions_end_with_the_leadership() {
         let moved = nodes[at].admin().step_down(Some(to), LIMIT).await;
         assert_eq!(moved, Ok(()));
         for (session, node) in [(holder, &nodes[0]), (reader, &nodes[1])] {
-            let over = run(node, session, &delete).await.unwrap_err();
-            assert_eq!(over, SessionError::Ended(End::LeaderChanged));
-            let over = commit(node, session).await.unwrap_err();
-            assert_eq!(over, SessionError::Ended(End::LeaderChanged));
+            let ended = run(node, session, &delete).await.unwrap_err();
+            assert_eq!(ended, SessionError::Ended(End::LeaderChanged));
+            let ended = commit(node, session).await.unwrap_err();
+            assert_eq!(ended, SessionError::Ended(End::LeaderChanged));
             assert_eq!(rollback(node, session).await, Ok(()));
         }
         run(&nodes[at], read_only, &["SELECT 1"]).await.unwrap();
@@ -301,18 +310,21 @@ fn sessions_end_with_the_leadership() {
 
 /// Rule 41: if the leader crashes with a session open, no node has the session's changes, and a
 /// COMMIT of the session never reports success.
-fn nothing_is_left_of_a_session_whose_node_died() {
+fn leader_crash_discards_an_open_session() {
     simulated(async || {
-        let mut world = World::begin(67);
-        let mut nodes = filled(&mut world).await;
+        let mut world = World::new(67);
+        let mut nodes = start_with_rows(&mut world).await;
         let at = leader(&nodes);
-        let session = open_patient(&nodes[at], Begin::Immediate).await;
+        let session = open_with_long_timeouts(&nodes[at], Begin::Immediate).await;
         run(&nodes[at], session, &["DELETE FROM t"]).await.unwrap();
         drop(nodes.remove(at));
         world.power_loss(at, Loss::Everything);
         write(&nodes[0], "INSERT INTO t VALUES (3, 30)".to_owned()).await;
-        let refused = commit(&nodes[0], session).await.unwrap_err();
-        assert!(matches!(refused, SessionError::Unreachable(_)), "{refused}");
+        let rejected = commit(&nodes[0], session).await.unwrap_err();
+        assert!(
+            matches!(rejected, SessionError::Unreachable(_)),
+            "{rejected}"
+        );
         nodes.insert(at, world.start_one(at).await.unwrap());
         for node in &nodes {
             Box::pin(node.ready(LIMIT)).await.unwrap();
@@ -320,7 +332,7 @@ fn nothing_is_left_of_a_session_whose_node_died() {
         let gone = commit(&nodes[(at + 1) % 3], session).await.unwrap_err();
         assert_eq!(gone, SessionError::NotFound);
         assert_eq!(ids(&nodes[0]).await, [1, 2, 3]);
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
@@ -328,23 +340,23 @@ fn nothing_is_left_of_a_session_whose_node_died() {
 /// the outcome as unknown.
 fn the_outcome_of_a_lost_commit_is_unknown() {
     simulated(async || {
-        let mut world = World::begin(68);
-        let nodes = filled(&mut world).await;
+        let mut world = World::new(68);
+        let nodes = start_with_rows(&mut world).await;
         let at = leader(&nodes);
-        let session = open_patient(&nodes[at], Begin::Immediate).await;
+        let session = open_with_long_timeouts(&nodes[at], Begin::Immediate).await;
         run(&nodes[at], session, &["DELETE FROM t"]).await.unwrap();
-        world.board.isolate(nodes[at].id());
+        world.network.isolate(nodes[at].id());
         let lost = commit(&nodes[at], session).await.unwrap_err();
         let unknown = matches!(lost, SessionError::Write(WriteError::Unknown { .. }));
         assert!(unknown, "{lost}");
-        let over = run(&nodes[at], session, &["SELECT 1"]).await.unwrap_err();
+        let ended = run(&nodes[at], session, &["SELECT 1"]).await.unwrap_err();
         assert!(
-            matches!(over, SessionError::Ended(End::Unknown(_))),
-            "{over}"
+            matches!(ended, SessionError::Ended(End::Unknown(_))),
+            "{ended}"
         );
-        world.board.heal();
+        world.network.heal();
         assert_eq!(ids(&nodes[at]).await, [1, 2]);
-        agree(&nodes).await;
+        assert_same_state(&nodes).await;
     });
 }
 
@@ -352,15 +364,15 @@ fn the_outcome_of_a_lost_commit_is_unknown() {
 /// in the log or the database.
 fn a_rollback_leaves_no_trace() {
     simulated(async || {
-        let mut world = World::of(69, 1);
-        let nodes = filled(&mut world).await;
+        let mut world = World::with_size(69, 1);
+        let nodes = start_with_rows(&mut world).await;
         let node = &nodes[0];
         let before = (node.status().log.applied, node.status().sqlite.checksum);
         for end in ["ROLLBACK", "COMMIT"] {
             let session = open(node, Begin::Immediate).await;
-            let drawn = "INSERT INTO t VALUES (9, random())";
+            let generated = "INSERT INTO t VALUES (9, random())";
             let sql = match end {
-                "ROLLBACK" => ["CREATE TABLE u (x)", "DELETE FROM t", drawn],
+                "ROLLBACK" => ["CREATE TABLE u (x)", "DELETE FROM t", generated],
                 _ => ["SELECT 1", "SELECT * FROM t", "DELETE FROM t WHERE id > 99"],
             };
             run(node, session, &sql).await.unwrap();
@@ -374,9 +386,12 @@ fn a_rollback_leaves_no_trace() {
         write(node, "CREATE TABLE u (y)".to_owned()).await;
         let session = open(node, Begin::Immediate).await;
         let ended = run(node, session, &["INSERT OR ROLLBACK INTO t VALUES (1, 1)"]).await;
-        assert!(ended.is_ok(), "the error should be a statement outcome: {ended:?}");
-        let over = commit(node, session).await.unwrap_err();
-        assert_eq!(over, SessionError::Ended(End::Statement));
+        assert!(
+            ended.is_ok(),
+            "the error should be a statement outcome: {ended:?}"
+        );
+        let ended = commit(node, session).await.unwrap_err();
+        assert_eq!(ended, SessionError::Ended(End::Statement));
         write(node, "INSERT INTO u VALUES (1)".to_owned()).await;
         assert_eq!(ids(node).await, [1, 2]);
     });
@@ -384,22 +399,22 @@ fn a_rollback_leaves_no_trace() {
 
 /// Rule 36: a transaction that changes too many pages is rejected at COMMIT with an error that
 /// names the setting. It has no effect, and the next writer proceeds.
-fn a_transaction_over_the_limit_is_refused() {
+fn transaction_over_the_page_limit_is_rejected() {
     simulated(async || {
-        let mut world = World::of(70, 1);
+        let mut world = World::with_size(70, 1);
         let limit = ("transaction_pages_max".to_owned(), "16".to_owned());
         world.cluster_settings.extend([limit]);
-        let nodes = filled(&mut world).await;
+        let nodes = start_with_rows(&mut world).await;
         let node = &nodes[0];
-        let session = open_patient(node, Begin::Immediate).await;
+        let session = open_with_long_timeouts(node, Begin::Immediate).await;
         let insert = "INSERT INTO t (x) VALUES (zeroblob(20000))";
         for _ in 0..10 {
             run(node, session, &[insert]).await.unwrap();
         }
-        let refused = commit(node, session).await.unwrap_err();
+        let rejected = commit(node, session).await.unwrap_err();
         assert!(
-            refused.to_string().contains("transaction_pages_max"),
-            "{refused}"
+            rejected.to_string().contains("transaction_pages_max"),
+            "{rejected}"
         );
         rollback(node, session).await.unwrap();
         write(node, "INSERT INTO t VALUES (3, 30)".to_owned()).await;
@@ -409,17 +424,17 @@ fn a_transaction_over_the_limit_is_refused() {
 
 test_in_mode!(
     page, Page:
-    a_second_writer_waits_for_its_turn,
-    a_transaction_reads_what_the_one_before_it_wrote,
-    a_switch_of_foreign_keys_takes_the_writer_from_nobody_and_holds_for_what_is_written,
+    writers_run_in_arrival_order,
+    transaction_sees_the_writes_of_the_previous_transaction,
+    foreign_keys_pragma_takes_no_write_lock_and_applies_to_later_writes,
     a_deferred_transaction_may_begin_with_a_temporary_table,
-    the_line_goes_on_when_a_session_idles_or_is_dropped,
-    an_opening_that_nobody_waits_for_is_undone,
-    a_reader_becomes_the_writer_only_on_the_newest_version,
-    the_wait_for_the_writer_runs_out,
-    sessions_end_with_the_leadership,
-    nothing_is_left_of_a_session_whose_node_died,
+    queue_advances_when_a_session_times_out_or_is_dropped,
+    session_opened_for_a_disconnected_client_is_rolled_back,
+    reader_can_start_writing_only_on_the_newest_version,
+    wait_for_the_write_lock_times_out,
+    leadership_transfer_ends_writable_sessions,
+    leader_crash_discards_an_open_session,
     the_outcome_of_a_lost_commit_is_unknown,
     a_rollback_leaves_no_trace,
-    a_transaction_over_the_limit_is_refused,
+    transaction_over_the_page_limit_is_rejected,
 );

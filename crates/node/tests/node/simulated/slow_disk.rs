@@ -36,21 +36,21 @@ fn terms(nodes: &[Arc<Node>]) -> Vec<Term> {
 
 /// Row IDs of the writes, by the response that the client received.
 #[derive(Default)]
-struct Told {
-    done: BTreeSet<usize>,
-    refused: BTreeSet<usize>,
+struct Responses {
+    acknowledged: BTreeSet<usize>,
+    rejected: BTreeSet<usize>,
 }
 
-async fn client(node: Arc<Node>, number: usize, told: Arc<Mutex<Told>>) {
-    for turn in 0..WRITES_EACH {
-        let id = number * WRITES_EACH + turn;
+async fn client(node: Arc<Node>, number: usize, responses: Arc<Mutex<Responses>>) {
+    for round in 0..WRITES_EACH {
+        let id = number * WRITES_EACH + round;
         let sql = format!("INSERT INTO t VALUES ({id})");
         let outcome = Box::pin(node.execute(Request::execute(sql))).await;
         match outcome {
-            Ok(_) => told.lock().unwrap().done.insert(id),
+            Ok(_) => responses.lock().unwrap().acknowledged.insert(id),
             Err(WriteError::Overloaded) => {
                 tokio::time::sleep(RETRY_AFTER).await;
-                told.lock().unwrap().refused.insert(id)
+                responses.lock().unwrap().rejected.insert(id)
             }
             Err(error) => panic!("{error}"),
         };
@@ -59,9 +59,9 @@ async fn client(node: Arc<Node>, number: usize, told: Arc<Mutex<Told>>) {
 
 /// Reads at two levels until the writers finish. Returns the number of reads and the highest
 /// latency.
-async fn reader(node: Arc<Node>, over: Arc<AtomicBool>) -> (usize, Duration) {
+async fn reader(node: Arc<Node>, finished: Arc<AtomicBool>) -> (usize, Duration) {
     let (mut reads, mut slowest) = (0, Duration::ZERO);
-    while !over.load(Ordering::Acquire) {
+    while !finished.load(Ordering::Acquire) {
         for level in [ReadLevel::None, ReadLevel::Linearizable] {
             let options = QueryOptions {
                 level,
@@ -69,8 +69,8 @@ async fn reader(node: Arc<Node>, over: Arc<AtomicBool>) -> (usize, Duration) {
                 run_max: None,
             };
             let (began, query) = (Instant::now(), Request::query("SELECT count(*) FROM t"));
-            let answer = Box::pin(node.query(query, options)).await.unwrap();
-            assert!(matches!(answer.reply.outcomes[..], [Outcome::Rows(_)]));
+            let response = Box::pin(node.query(query, options)).await.unwrap();
+            assert!(matches!(response.reply.outcomes[..], [Outcome::Rows(_)]));
             (reads, slowest) = (reads + 1, slowest.max(began.elapsed()));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -78,47 +78,54 @@ async fn reader(node: Arc<Node>, over: Arc<AtomicBool>) -> (usize, Duration) {
     (reads, slowest)
 }
 
-async fn storm() {
-    let mut world = World::begin(21);
+async fn run_write_load() {
+    let mut world = World::new(21);
     (world.cost, world.queue_requests_max) = (cost, 40);
     let nodes: Vec<_> = world.ready().await.into_iter().map(Arc::new).collect();
     let create = Request::execute("CREATE TABLE t (id INTEGER)");
     Box::pin(nodes[0].execute(create)).await.unwrap();
-    let (before, told) = (terms(&nodes), Arc::<Mutex<Told>>::default());
-    let over = Arc::new(AtomicBool::new(false));
+    let (before, responses) = (terms(&nodes), Arc::<Mutex<Responses>>::default());
+    let finished = Arc::new(AtomicBool::new(false));
     let at = |number: usize| nodes[number % nodes.len()].clone();
     let readers: Vec<_> = (0..3)
-        .map(|number| tokio::spawn(reader(at(number), over.clone())))
+        .map(|number| tokio::spawn(reader(at(number), finished.clone())))
         .collect();
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|number| tokio::spawn(client(at(number), number, told.clone())))
+        .map(|number| tokio::spawn(client(at(number), number, responses.clone())))
         .collect();
     for client in clients {
         client.await.unwrap();
     }
-    over.store(true, Ordering::Release);
+    finished.store(true, Ordering::Release);
     for reader in readers {
         let (reads, slowest) = reader.await.unwrap();
         assert!(reads > 20, "too few reads to be meaningful: {reads}");
         assert!(slowest < READ_MAX, "a read took {slowest:?}");
     }
     assert_eq!(terms(&nodes), before, "unexpected election");
-    let told = std::mem::take(&mut *told.lock().unwrap());
-    assert!(told.done.len() > 20 && told.refused.len() > 20);
+    let responses = std::mem::take(&mut *responses.lock().unwrap());
+    assert!(responses.acknowledged.len() > 20 && responses.rejected.len() > 20);
     for node in &nodes {
         let found = rows(node, "SELECT id FROM t", ReadLevel::Linearizable)
             .await
             .unwrap();
-        assert_eq!(found.len(), told.done.len(), "expected exactly one row per acknowledged write");
+        assert_eq!(
+            found.len(),
+            responses.acknowledged.len(),
+            "expected exactly one row per acknowledged write"
+        );
         let expected = |id: &usize| vec![Value::Integer(i64::try_from(*id).unwrap())];
         let found: BTreeSet<String> = found.iter().map(|row| format!("{row:?}")).collect();
-        let done = told.done.iter().map(|id| format!("{:?}", expected(id)));
-        assert_eq!(found, done.collect());
+        let acknowledged = responses
+            .acknowledged
+            .iter()
+            .map(|id| format!("{:?}", expected(id)));
+        assert_eq!(found, acknowledged.collect());
     }
 }
 
-fn a_disk_that_syncs_in_100_ms_leaves_reads_and_heartbeats_alive() {
-    simulated(storm);
+fn slow_syncs_do_not_block_reads_or_heartbeats() {
+    simulated(run_write_load);
 }
 
-test_in_both_modes!(a_disk_that_syncs_in_100_ms_leaves_reads_and_heartbeats_alive,);
+test_in_both_modes!(slow_syncs_do_not_block_reads_or_heartbeats,);

@@ -1,10 +1,10 @@
 //! Fixture for a single node on a simulated disk, in real time.
 
 use sqlrep_core::NodeId;
-use sqlrep_core::memory::Switchboard;
+use sqlrep_core::memory::MemoryNetwork;
 use sqlrep_disk::{Disk, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_node::{Mode, Net, Node, NodeOptions, Surroundings};
+use sqlrep_node::{Mode, Net, Node, NodeOptions, Platform};
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Value};
 use std::sync::Arc;
@@ -18,14 +18,14 @@ pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOp
     let mut options = NodeOptions::new("node");
     options.mode = Some(Mode::Statement);
     options.node_id = Some(node);
-    options.raft_address = Switchboard::peer(node).raft;
+    options.raft_address = MemoryNetwork::peer(node).raft;
     for (name, value) in settings {
         let (name, value) = ((*name).to_owned(), (*value).to_owned());
         options.cluster_settings.insert(name, value);
     }
-    options.surroundings = Some(Surroundings {
+    options.surroundings = Some(Platform {
         disk: Arc::new(disk.clone()) as Arc<dyn Disk>,
-        network: Net::Links(Arc::new(Switchboard::default().plug(node))),
+        network: Net::Links(Arc::new(MemoryNetwork::default().plug(node))),
         env: Env::real(),
     });
     options
@@ -42,10 +42,10 @@ pub(crate) async fn start(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> No
 
 /// Runs a query and returns the first value of its first row.
 pub(crate) async fn value(node: &Node, sql: &str) -> Value {
-    let answer = node
+    let response = node
         .query(Request::query(sql), QueryOptions::linearizable())
         .await;
-    match answer.unwrap().reply.outcomes.remove(0) {
+    match response.unwrap().reply.outcomes.remove(0) {
         Outcome::Rows(mut rows) => rows.values.remove(0).remove(0),
         other => panic!("{other:?}"),
     }

@@ -7,7 +7,7 @@ use sqlrep_service::Role;
 use std::time::Duration;
 
 /// Waits until the identity file contains a cluster ID.
-async fn belongs(disk: &SimulatedDisk) {
+async fn wait_for_cluster_id(disk: &SimulatedDisk) {
     loop {
         let file = disk.open("identity", OpenMode::Existing).unwrap();
         let mut text = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
@@ -25,9 +25,9 @@ async fn belongs(disk: &SimulatedDisk) {
 /// Rule 6: a member that lost its log has also lost its vote, and entries that counted toward a
 /// quorum. It must not rejoin under the same ID, and its startup error explains what to do. The
 /// other members continue.
-fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
+fn member_that_lost_its_log_before_any_checkpoint_fails_to_start() {
     simulated(async || {
-        let mut world = World::begin(51);
+        let mut world = World::new(51);
         let mut nodes = world.ready().await;
         write(
             &nodes[0],
@@ -38,8 +38,12 @@ fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
             .iter()
             .position(|node| node.status().role != Role::Leader);
         let lost = lost.unwrap();
-        belongs(&world.disks[lost]).await;
-        assert_eq!(nodes[lost].status().log.durable, None, "expected no checkpoint yet");
+        wait_for_cluster_id(&world.disks[lost]).await;
+        assert_eq!(
+            nodes[lost].status().log.durable,
+            None,
+            "expected no checkpoint yet"
+        );
         drop(nodes.remove(lost));
         world.power_loss(lost, Loss::Nothing);
         let disk = &world.disks[lost];
@@ -56,5 +60,5 @@ fn a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name() {
 
 test_in_mode!(
     statement, Statement:
-    a_member_that_lost_its_log_before_any_checkpoint_is_refused_by_name,
+    member_that_lost_its_log_before_any_checkpoint_fails_to_start,
 );

@@ -4,7 +4,7 @@
 //! continue, and writes resume automatically once space is available. When a write, a sync or a log
 //! read fails, the node reports that its process must exit.
 
-use crate::lone::{options, start, value};
+use crate::single_node::{options, start, value};
 use sqlrep_core::{ReadError, WriteError};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_node::{CheckpointPolicy, Failure, Node, NodeError, NodeOptions};
@@ -15,7 +15,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Overwrites one row with 1 MiB, so that the log grows but the database doesn't.
-async fn megabyte(node: &Node, number: u8) -> Result<(), WriteError> {
+async fn write_megabyte(node: &Node, number: u8) -> Result<(), WriteError> {
     let statement = Statement {
         sql: "REPLACE INTO t VALUES (1, ?)".to_owned(),
         parameters: vec![Parameter::Positional(Value::Blob(vec![number; 1 << 20]))],
@@ -38,39 +38,39 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     node.execute(Request::execute(create)).await.unwrap();
     disk.set_free_bytes(Some(0));
-    let (mut written, mut refused) = (0_u8, None);
+    let (mut written, mut rejection) = (0_u8, None);
     // The preallocated log segments still accept writes. Creating the next segment fails.
-    while refused.is_none() && written < 250 {
-        match megabyte(&node, written + 1).await {
+    while rejection.is_none() && written < 250 {
+        match write_megabyte(&node, written + 1).await {
             Ok(()) => written += 1,
-            Err(error) => refused = Some(error),
+            Err(error) => rejection = Some(error),
         }
     }
-    assert_eq!(refused, Some(WriteError::DiskFull), "after {written} MiB");
+    assert_eq!(rejection, Some(WriteError::DiskFull), "after {written} MiB");
     assert_eq!(
         first_byte(&node).await,
         Value::Text(format!("{written:02X}"))
     );
     disk.set_free_bytes(None);
-    let healed = async {
-        while megabyte(&node, 0xAA).await.is_err() {
+    let recovered = async {
+        while write_megabyte(&node, 0xAA).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LIMIT, healed).await.unwrap();
+    tokio::time::timeout(LIMIT, recovered).await.unwrap();
     assert_eq!(first_byte(&node).await, Value::Text("AA".to_owned()));
     Box::pin(node.stop()).await;
-    let again = start(&disk, &[]).await;
-    assert_eq!(first_byte(&again).await, Value::Text("AA".to_owned()));
-    Box::pin(again.stop()).await;
+    let restarted = start(&disk, &[]).await;
+    assert_eq!(first_byte(&restarted).await, Value::Text("AA".to_owned()));
+    Box::pin(restarted.stop()).await;
 }
 
 /// Writes until the node reports a failure. Returns the number of acknowledged writes and the
 /// failure.
-async fn until_failed(node: &Node) -> (u8, Failure) {
+async fn write_until_failure(node: &Node) -> (u8, Failure) {
     let mut written = 0;
     let writing = async {
-        while written < 250 && megabyte(node, written + 1).await.is_ok() {
+        while written < 250 && write_megabyte(node, written + 1).await.is_ok() {
             written += 1;
         }
         std::future::pending::<Failure>().await
@@ -87,7 +87,7 @@ async fn until_failed(node: &Node) -> (u8, Failure) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_write_or_sync_is_fatal_and_loses_no_acknowledged_write() {
-    for (operation, folder) in [
+    for (operation, directory) in [
         (Operation::Sync, "log/"),
         (Operation::Sync, "db/"),
         (Operation::Write, "log/"),
@@ -96,34 +96,34 @@ async fn failed_write_or_sync_is_fatal_and_loses_no_acknowledged_write() {
         let node = start(&disk, &[]).await;
         let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
         node.execute(Request::execute(create)).await.unwrap();
-        megabyte(&node, 0).await.unwrap();
-        disk.inject(Fault::io(3).only(operation).under(folder).forever());
-        let (written, failure) = until_failed(&node).await;
+        write_megabyte(&node, 0).await.unwrap();
+        disk.inject(Fault::io(3).only(operation).under(directory).forever());
+        let (written, failure) = write_until_failure(&node).await;
         assert!(
             matches!(failure, Failure::Disk(_)),
-            "{operation:?} {folder}: {failure:?}"
+            "{operation:?} {directory}: {failure:?}"
         );
         assert!(disk.injected() > 0);
         drop(node);
         let disk = disk.crash(Loss::Everything);
-        let again = start(&disk, &[]).await;
-        let Value::Text(found) = first_byte(&again).await else {
+        let restarted = start(&disk, &[]).await;
+        let Value::Text(found) = first_byte(&restarted).await else {
             panic!("expected two hex digits");
         };
         let found = u8::from_str_radix(&found, 16).unwrap();
         // The write that was in flight may have been committed too.
         assert!(
             found == written || found == written + 1,
-            "{operation:?} {folder}: {found} of {written}"
+            "{operation:?} {directory}: {found} of {written}"
         );
-        Box::pin(again.stop()).await;
+        Box::pin(restarted.stop()).await;
     }
 }
 
 /// Starts a node on `disk`. Returns the startup error or the failure that the running node reports,
 /// or `None` if the node becomes ready.
-async fn trouble(disk: &SimulatedDisk) -> Option<Result<Failure, NodeError>> {
-    let node = match Box::pin(Node::start(seldom(disk))).await {
+async fn startup_failure(disk: &SimulatedDisk) -> Option<Result<Failure, NodeError>> {
+    let node = match Box::pin(Node::start(options_without_checkpoints(disk))).await {
         Ok(node) => node,
         Err(error) => return Some(Err(error)),
     };
@@ -139,7 +139,7 @@ async fn trouble(disk: &SimulatedDisk) -> Option<Result<Failure, NodeError>> {
 
 /// Returns options under which no checkpoint becomes due during the test, so that a restart replays
 /// the whole log.
-fn seldom(disk: &SimulatedDisk) -> NodeOptions {
+fn options_without_checkpoints(disk: &SimulatedDisk) -> NodeOptions {
     let mut options = options(disk, &[]);
     options.checkpoint = CheckpointPolicy {
         replay_max: LIMIT * 60,
@@ -153,30 +153,35 @@ fn seldom(disk: &SimulatedDisk) -> NodeOptions {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_log_read_is_fatal() {
     let disk = SimulatedDisk::new(4);
-    let node = Box::pin(Node::start(seldom(&disk))).await.unwrap();
+    let node = Box::pin(Node::start(options_without_checkpoints(&disk)))
+        .await
+        .unwrap();
     node.ready(LIMIT).await.unwrap();
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     node.execute(Request::execute(create)).await.unwrap();
     // Write more than the log caches in memory.
     for number in 0..36 {
-        megabyte(&node, number).await.unwrap();
+        write_megabyte(&node, number).await.unwrap();
     }
     let killed = disk.crash(Loss::Everything);
     drop(node);
-    let mut struck = 0;
+    let mut failed_reads = 0;
     for call in 1.. {
         let disk = killed.crash(Loss::Nothing);
         let fault = Fault::io(call).only(Operation::Read).under("log/");
         disk.inject(fault.forever());
-        match tokio::time::timeout(LIMIT, trouble(&disk)).await.unwrap() {
-            Some(Err(error)) if error.is_disk_failure() => struck += 1,
-            Some(Ok(Failure::Disk(_))) => struck += 1,
+        match tokio::time::timeout(LIMIT, startup_failure(&disk))
+            .await
+            .unwrap()
+        {
+            Some(Err(error)) if error.is_disk_failure() => failed_reads += 1,
+            Some(Ok(Failure::Disk(_))) => failed_reads += 1,
             None if disk.injected() == 0 => break,
             other => panic!("at read {call}: {other:?}"),
         }
         assert!(disk.injected() > 0);
     }
-    assert!(struck > 5, "only {struck} reads failed");
+    assert!(failed_reads > 5, "only {failed_reads} reads failed");
 }
 
 /// Rule 7: a corrupt page is never served, and the node that finds it stops serving all reads.
@@ -192,18 +197,18 @@ async fn corrupt_page_quarantines_the_node() {
     // Write enough to reach a reset point, because the base file is only written then. Pages that
     // log replay rewrites at startup aren't read from the base file.
     for number in 0..40 {
-        megabyte(&node, number).await.unwrap();
+        write_megabyte(&node, number).await.unwrap();
     }
     Box::pin(node.stop()).await;
     let files = disk.list_all();
     let database = files.iter().find(|path| path.ends_with("main.db")).unwrap();
     disk.flip(database, 4096 * 10 + 5, 1);
     let node = start(&disk, &[]).await;
-    let whole = Request::query("SELECT length(hex(x)) FROM quiet");
-    let answer = node.query(whole, QueryOptions::linearizable()).await;
-    assert_eq!(answer.unwrap_err(), ReadError::Quarantined);
-    let harmless = Request::query("SELECT 1");
-    let answer = node.query(harmless, QueryOptions::linearizable()).await;
-    assert_eq!(answer.unwrap_err(), ReadError::Quarantined);
+    let full_scan = Request::query("SELECT length(hex(x)) FROM quiet");
+    let response = node.query(full_scan, QueryOptions::linearizable()).await;
+    assert_eq!(response.unwrap_err(), ReadError::Quarantined);
+    let trivial = Request::query("SELECT 1");
+    let response = node.query(trivial, QueryOptions::linearizable()).await;
+    assert_eq!(response.unwrap_err(), ReadError::Quarantined);
     Box::pin(node.stop()).await;
 }

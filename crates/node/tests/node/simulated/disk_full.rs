@@ -2,7 +2,7 @@
 //! rejected writes fail with `DiskFull` and have no effect, and the cluster recovers automatically
 //! once space is available.
 
-use super::divergence::equal;
+use super::divergence::wait_until_converged;
 use super::mode::test_in_both_modes;
 use super::world::{LIMIT, World, rows, simulated};
 use sqlrep_core::{ReadLevel, WriteError};
@@ -32,7 +32,7 @@ fn blob(number: u8) -> Vec<u8> {
         .collect()
 }
 
-async fn large(node: &Node, number: u8) -> Result<(), WriteError> {
+async fn write_large(node: &Node, number: u8) -> Result<(), WriteError> {
     let statement = Statement {
         sql: "REPLACE INTO t VALUES (1, ?)".to_owned(),
         parameters: vec![Parameter::Positional(Value::Blob(blob(number)))],
@@ -45,7 +45,7 @@ async fn large(node: &Node, number: u8) -> Result<(), WriteError> {
 }
 
 /// Returns the first byte of the row in hex, as read on `node`.
-async fn found(node: &Node, level: ReadLevel) -> Value {
+async fn first_byte(node: &Node, level: ReadLevel) -> Value {
     let sql = "SELECT hex(substr(x, 1, 1)) FROM t";
     rows(node, sql, level).await.unwrap().remove(0).remove(0)
 }
@@ -55,7 +55,7 @@ fn number(number: u8) -> Value {
 }
 
 /// Starts three nodes and creates a table.
-async fn three(world: &mut World) -> Vec<Node> {
+async fn start_cluster(world: &mut World) -> Vec<Node> {
     let nodes = world.ready().await;
     let create = Request::execute("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
     Box::pin(nodes[0].execute(create)).await.unwrap();
@@ -69,9 +69,9 @@ fn leader(nodes: &[Node]) -> usize {
 
 /// Writes through each node in turn until a write is rejected. Returns the number of the last
 /// successful write, and the error.
-async fn until_refused(nodes: &[Node]) -> (u8, WriteError) {
+async fn write_until_rejected(nodes: &[Node]) -> (u8, WriteError) {
     for (node, number) in nodes.iter().cycle().zip(1..WRITES_MAX) {
-        if let Err(error) = large(node, number).await {
+        if let Err(error) = write_large(node, number).await {
             return (number - 1, error);
         }
     }
@@ -79,99 +79,106 @@ async fn until_refused(nodes: &[Node]) -> (u8, WriteError) {
 }
 
 /// Waits until every node accepts writes again, and checks that the nodes converge.
-async fn heals(nodes: &[Node]) {
-    let healed = async {
+async fn assert_recovers(nodes: &[Node]) {
+    let recovered = async {
         for node in nodes {
-            while large(node, 0xAA).await.is_err() {
+            while write_large(node, 0xAA).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
     };
-    tokio::time::timeout(LIMIT, healed).await.unwrap();
-    equal(nodes).await;
+    tokio::time::timeout(LIMIT, recovered).await.unwrap();
+    wait_until_converged(nodes).await;
     for node in nodes {
-        let value = found(node, ReadLevel::Linearizable).await;
+        let value = first_byte(node, ReadLevel::Linearizable).await;
         assert_eq!(value, number(0xAA));
     }
 }
 
 /// Asserts that every node rejects writes with `DiskFull`, and returns the last acknowledged write
 /// at each read level.
-async fn refuse_and_read(nodes: &[Node], last: u8) {
+async fn assert_read_only(nodes: &[Node], last: u8) {
     for node in nodes {
-        assert_eq!(large(node, 0xEE).await, Err(WriteError::DiskFull));
+        assert_eq!(write_large(node, 0xEE).await, Err(WriteError::DiskFull));
         for level in [ReadLevel::None, ReadLevel::Weak, ReadLevel::Linearizable] {
-            assert_eq!(found(node, level).await, number(last), "{level:?}");
+            assert_eq!(first_byte(node, level).await, number(last), "{level:?}");
         }
     }
 }
 
-fn a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up() {
+fn full_follower_serves_stale_reads_and_catches_up() {
     simulated(async || {
-        let mut world = World::begin(41);
-        let nodes = three(&mut world).await;
+        let mut world = World::new(41);
+        let nodes = start_cluster(&mut world).await;
         let full = (leader(&nodes) + 1) % 3;
-        equal(&nodes).await;
+        wait_until_converged(&nodes).await;
         world.disks[full].set_free_bytes(Some(0));
         for write in 1..WRITES_MAX {
             // Writes through the full node succeed too, because the other two nodes form a
             // majority.
-            large(&nodes[usize::from(write) % 3], write).await.unwrap();
+            write_large(&nodes[usize::from(write) % 3], write)
+                .await
+                .unwrap();
         }
         let applied = |at: usize| nodes[at].status().log.applied;
         assert!(applied(full) < applied(leader(&nodes)));
         // A local read returns the stale state that the full node has applied.
-        let old = found(&nodes[full], ReadLevel::None).await;
+        let old = first_byte(&nodes[full], ReadLevel::None).await;
         assert_ne!(old, number(WRITES_MAX - 1));
         world.disks[full].set_free_bytes(None);
-        heals(&nodes).await;
+        assert_recovers(&nodes).await;
     });
 }
 
-fn a_full_leader_makes_way_for_one_with_space_says_so_and_heals() {
+fn full_leader_steps_down_reports_it_and_recovers() {
     simulated(async || {
-        let mut world = World::begin(42);
-        let nodes = three(&mut world).await;
+        let mut world = World::new(42);
+        let nodes = start_cluster(&mut world).await;
         let full = leader(&nodes);
         world.disks[full].set_free_bytes(Some(0));
         for write in 1..WRITES_MAX {
-            large(&nodes[usize::from(write) % 3], write).await.unwrap();
+            write_large(&nodes[usize::from(write) % 3], write)
+                .await
+                .unwrap();
         }
         assert_ne!(leader(&nodes), full);
-        let told = |at: usize| nodes[at].status().metrics["disk_full"] > 0.0;
+        let reports_full = |at: usize| nodes[at].status().metrics["disk_full"] > 0.0;
         for at in 0..nodes.len() {
-            assert_eq!(told(at), at == full, "node {at}");
+            assert_eq!(reports_full(at), at == full, "node {at}");
         }
         world.disks[full].set_free_bytes(None);
-        heals(&nodes).await;
-        assert!(!told(full));
+        assert_recovers(&nodes).await;
+        assert!(!reports_full(full));
     });
 }
 
-fn three_full_nodes_refuse_by_name_read_and_heal() {
+fn full_cluster_rejects_writes_serves_reads_and_recovers() {
     simulated(async || {
-        let mut world = World::begin(43);
-        let nodes = three(&mut world).await;
+        let mut world = World::new(43);
+        let nodes = start_cluster(&mut world).await;
         let fill = |free_bytes| {
             let disks = world.disks.iter();
             disks.for_each(|disk| disk.set_free_bytes(free_bytes));
         };
         fill(Some(0));
-        let (last, error) = until_refused(&nodes).await;
+        let (last, error) = write_until_rejected(&nodes).await;
         assert_eq!(error, WriteError::DiskFull);
-        refuse_and_read(&nodes, last).await;
-        let led = |node: &Node| (node.status().term, node.status().role);
-        let before: Vec<_> = nodes.iter().map(led).collect();
+        assert_read_only(&nodes, last).await;
+        let term_and_role = |node: &Node| (node.status().term, node.status().role);
+        let before: Vec<_> = nodes.iter().map(term_and_role).collect();
         tokio::time::sleep(LIMIT).await;
-        let after: Vec<_> = nodes.iter().map(led).collect();
-        assert_eq!(before, after, "leadership must not change while all disks are full");
+        let after: Vec<_> = nodes.iter().map(term_and_role).collect();
+        assert_eq!(
+            before, after,
+            "leadership must not change while all disks are full"
+        );
         fill(None);
-        heals(&nodes).await;
+        assert_recovers(&nodes).await;
     });
 }
 
 test_in_both_modes!(
-    a_full_follower_takes_nothing_in_reads_go_on_and_it_catches_up,
-    a_full_leader_makes_way_for_one_with_space_says_so_and_heals,
-    three_full_nodes_refuse_by_name_read_and_heal,
+    full_follower_serves_stale_reads_and_catches_up,
+    full_leader_steps_down_reports_it_and_recovers,
+    full_cluster_rejects_writes_serves_reads_and_recovers,
 );
