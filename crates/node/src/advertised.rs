@@ -56,8 +56,6 @@ pub(crate) fn request(protocol: &str) -> PeerRequest {
 mod tests {
     use super::*;
     use crate::peer::{decode, encode};
-    use crate::{Mode, Node};
-    use std::time::Duration;
 
     /// The request and the response as releases without the general request encode them.
     #[test]
@@ -74,32 +72,5 @@ mod tests {
             .advertised
             .insert("dqlite".to_owned(), "b:2".to_owned());
         assert_eq!(response(&options)[..], *b"\x01\x06\x01\x03b:2");
-    }
-
-    #[tokio::test]
-    async fn members_look_up_the_address_of_any_protocol() {
-        let data = tempfile::tempdir().unwrap();
-        let mut options = NodeOptions::new(data.path().join("1"));
-        options.mode = Some(Mode::Statement);
-        options.advertised.insert("pg".to_owned(), "a:1".to_owned());
-        options.dqlite_advertised = Some("a:2".to_owned());
-        let first = Node::start(options).await.unwrap();
-        let second = Node::builder(data.path().join("2")).mode(Mode::Statement);
-        let second = second.join([first.raft_address()]).start().await.unwrap();
-        second.entered().await.unwrap();
-
-        let (id, timeout) = (first.admin().status().node, Duration::from_secs(10));
-        for admin in [first.admin(), second.admin()] {
-            for (protocol, expected) in [("pg", Some("a:1")), ("dqlite", Some("a:2")), ("x", None)]
-            {
-                let address = admin.advertised_address(id, protocol, timeout).await;
-                assert_eq!(address.unwrap().as_deref(), expected, "{protocol}");
-            }
-            let address = admin.dqlite_address(id, timeout).await;
-            assert_eq!(address.unwrap().as_deref(), Some("a:2"));
-        }
-        for node in [second, first] {
-            Box::pin(node.stop()).await;
-        }
     }
 }

@@ -25,8 +25,6 @@ mod load;
 mod replicate;
 mod request;
 mod scratch;
-#[cfg(test)]
-mod tests;
 mod vacuum;
 mod validate;
 

@@ -189,3 +189,34 @@ pub(super) fn fix_format(sqlite: &Connection, scratch: &ScratchSpace) -> Result<
     };
     fix().map_err(failed)
 }
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use super::*;
+    use sqlrep_disk::RealDisk;
+    use sqlrep_store::{Options, Store};
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    #[test]
+    fn scratch_copies_are_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = RealDisk::open(directory.path()).unwrap();
+        let scratch = ScratchSpace {
+            store: Store::open(Options::new(Arc::new(disk))).unwrap(),
+            directory: Some(directory.path().to_owned()),
+        };
+        let file = scratch.file().unwrap();
+        let sqlite = open(&file, &Functions::default()).unwrap();
+        let sql = "CREATE TABLE t (x); INSERT INTO t VALUES (1), (2);";
+        sqlite.execute_batch(sql).unwrap();
+        let copy = compact(&sqlite, &scratch).unwrap();
+        let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(
+            [&file, &copy].map(|one| mode(one.path().unwrap())),
+            [0o600; 2]
+        );
+    }
+}

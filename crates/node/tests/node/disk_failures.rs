@@ -4,7 +4,7 @@
 //! continue, and writes resume automatically once space is available. When a write, a sync or a log
 //! read fails, the node reports that its process must exit.
 
-use crate::single_node::{options, start, value};
+use crate::single_node::{self, start_with, value};
 use sqlrep_core::{ReadError, WriteError};
 use sqlrep_disk::{Fault, Loss, Operation, SimulatedDisk};
 use sqlrep_node::{CheckpointPolicy, Failure, Node, NodeError, NodeOptions};
@@ -13,6 +13,13 @@ use sqlrep_sql::{Parameter, Request, Statement, Value};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// Returns options with log segments that hold several writes of 1 MiB.
+fn options(disk: &SimulatedDisk) -> NodeOptions {
+    let mut options = single_node::options(disk, &[]);
+    options.log_segment_bytes = 4 << 20;
+    options
+}
 
 /// Overwrites one row with 1 MiB, so that the log grows but the database doesn't.
 async fn write_megabyte(node: &Node, number: u8) -> Result<(), WriteError> {
@@ -34,7 +41,7 @@ async fn first_byte(node: &Node) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     let disk = SimulatedDisk::new(1);
-    let node = start(&disk, &[]).await;
+    let node = start_with(options(&disk)).await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     node.execute(Request::execute(create)).await.unwrap();
     disk.set_free_bytes(Some(0));
@@ -60,7 +67,7 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() {
     tokio::time::timeout(LIMIT, recovered).await.unwrap();
     assert_eq!(first_byte(&node).await, Value::Text("AA".to_owned()));
     Box::pin(node.stop()).await;
-    let restarted = start(&disk, &[]).await;
+    let restarted = start_with(options(&disk)).await;
     assert_eq!(first_byte(&restarted).await, Value::Text("AA".to_owned()));
     Box::pin(restarted.stop()).await;
 }
@@ -87,26 +94,26 @@ async fn write_until_failure(node: &Node) -> (u8, Failure) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_write_or_sync_is_fatal_and_loses_no_acknowledged_write() {
-    for (operation, directory) in [
+    for (operation, prefix) in [
         (Operation::Sync, "log/"),
         (Operation::Sync, "db/"),
         (Operation::Write, "log/"),
     ] {
         let disk = SimulatedDisk::new(2);
-        let node = start(&disk, &[]).await;
+        let node = start_with(options(&disk)).await;
         let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
         node.execute(Request::execute(create)).await.unwrap();
         write_megabyte(&node, 0).await.unwrap();
-        disk.inject(Fault::io(3).only(operation).under(directory).forever());
+        disk.inject(Fault::io(3).only(operation).under(prefix).forever());
         let (written, failure) = write_until_failure(&node).await;
         assert!(
             matches!(failure, Failure::Disk(_)),
-            "{operation:?} {directory}: {failure:?}"
+            "{operation:?} {prefix}: {failure:?}"
         );
         assert!(disk.injected() > 0);
         drop(node);
         let disk = disk.crash(Loss::Everything);
-        let restarted = start(&disk, &[]).await;
+        let restarted = start_with(options(&disk)).await;
         let Value::Text(found) = first_byte(&restarted).await else {
             panic!("expected two hex digits");
         };
@@ -114,7 +121,7 @@ async fn failed_write_or_sync_is_fatal_and_loses_no_acknowledged_write() {
         // The write that was in flight may have been committed too.
         assert!(
             found == written || found == written + 1,
-            "{operation:?} {directory}: {found} of {written}"
+            "{operation:?} {prefix}: {found} of {written}"
         );
         Box::pin(restarted.stop()).await;
     }
@@ -140,7 +147,7 @@ async fn startup_failure(disk: &SimulatedDisk) -> Option<Result<Failure, NodeErr
 /// Returns options under which no checkpoint becomes due during the test, so that a restart replays
 /// the whole log.
 fn options_without_checkpoints(disk: &SimulatedDisk) -> NodeOptions {
-    let mut options = options(disk, &[]);
+    let mut options = options(disk);
     options.checkpoint = CheckpointPolicy {
         replay_max: LIMIT * 60,
         ..CheckpointPolicy::default()
@@ -188,7 +195,7 @@ async fn failed_log_read_is_fatal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_page_quarantines_the_node() {
     let disk = SimulatedDisk::new(3);
-    let node = start(&disk, &[]).await;
+    let node = start_with(options(&disk)).await;
     let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, x)";
     let quiet = "CREATE TABLE quiet AS SELECT randomblob(100000) AS x";
     for sql in [create, quiet] {
@@ -203,7 +210,7 @@ async fn corrupt_page_quarantines_the_node() {
     let files = disk.list_all();
     let database = files.iter().find(|path| path.ends_with("main.db")).unwrap();
     disk.flip(database, 4096 * 10 + 5, 1);
-    let node = start(&disk, &[]).await;
+    let node = start_with(options(&disk)).await;
     let full_scan = Request::query("SELECT length(hex(x)) FROM quiet");
     let response = node.query(full_scan, QueryOptions::linearizable()).await;
     assert_eq!(response.unwrap_err(), ReadError::Quarantined);

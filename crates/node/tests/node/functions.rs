@@ -1,6 +1,7 @@
 //! Application-defined SQL functions in page mode. Replicas stay byte-identical regardless of what
 //! the functions return.
 
+use crate::small_segments;
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node, NodeBuilder, NodeError};
@@ -31,7 +32,9 @@ fn with_functions(builder: NodeBuilder) -> NodeBuilder {
 }
 
 fn builder(directory: &Path, id: u64) -> NodeBuilder {
-    let builder = Node::builder(directory.join(id.to_string())).mode(Mode::Page);
+    let builder = Node::builder(directory.join(id.to_string()))
+        .mode(Mode::Page)
+        .with(small_segments);
     with_functions(builder.node_id(NodeId::new(id).unwrap()))
 }
 
@@ -200,7 +203,11 @@ async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
         Err(error @ NodeError::Refused { .. }) => error.to_string(),
         other => panic!("{:?}", other.map(|node| node.id())),
     };
-    let statement = || Node::builder(directory.path()).mode(Mode::Statement);
+    let statement = || {
+        Node::builder(directory.path())
+            .mode(Mode::Statement)
+            .with(small_segments)
+    };
     let message = start(with_functions(statement())).await;
     assert!(
         message.contains("calls") && message.contains("statement mode"),
@@ -209,12 +216,17 @@ async fn startup_rejects_functions_in_statement_mode_and_built_in_names() {
     let node = Box::pin(statement().start()).await.unwrap();
     Box::pin(node.stop()).await;
     // Without an explicit mode, the mode recorded in the data directory applies.
-    let message = start(with_functions(Node::builder(directory.path()))).await;
+    let message = start(with_functions(
+        Node::builder(directory.path()).with(small_segments),
+    ))
+    .await;
     assert!(
         message.contains("calls") && message.contains("statement mode"),
         "{message}"
     );
-    let page = Node::builder(directory.path().join("page")).mode(Mode::Page);
+    let page = Node::builder(directory.path().join("page"))
+        .mode(Mode::Page)
+        .with(small_segments);
     let message = start(page.function("upper", Some(1), |_| Ok(Value::Null))).await;
     assert!(message.contains("upper"), "{message}");
 }

@@ -1,5 +1,6 @@
 //! A node that was killed replays its log, and reports the replayed amount in its metrics.
 
+use crate::small_segments;
 use sqlrep_node::{Mode, Node};
 use sqlrep_sql::Request;
 use std::path::Path;
@@ -10,6 +11,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 async fn start(directory: &Path) -> Node {
     let node = Node::builder(directory)
         .mode(Mode::Statement)
+        .with(small_segments)
         .with(|options| options.sync_floor = Some(Duration::from_micros(100)));
     let node = Box::pin(node.start()).await.unwrap();
     Box::pin(node.ready(LIMIT)).await.unwrap();

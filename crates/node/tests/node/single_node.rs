@@ -1,5 +1,6 @@
 //! Fixture for a single node on a simulated disk, in real time.
 
+use crate::SEGMENT_BYTES;
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::MemoryNetwork;
 use sqlrep_disk::{Disk, SimulatedDisk};
@@ -17,6 +18,7 @@ pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOp
     let node = NodeId::new(1).unwrap();
     let mut options = NodeOptions::new("node");
     options.mode = Some(Mode::Statement);
+    options.log_segment_bytes = SEGMENT_BYTES;
     options.node_id = Some(node);
     options.raft_address = MemoryNetwork::peer(node).raft;
     for (name, value) in settings {
@@ -33,9 +35,12 @@ pub(crate) fn options(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> NodeOp
 
 /// Starts a single node with the given cluster settings, and waits until it is ready.
 pub(crate) async fn start(disk: &SimulatedDisk, settings: &[(&str, &str)]) -> Node {
-    let node = Box::pin(Node::start(options(disk, settings)))
-        .await
-        .unwrap();
+    start_with(options(disk, settings)).await
+}
+
+/// Starts a node with the given options, and waits until it is ready.
+pub(crate) async fn start_with(options: NodeOptions) -> Node {
+    let node = Box::pin(Node::start(options)).await.unwrap();
     node.ready(LIMIT).await.unwrap();
     node
 }

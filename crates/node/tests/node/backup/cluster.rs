@@ -1,5 +1,6 @@
 //! Fixture for a three-node, in-process cluster with continuous backup and adjustable clocks.
 
+use crate::SEGMENT_BYTES;
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_disk::RealDisk;
 use sqlrep_env::{Clock, Env, Moment, UnixMillis};
@@ -98,7 +99,7 @@ impl Cluster {
                 options.backup = Some(backup.clone());
                 // Small segments let the threads of a dropped node exit promptly, instead of first
                 // filling a large file.
-                options.log_segment_bytes = 1 << 20;
+                options.log_segment_bytes = SEGMENT_BYTES;
                 let disk = RealDisk::open(&options.directory).unwrap();
                 options.surroundings = Some(Platform {
                     disk: Arc::new(disk),

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::{LIMIT, ids, wait_until};
+use crate::SEGMENT_BYTES;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{
@@ -54,7 +55,7 @@ impl Fixture {
             .with(|options| {
                 options.backup = Some(self.backup());
                 options.backup_takeover = takeover.to_vec();
-                options.log_segment_bytes = 1 << 20;
+                options.log_segment_bytes = SEGMENT_BYTES;
             });
         let node = builder.start().await.unwrap();
         node.ready(LIMIT).await.unwrap();

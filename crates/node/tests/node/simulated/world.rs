@@ -1,6 +1,7 @@
 //! Fixture that runs complete nodes on one thread, with simulated disks, network and time.
 
 use super::mode::mode;
+use crate::SEGMENT_BYTES;
 use sqlrep_core::memory::{MemoryNetwork, RuntimeTimer};
 use sqlrep_core::{NodeId, ReadBound, ReadLevel};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
@@ -88,8 +89,7 @@ impl World {
         options.raft_address = address(id);
         options.join = (1..=size).map(address).collect();
         options.bootstrap_expect = Some(u32::try_from(size).unwrap());
-        // Zero-filling segments of the default size would dominate the startup time.
-        options.log_segment_bytes = 1 << 20;
+        options.log_segment_bytes = SEGMENT_BYTES;
         options.queue_requests_max = self.queue_requests_max;
         options.log_retention_entries = self.log_retention_entries;
         options.cluster_settings = self.cluster_settings.clone();

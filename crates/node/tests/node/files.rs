@@ -1,12 +1,12 @@
 //! Loads, backups and VACUUM on a real node, compared with plain SQLite.
 
-use crate::{Mode, Node};
+use crate::SEGMENT_BYTES;
 use async_trait::async_trait;
 use bytes::Bytes;
+use sqlrep_node::{Mode, Node};
 use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 use sqlrep_sql::{Request, Value};
 use sqlrep_vfs::rusqlite::{Connection, types};
-use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -38,6 +38,7 @@ impl Fixture {
         }
         let limit = REQUEST_BYTES_MAX.to_string();
         let builder = builder.with(|options| {
+            options.log_segment_bytes = SEGMENT_BYTES;
             for (name, value) in settings.iter().chain(&[("request_bytes_max", &*limit)]) {
                 let (name, value) = ((*name).to_owned(), (*value).to_owned());
                 options.cluster_settings.insert(name, value);
@@ -62,9 +63,9 @@ impl Fixture {
             local: false,
             wait_max: TIMEOUT,
         };
-        let mut pieces = self.node.admin().backup(options).await.unwrap().pieces;
+        let mut chunks = self.node.admin().backup(options).await.unwrap().pieces;
         let mut bytes = Vec::new();
-        while let Some(chunk) = pieces.next().await.unwrap() {
+        while let Some(chunk) = chunks.next().await.unwrap() {
             bytes.extend_from_slice(&chunk);
         }
         bytes
@@ -352,23 +353,6 @@ async fn text_of_many_statements_does_not_conflict_with_concurrent_writes() {
     }
     let found = fixture.rows(false, &["SELECT sum(v) FROM t"]).await;
     assert_eq!(found, ["SELECT sum(v) FROM t: [Integer(2000)]"]);
-}
-
-#[cfg(unix)]
-#[tokio::test]
-async fn scratch_copies_are_private() {
-    use std::os::unix::fs::PermissionsExt;
-    let fixture = Fixture::start(Mode::Page, &[]).await;
-    let scratch = &fixture.node.service.info.scratch;
-    let file = scratch.file().unwrap();
-    let sqlite = super::validate::open(&file, &sqlrep_sql::Functions::default()).unwrap();
-    sqlite.execute_batch(FAMILY).unwrap();
-    let copy = super::validate::compact(&sqlite, scratch).unwrap();
-    let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!(
-        [&file, &copy].map(|one| mode(one.path().unwrap())),
-        [0o600; 2]
-    );
 }
 
 /// The request fails at the limit, and the text is then run on a copy.
