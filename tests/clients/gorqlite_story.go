@@ -1,9 +1,12 @@
-// gorqlite at a node of a cluster with TLS and users; every step asserts.
+// Tests gorqlite against a node of a cluster with TLS and authentication.
 //
-// It trusts the authority that SSL_CERT_FILE names, as all of Go does, and takes the user and the password from its URL. It asks the node
-// for its cluster, which takes the permission `status`, and sends everything to the leader. Numbers are float64 in it: an integer of more
-// than 53 bits goes in whole, and comes out whole as text. It scans no JSON booleans, as rqlite gives them for BOOLEAN columns; those are
-// read by Map, and BOOL columns by Scan.
+// Like all Go programs, the client trusts the CA in SSL_CERT_FILE. It reads the credentials from
+// its URL. It discovers the cluster through the node, which requires the `status` permission, and
+// sends all requests to the leader.
+//
+// The client decodes numbers as float64, so an integer of more than 53 bits can be written exactly
+// but must be read as text. Scan doesn't accept the JSON booleans that rqlite returns for BOOLEAN
+// columns, so the test reads those with Map, and BOOL columns with Scan.
 package main
 
 import (
@@ -31,13 +34,13 @@ func must[T any](value T, err error) T {
 
 func equal(found, wanted any) {
 	if !reflect.DeepEqual(found, wanted) {
-		panic(fmt.Sprintf("found %#v, not %#v", found, wanted))
+		panic(fmt.Sprintf("got %#v, want %#v", found, wanted))
 	}
 }
 
 func fails(err error, says string) {
 	if err == nil || !strings.Contains(err.Error(), says) {
-		panic(fmt.Sprintf("it should have failed with %q: %v", says, err))
+		panic(fmt.Sprintf("expected an error containing %q, got: %v", says, err))
 	}
 }
 
@@ -119,7 +122,7 @@ func bigIntegers(connection *gorqlite.Connection) {
 	}
 }
 
-// What is sent together is a transaction.
+// Statements that are sent together form one transaction.
 func transactions(connection *gorqlite.Connection) {
 	results, err := connection.Write([]string{"DELETE FROM agent", "INSERT INTO agent (id, name) VALUES (1, 'a'), (1, 'b')"})
 	fails(err, "UNIQUE constraint failed: agent.id")
@@ -139,7 +142,7 @@ func levels(connection *gorqlite.Connection) {
 		if err := connection.SetConsistencyLevel(level); err != nil {
 			panic(err)
 		}
-		// Level none shows what the node that answers has applied: whatever it is, it is no failure.
+		// Level none may return a stale result, so only the absence of an error is checked.
 		if found := count(connection); name != "none" {
 			equal(found, int64(1))
 		}
@@ -153,7 +156,7 @@ func otherErrors(connection *gorqlite.Connection) {
 	fails(err, "no such table: nowhere")
 }
 
-// The driver for Go's own interface to databases.
+// Tests the database/sql driver.
 func driver(address string) {
 	database := must(sql.Open("rqlite", address))
 	defer database.Close()

@@ -1,4 +1,4 @@
-"""Where a story of `cargo xtask clients` runs, and what all of them ask of errors."""
+"""The target node and the error assertion that the Python tests of `cargo xtask clients` share."""
 
 import os
 import sys
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Place:
-    """A node of a cluster with TLS and users."""
+    """A node of a cluster with TLS and authentication."""
 
     host: str
     port: int
@@ -22,7 +22,7 @@ class Place:
 
 
 def given() -> Place:
-    """The node is the first argument, the leader the second, both as host:port."""
+    """Parses the arguments: the node and the leader, both as host:port."""
     address, leader = sys.argv[1:]
     host, port = address.rsplit(":", 1)
     return Place(host, int(port), leader, os.environ["CLIENT_USER"], os.environ["CLIENT_PASSWORD"])
@@ -32,6 +32,6 @@ def fails(kind: type[Exception], says: str, action: Callable[[], object]) -> Non
     try:
         action()
     except kind as error:
-        assert says in str(error), f"no {says!r} in {error}"
+        assert says in str(error), f"expected {says!r} in the error: {error}"
         return
-    raise AssertionError(f"it should have failed with {says!r}")
+    raise AssertionError(f"expected an error containing {says!r}")

@@ -1,7 +1,8 @@
-"""pyrqlite at a node of a cluster with TLS and users; every step asserts.
+"""Tests pyrqlite against a node of a cluster with TLS and authentication.
 
-It trusts the authority that SSL_CERT_FILE names, as all of Python does; `ssl_context` is the client's own way to another one.
-It sends each call as a transaction of its own: `commit` and `rollback` do nothing, `executemany` is all or nothing.
+Like all Python programs, the client trusts the CA in SSL_CERT_FILE. Its `ssl_context` option can
+select another CA. Each call is a separate transaction: `commit` and `rollback` do nothing, and
+`executemany` is atomic.
 """
 
 import datetime
@@ -86,7 +87,7 @@ def levels(cursor: Cursor) -> None:
     for level in ("none", "weak", "linearizable", "strong"):
         cursor.execute("SELECT count(*) FROM person", consistency=level)
         (count,) = cursor.fetchone()
-        # Level none shows what the node that answers has applied: whatever it is, it is no failure.
+        # Level none may return a stale result, so only the absence of an error is checked.
         assert count == 12 or level == "none", (level, count)
 
 
@@ -95,20 +96,20 @@ def errors(cursor: Cursor) -> None:
     fails(dbapi2.Error, "no such table: nowhere", lambda: cursor.execute("SELECT * FROM nowhere"))
     taken = "INSERT INTO person (name) VALUES (?)"
     fails(dbapi2.Error, "UNIQUE constraint failed: person.name", lambda: cursor.execute(taken, ("O'Brien",)))
-    # The client logs this one's error, and doesn't raise it.
+    # The client logs the error of `executemany` instead of raising it.
     cursor.executemany("INSERT INTO person (name) VALUES (?)", [("fresh",), ("O'Brien",)])
     cursor.execute("SELECT count(*) FROM person")
-    assert tuple(cursor.fetchone()) == (12,), "a refused write changed something"
+    assert tuple(cursor.fetchone()) == (12,), "a rejected write changed the database"
 
 
 def queued(cursor: Cursor) -> None:
     cursor.execute("INSERT INTO person (name) VALUES (?)", ("q",), queue=True, wait=True)
     cursor.execute("DELETE FROM person WHERE name = 'q'")
-    assert cursor.rowcount == 1, "a queued write that was waited for is done"
+    assert cursor.rowcount == 1, "the queued write was not applied, despite `wait`"
 
 
 def redirects(connection: Connection, leader: str) -> None:
-    """The client's own code for 301: it goes to where the answer points, and stays there."""
+    """Checks that the client follows a 301 redirect to the leader and keeps using that node."""
     body = json.dumps(["INSERT INTO person (name) VALUES ('redirected')"])
     answer = connection._fetch_response(
         "POST", "/db/execute?redirect", body=body, headers={"Content-Type": "application/json"}
@@ -120,7 +121,7 @@ def redirects(connection: Connection, leader: str) -> None:
 
 
 def main(place: Place) -> None:
-    # It logs the errors that it raises.
+    # The client also logs the errors that it raises.
     logging.getLogger("pyrqlite").setLevel(logging.CRITICAL)
     connection = connected(place, place.password)
     with connection.cursor() as cursor:

@@ -1,9 +1,9 @@
-"""rqdb at a node of a cluster with users, which takes TLS and none; every step asserts.
+"""Tests rqdb against a node that requires authentication and accepts both HTTP and HTTPS.
 
-The client calls the nodes that it is given without TLS, and has no option for it or for credentials. What it stands on has:
-requests takes a user and a password for a host from the file that NETRC names. At a follower the client asks for redirects, and those
-lead it to the leader with TLS, where it trusts the authority that REQUESTS_CA_BUNDLE names. Its asynchronous connection stands on aiohttp
-and can't be told a user at all.
+The client connects to its configured nodes without TLS, and has no options for TLS or credentials.
+However, it uses the requests library, which reads credentials from the file in NETRC. On a
+follower, the client requests redirects and follows them to the leader over TLS, trusting the CA in
+REQUESTS_CA_BUNDLE. Its asynchronous connection uses aiohttp and can't authenticate at all.
 """
 
 import contextlib
@@ -60,13 +60,13 @@ def transactions(cursor: Cursor) -> None:
     undone = cursor.executemany3((("DELETE FROM pets", ()), (pet, (None, "u3"))), raise_on_error=False)
     assert undone.items[-1].error == "NOT NULL constraint failed: pets.name", undone.items
     both = cursor.executeunified3(((pet, ("Rex", "u1")), ("SELECT name FROM pets ORDER BY name", ())))
-    assert both.items[1].results == [["Fido"], ["Rex"]], "a transaction that failed changed something"
+    assert both.items[1].results == [["Fido"], ["Rex"]], "a failed transaction changed the database"
 
 
 def levels(place: Place, connection: Connection) -> None:
     for level in ("none", "weak", "linearizable", "strong"):
         result = connection.cursor(read_consistency=level, freshness="1m").execute("SELECT count(*) FROM owners")
-        # Level none shows what the node that answers has applied: whatever it is, it is no failure.
+        # Level none may return a stale result, so only the absence of an error is checked.
         assert result.results == [[3]] or level == "none", (level, result.results)
     assert "{}:{}".format(*connection.discover_leader()) == place.leader
 

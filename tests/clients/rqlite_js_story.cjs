@@ -1,7 +1,8 @@
-// rqlite-js at a node of a cluster with TLS and users; every step asserts.
+// Tests rqlite-js against a node of a cluster with TLS and authentication.
 //
-// It trusts the authority that NODE_EXTRA_CA_CERTS names, as all of Node.js does; an `httpsAgent` is the client's own way to another one.
-// Numbers are JavaScript's: an integer of more than 53 bits is written and read as text.
+// Like all Node.js programs, the client trusts the CA in NODE_EXTRA_CA_CERTS. Its `httpsAgent`
+// option can select another CA. It uses JavaScript numbers, so an integer of more than 53 bits is
+// written and read as text.
 const assert = require('node:assert')
 const { text } = require('node:stream/consumers')
 const { BackupApiClient, DataApiClient, StatusApiClient } = require('rqlite-js')
@@ -57,7 +58,7 @@ async function transactions (client) {
 async function levels (client) {
   for (const level of ['none', 'weak', 'linearizable', 'strong']) {
     const count = await done(client.query('SELECT count(*) AS n FROM animal', { level }))
-    // Level none shows what the node that answers has applied: whatever it is, it is no failure.
+    // Level none may return a stale result, so only the absence of an error is checked.
     assert(count.get(0).get('n') === 2 || level === 'none', `${level}: ${count}`)
   }
 }

@@ -1,7 +1,8 @@
-"""sqlalchemy-rqlite at a node of a cluster with TLS and users: models, a relation, sessions; every step asserts.
+"""Tests models, relationships and sessions of sqlalchemy-rqlite.
 
-It stands on pyrqlite, which trusts the authority that SSL_CERT_FILE names. There is no transaction around a session: what is flushed is
-written, and a rollback only forgets the session's objects.
+The test runs against a node of a cluster with TLS and authentication. The dialect uses pyrqlite,
+which trusts the CA in SSL_CERT_FILE. A session has no enclosing transaction: a flush writes
+immediately, and a rollback only discards the session's objects.
 """
 
 import datetime
@@ -79,7 +80,7 @@ def changes(cluster: Engine) -> None:
         assert [tuple(row) for row in session.execute(joined)] == [("Ann O'Brien \N{SNOWMAN}", 2), ("Bob", 20)]
         session.delete(bob)
         session.commit()
-        assert session.scalar(select(func.count()).select_from(Book)) == 2, "his books went with him"
+        assert session.scalar(select(func.count()).select_from(Book)) == 2, "the delete did not cascade to the books"
 
 
 def errors(cluster: Engine) -> None:
@@ -92,7 +93,7 @@ def errors(cluster: Engine) -> None:
 
 
 def main(place: Place) -> None:
-    # pyrqlite logs the errors that it raises.
+    # pyrqlite also logs the errors that it raises.
     logging.getLogger("pyrqlite").setLevel(logging.CRITICAL)
     cluster = engine(place, place.password)
     for step in (definitions, objects, changes, errors):

@@ -1,8 +1,9 @@
 // @ts-check
-// The console in a headless Chromium, against a cluster: `cargo xtask console` gives it the http addresses (host:port) of all nodes, and perhaps a
-// file for a screenshot.
+// Tests the web console in headless Chromium against a cluster.
 //
-// Every step asserts; the script ends with 0 and what it has shown, or with an error.
+// `cargo xtask console` passes the HTTP addresses (host:port) of all nodes, and optionally a path
+// for a screenshot. The script prints a summary on success, and fails at the first failed
+// assertion.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
@@ -49,18 +50,18 @@ try {
   assert.equal(written, 200);
   const rows = await run("SELECT * FROM fruits ORDER BY id");
   assert.match(rows, /3 rows/);
-  assert.ok(rows.includes(MARKUP), "users' text is text");
+  assert.ok(rows.includes(MARKUP), "markup in a value must be displayed as text");
   assert.equal(await page.title(), "sqlrep");
   assert.match(await run("SELEC"), /syntax error/);
   await page.getByText("table fruits", { exact: true }).click();
   assert.match(await page.locator("#schema").innerText(), /weight REAL/);
 
-  // The members come by themselves, the charts with the second look.
+  // The members load automatically, and the charts appear after the second poll.
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   await page.waitForFunction(() => document.querySelectorAll("#charts polyline[points]").length === 6);
   if (picture !== undefined) {
-    // Some work to be seen, until each line has a few points.
+    // Generate load for the screenshot, until each chart has several points.
     for (let points = 0; points < 15; ) {
       await run("INSERT INTO fruits (name, weight) VALUES ('pear', random() % 100 / 10.0)");
       const line = await page.locator("#charts polyline").first().getAttribute("points");
@@ -70,17 +71,17 @@ try {
     await page.screenshot({ path: picture, fullPage: true });
   }
 
-  // On a phone nothing is wider than the screen, and the keyboard reaches everything.
+  // The page must fit a phone screen, and be navigable by keyboard.
   await page.setViewportSize({ width: 360, height: 740 });
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth);
-  assert.equal(wide, 0, "the page scrolls sideways");
+  assert.equal(wide, 0, "the page scrolls horizontally");
   await page.getByLabel("Statements").focus();
   await page.keyboard.press("Tab");
   assert.equal(await page.evaluate(() => document.activeElement?.tagName), "BUTTON");
 
-  assert.deepEqual(elsewhere, [], "the page asks its node alone");
+  assert.deepEqual(elsewhere, [], "the page must send requests only to its own node");
   assert.deepEqual(failures, []);
-  console.log("console: SQL, schema, members, charts, users' text as text, phone and keyboard");
+  console.log("console: SQL, schema, members, charts, escaping, phone layout and keyboard navigation");
 } finally {
   await browser.close();
 }

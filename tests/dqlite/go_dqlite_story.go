@@ -1,4 +1,5 @@
-// go-dqlite at a cluster, through database/sql and by its own client; every step asserts. It takes the addresses of the nodes.
+// Tests go-dqlite against a cluster, through database/sql and through its client package. The
+// arguments are the node addresses.
 package main
 
 import (
@@ -30,14 +31,14 @@ func done(err error) {
 
 func equal(found, wanted any) {
 	if !reflect.DeepEqual(found, wanted) {
-		panic(fmt.Sprintf("found %#v, not %#v", found, wanted))
+		panic(fmt.Sprintf("got %#v, want %#v", found, wanted))
 	}
 }
 
 func code(err error) int {
 	var failed driver.Error
 	if !errors.As(err, &failed) {
-		panic(fmt.Sprintf("no error of the driver's: %v", err))
+		panic(fmt.Sprintf("expected a driver error, got: %v", err))
 	}
 	return failed.Code
 }
@@ -97,7 +98,7 @@ func transactions(db *sql.DB) {
 	}
 }
 
-// Closes a long result early, which interrupts it, and reads another one whole.
+// Closes a large result early, which interrupts the query, and then reads a large result in full.
 func parts(db *sql.DB) {
 	const many = "WITH RECURSIVE n(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 50000) SELECT a, 'some text' FROM n"
 	rows := must(db.Query(many))
@@ -114,7 +115,7 @@ func parts(db *sql.DB) {
 	equal(sum, 50000*50001/2)
 }
 
-// Hands leadership over; the pool finds the new leader by itself.
+// Transfers leadership, and checks that the connection pool finds the new leader.
 func transfer(db *sql.DB, store client.NodeStore) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

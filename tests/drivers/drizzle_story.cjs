@@ -1,4 +1,6 @@
-// Drizzle over @libsql/client at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+// Tests Drizzle with @libsql/client against a cluster with authentication.
+//
+// The argument is the URL, and CLIENT_TOKEN contains the token.
 const assert = require('node:assert')
 const { createClient } = require('@libsql/client')
 const { eq, sql } = require('drizzle-orm')

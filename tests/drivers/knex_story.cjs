@@ -1,4 +1,6 @@
-// Knex by @libsql/knex-libsql at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+// Tests Knex with @libsql/knex-libsql against a cluster with authentication.
+//
+// The argument is the URL, and CLIENT_TOKEN contains the token.
 const assert = require('node:assert')
 const knex = require('knex')
 const client = require('@libsql/knex-libsql')

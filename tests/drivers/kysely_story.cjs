@@ -1,4 +1,6 @@
-// Kysely over @libsql/client at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+// Tests Kysely with @libsql/client against a cluster with authentication.
+//
+// The argument is the URL, and CLIENT_TOKEN contains the token.
 const assert = require('node:assert')
 const { Kysely } = require('kysely')
 const { LibsqlDialect } = require('@libsql/kysely-libsql')

@@ -1,4 +1,6 @@
-// libsql-client-go at a cluster with users, through database/sql; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+// Tests libsql-client-go through database/sql against a cluster with authentication.
+//
+// The argument is the URL, and CLIENT_TOKEN contains the token.
 package main
 
 import (
@@ -29,13 +31,13 @@ func done(err error) {
 
 func equal(found, wanted any) {
 	if !reflect.DeepEqual(found, wanted) {
-		panic(fmt.Sprintf("found %#v, not %#v", found, wanted))
+		panic(fmt.Sprintf("got %#v, want %#v", found, wanted))
 	}
 }
 
 func fails(err error, says string) {
 	if err == nil || !strings.Contains(err.Error(), says) {
-		panic(fmt.Sprintf("it should have failed with %q: %v", says, err))
+		panic(fmt.Sprintf("expected an error containing %q, got: %v", says, err))
 	}
 }
 
@@ -82,7 +84,7 @@ func transactions(db *sql.DB) {
 	equal(count(db), 2)
 }
 
-// The protocol's connection stays open between statements, and never expires.
+// A connection stays open between statements, and doesn't expire.
 func oneConnection(db *sql.DB) {
 	connection := must(db.Conn(context.Background()))
 	defer connection.Close()

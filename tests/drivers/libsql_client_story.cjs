@@ -1,6 +1,10 @@
-// @libsql/client at a cluster with users; every step asserts. It takes a URL, http:, ws:, https:, wss: or libsql:, and the token in CLIENT_TOKEN.
+// Tests @libsql/client against a cluster with authentication.
 //
-// Its numbers are JavaScript's, and go in as REAL: a column's type makes integers of them again. A bigint is an INTEGER.
+// The argument is the URL (http:, ws:, https:, wss: or libsql:), and CLIENT_TOKEN contains the
+// token.
+//
+// The client binds JavaScript numbers as REAL, and column affinity converts them back to integers.
+// It binds a bigint as INTEGER.
 const assert = require('node:assert')
 const { createClient, LibsqlError } = require('@libsql/client')
 
@@ -93,7 +97,7 @@ async function errors (client) {
   await assert.rejects(client.execute('SELECT ?, ?', [1]), code('ARGS_INVALID', /parameter 2/))
 }
 
-// Both changes are done, or neither, and nobody waits for a client that is gone.
+// When a client disconnects during COMMIT, the transaction stays atomic and blocks no other writer.
 async function closedWithinCommit (client, url, authToken) {
   await client.execute('CREATE TABLE IF NOT EXISTS half (n INTEGER)')
   await client.execute('DELETE FROM half')
@@ -109,12 +113,12 @@ async function closedWithinCommit (client, url, authToken) {
     await committed
   }
   await client.execute('INSERT INTO half VALUES (0)')
-  assert.ok(Date.now() - began < 8000, 'the writer waited for a client that is gone')
+  assert.ok(Date.now() - began < 8000, 'the writer waited for a disconnected client')
   const { rows } = await client.execute('SELECT n, count(*) AS times FROM half WHERE n > 0 GROUP BY n')
   assert.ok(rows.every(row => row.times === 2), JSON.stringify(rows))
 }
 
-// What one call wrote the next one reads, whatever node that comes to.
+// Each read sees the previous write, whichever node receives the read.
 async function ownWrites (client) {
   await client.execute('CREATE TABLE IF NOT EXISTS step (n INTEGER)')
   await client.execute('DELETE FROM step')

@@ -1,6 +1,7 @@
-"""libsql-client at a cluster with users; every step asserts. It takes a URL, http:, ws:, https:, wss: or libsql:, and the token in CLIENT_TOKEN.
+"""Tests libsql-client against a cluster with authentication.
 
-Over http: the client speaks the protocol's first version, which has no interactive transactions.
+The argument is the URL (http:, ws:, https:, wss: or libsql:), and CLIENT_TOKEN contains the token.
+Over HTTP the client uses version 1 of the protocol, which has no interactive transactions.
 """
 
 import os
@@ -18,7 +19,7 @@ def fails(code: str, says: str, action: Callable[[], object]) -> None:
     except LibsqlError as error:
         assert error.code == code and says in str(error), (error.code, str(error))
         return
-    raise AssertionError(f"it should have failed with {code}")
+    raise AssertionError(f"expected the error {code}")
 
 
 def migration(client: ClientSync) -> None:

@@ -1,4 +1,6 @@
-//! The crate libsql at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+//! Tests the libsql crate against a cluster with authentication.
+//!
+//! The argument is the URL, and CLIENT_TOKEN contains the token.
 
 use libsql::{Builder, Connection, TransactionBehavior, Value, params};
 
@@ -16,7 +18,7 @@ async fn values(connection: &Connection) -> libsql::Result<()> {
     assert_eq!(connection.last_insert_rowid(), 1);
     let prepared = connection.prepare("SELECT name, made, mark, serial, weight FROM crate_part WHERE id = :id").await?;
     let mut rows = prepared.query(libsql::named_params! {":id": 1}).await?;
-    let row = rows.next().await?.expect("it was just inserted");
+    let row = rows.next().await?.expect("the inserted row should exist");
     let found: Vec<Value> = (0..5).map(|at| row.get_value(at)).collect::<Result<_, _>>()?;
     let blob = Value::Blob(vec![0, 255]);
     let text = |text: &str| Value::Text(text.to_owned());
@@ -27,7 +29,7 @@ async fn values(connection: &Connection) -> libsql::Result<()> {
 
 async fn count(connection: &Connection) -> libsql::Result<i64> {
     let mut rows = connection.query("SELECT count(*) FROM crate_part", ()).await?;
-    rows.next().await?.expect("a count is a row").get(0)
+    rows.next().await?.expect("count(*) should return a row").get(0)
 }
 
 async fn transactions(connection: &Connection) -> libsql::Result<()> {
@@ -38,7 +40,7 @@ async fn transactions(connection: &Connection) -> libsql::Result<()> {
     kept.execute("DELETE FROM crate_part", ()).await?;
     kept.execute("ROLLBACK TO inner_one", ()).await?;
     kept.execute("RELEASE inner_one", ()).await?;
-    let error = kept.execute(insert, ()).await.expect_err("the name is taken");
+    let error = kept.execute(insert, ()).await.expect_err("a duplicate name should be rejected");
     assert!(error.to_string().contains("UNIQUE constraint failed: crate_part.name"), "{error}");
     kept.commit().await?;
     let undone = connection.transaction().await?;
@@ -50,8 +52,8 @@ async fn transactions(connection: &Connection) -> libsql::Result<()> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> libsql::Result<()> {
-    let url = std::env::args().nth(1).expect("it takes a URL");
-    let token = std::env::var("CLIENT_TOKEN").expect("it takes a token");
+    let url = std::env::args().nth(1).expect("missing URL argument");
+    let token = std::env::var("CLIENT_TOKEN").expect("CLIENT_TOKEN is not set");
     let connection = Builder::new_remote(url, token).build().await?.connect()?;
     migration(&connection).await?;
     values(&connection).await?;

@@ -1,4 +1,7 @@
-// Prisma's adapter as Prisma's client calls it, at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+// Tests Prisma's libSQL adapter against a cluster with authentication.
+//
+// The argument is the URL, and CLIENT_TOKEN contains the token. The test calls the adapter as
+// Prisma's client does.
 const assert = require('node:assert')
 const { PrismaLibSql } = require('@prisma/adapter-libsql')
 

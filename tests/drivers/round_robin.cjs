@@ -1,4 +1,5 @@
-// A load balancer without any memory: each request goes to the next node, each WebSocket too. It takes the nodes, and prints its own address.
+// A round-robin load balancer without session affinity: each request and each WebSocket goes to the
+// next node. The arguments are the node addresses. The script prints its own address.
 const http = require('node:http')
 const net = require('node:net')
 

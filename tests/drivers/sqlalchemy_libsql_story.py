@@ -1,6 +1,9 @@
-"""SQLAlchemy by sqlalchemy-libsql at a cluster with users; every step asserts. It takes a URL, and the token in CLIENT_TOKEN.
+"""Tests SQLAlchemy with sqlalchemy-libsql against a cluster with authentication.
 
-Below it is libSQL's client in Rust. It has no type for BLOBs in Python, and integers beyond 32 bits are floats to it.
+The argument is the URL, and CLIENT_TOKEN contains the token.
+
+The dialect uses libSQL's Rust client, whose Python binding has no BLOB type and treats integers of
+more than 32 bits as floats.
 """
 
 import os
@@ -21,7 +24,7 @@ def transactions(engine: Engine) -> None:
         assert added.inserted_primary_key == (1,)
         connection.execute(street.insert(), [{"city": 1}, {"city": 1}])
     with engine.begin() as connection:
-        # As with Python's sqlite3 the first change begins the transaction, not a savepoint.
+        # As in Python's sqlite3, a write begins the transaction, but a savepoint doesn't.
         connection.execute(city.update().values(founded=date(50, 7, 8)))
         inner = connection.begin_nested()
         connection.execute(street.delete())
@@ -33,7 +36,7 @@ def transactions(engine: Engine) -> None:
     except ValueError as error:
         assert "UNIQUE constraint failed: city.name" in str(error), error
     else:
-        raise AssertionError("two cities have one name")
+        raise AssertionError("a duplicate city name was accepted")
 
 
 def main(url: str) -> None:

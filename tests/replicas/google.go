@@ -1,8 +1,9 @@
-// A server that speaks as Google's storage does, at the port that is named.
+// A fake Google Cloud Storage server. The argument is the port.
 //
-// fake-gcs-server answers the requests of Google's own library, by which Litestream speaks. Of the other kind, which resemble S3's, it takes
-// uploads only as a signed address has them: they are given that form here. What it doesn't do for them is to name a
-// version, and the condition that there is no object of the name yet.
+// fake-gcs-server handles the requests of Google's client library, which Litestream uses. In the
+// S3-like XML API, it accepts uploads only through signed URLs, so this wrapper rewrites uploads
+// into that form. The wrapper also adds two features that are missing for those uploads: the ETag,
+// and the precondition that the object doesn't exist yet.
 package main
 
 import (
@@ -17,7 +18,7 @@ import (
 )
 
 func main() {
-	// Go leaves it ignored where this was started by a shell's background job.
+	// Handle SIGINT explicitly: in a background job of a shell, Go would keep ignoring it.
 	interrupted := make(chan os.Signal, 1)
 	signal.Notify(interrupted, os.Interrupt)
 	go func() {

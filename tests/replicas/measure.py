@@ -1,12 +1,12 @@
-"""How fast both programs replicate and restore, in turns on this machine.
+"""Compares the replication and restore speed of sqlrep and Litestream, in alternating runs.
 
-| figure | how |
+| measurement | method |
 | --- | --- |
-| from a commit to its file | a row every 0.2 to 0.4 s, both at 50 ms between two files, in a folder |
-| restoring | 200 MB that don't shrink, from a folder; each program its own replica |
-| stored for a fresh base | what is in that folder after 40 s |
-| wake-ups | of a program that has nothing to do, in 10 s |
-| restoring over SFTP | the same 200 MB, beside OpenSSH's own `sftp` that gets the replica's largest file |
+| commit-to-file latency | one row every 0.2 to 0.4 s, to a directory, with a 50 ms sync interval |
+| restore time | 200 MB of incompressible data, from each program's own replica directory |
+| storage for a new database | size of that replica directory after 40 s |
+| wake-ups | counted in an idle process for 10 s |
+| restore over SFTP | the same 200 MB, relative to OpenSSH's `sftp` fetching the largest file |
 """
 
 import json
@@ -30,7 +30,7 @@ NAMES = {SQLREP: "sqlrep", LITESTREAM: "Litestream"}
 
 
 class Replica:
-    """A database and its replica in a folder."""
+    """A database and its replica in a directory."""
 
     def __init__(self, name, program):
         self.program, self.folder = program, FOLDER / f"{name}-{NAMES[program]}"
@@ -56,7 +56,7 @@ class Replica:
         return before > 0 and self.files() == before
 
     def stored_ms(self):
-        """How long a commit takes to have a file."""
+        """Commits a row, and returns the milliseconds until its file appears in the replica."""
         time.sleep(RANDOM.uniform(0.2, 0.4))
         before = self.files()
         began = time.monotonic()
@@ -66,7 +66,7 @@ class Replica:
         return (time.monotonic() - began) * 1000
 
     def restored(self):
-        """Seconds, and MB of memory at most."""
+        """Restores the database. Returns the duration in seconds and the peak memory in MB."""
         to = self.folder / "restored.db"
         words = [self.program, "restore", "-config", str(self.config), "-o", str(to), str(self.database)]
         began = time.monotonic()
@@ -89,9 +89,9 @@ def commits():
     for _ in range(ROUNDS):
         for replica in replicas:
             with replica.replicating():
-                until("everything is stored", replica.is_quiet)
+                until("the replica is up to date", replica.is_quiet)
                 times[replica.program] += [replica.stored_ms() for _ in range(COMMITS)]
-    told("a commit to its file", "ms", times)
+    told("commit-to-file latency", "ms", times)
 
 
 def restores():
@@ -101,30 +101,30 @@ def restores():
         for _ in range(MEGABYTES):
             replica.connection.execute("INSERT INTO t VALUES (randomblob(1000000))")
         with replica.replicating():
-            until("everything is stored", replica.is_quiet)
+            until("the replica is up to date", replica.is_quiet)
             time.sleep(40)
             stored = sum(file.stat().st_size for file in (replica.folder / "replica").rglob("*.ltx"))
-            told("stored for a fresh base", "x its size", {replica.program: [stored / replica.database.stat().st_size]})
+            told("storage for a new database", "x its size", {replica.program: [stored / replica.database.stat().st_size]})
     for _ in range(ROUNDS):
         for replica in replicas:
             took, most = replica.restored()
             times[replica.program].append(took)
             memory[replica.program].append(most)
     told(f"restoring {MEGABYTES} MB", "s", times)
-    told("memory for it", "MB", memory)
+    told("peak memory of the restore", "MB", memory)
 
 
 def switches(process):
-    """How often each of its threads has waited for something."""
-    told = {thread.name: (thread / "status").read_text() for thread in pathlib.Path(f"/proc/{process}/task").iterdir()}
-    return {thread: int(re.search(r"^voluntary_ctxt_switches:\s*(\d+)", status, re.M)[1]) for thread, status in told.items()}
+    """Returns the number of voluntary context switches of each thread of a process."""
+    statuses = {thread.name: (thread / "status").read_text() for thread in pathlib.Path(f"/proc/{process}/task").iterdir()}
+    return {thread: int(re.search(r"^voluntary_ctxt_switches:\s*(\d+)", status, re.M)[1]) for thread, status in statuses.items()}
 
 
 def wake_ups():
     for program in (SQLREP, LITESTREAM):
         replica = Replica("idle", program)
         with replica.replicating() as child:
-            until("everything is stored", replica.is_quiet)
+            until("the replica is up to date", replica.is_quiet)
             time.sleep(5)
             before = switches(child.pid)
             time.sleep(10)
@@ -133,7 +133,7 @@ def wake_ups():
 
 
 def over_sftp():
-    """Both get the same file; sqlrep compares its checksums and writes a database."""
+    """Both clients download the same file. sqlrep also verifies it and writes a database."""
     with sftp() as place:
         replica = Replica("sftp", SQLREP)
         for _ in range(MEGABYTES):

@@ -1,4 +1,8 @@
-"""What the scripts beside this one start: `cargo xtask replicas` gives them both programs, an empty folder, and servers."""
+"""Process helpers for the scripts in this directory.
+
+`cargo xtask replicas` passes the paths of sqlrep, Litestream, an empty directory and the storage
+emulators.
+"""
 
 import contextlib
 import os
@@ -12,9 +16,9 @@ import time
 SQLREP, LITESTREAM, FOLDER = *sys.argv[1:3], pathlib.Path(sys.argv[3])
 SERVERS = sys.argv[4:]
 
-# Keys of an S3 server that a script starts; nothing of this machine's own is used.
+# Use dummy credentials for the local S3 server, never the host's own credentials.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "LITESTREAM_"))}
-ENVIRONMENT |= {"AWS_ACCESS_KEY_ID": "story", "AWS_SECRET_ACCESS_KEY": "story"}
+ENVIRONMENT |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 
 
 def free_port():
@@ -26,7 +30,7 @@ def free_port():
 def until(what, holds, seconds=60):
     deadline = time.monotonic() + seconds
     while not holds():
-        assert time.monotonic() < deadline, f"{what} in {seconds} s"
+        assert time.monotonic() < deadline, f"timed out after {seconds} s waiting until {what}"
         time.sleep(0.02)
 
 
@@ -38,7 +42,7 @@ def answers(port):
 
 @contextlib.contextmanager
 def running(*words, **more):
-    """A program that is asked to end, and ends well."""
+    """Runs a program during the block, then interrupts it and checks that it exits cleanly."""
     child = subprocess.Popen(words, env=ENVIRONMENT, **more)
     try:
         yield child

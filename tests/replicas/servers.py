@@ -1,6 +1,6 @@
-"""Places for replicas: servers that speak as S3, Azure's and Google's storage do, and OpenSSH's.
+"""Replica destinations: emulators of S3, Azure and Google Cloud Storage, and OpenSSH's server.
 
-Each yields what Litestream's configuration says of a replica there.
+Each context manager yields the Litestream replica configuration for its server.
 """
 
 import base64
@@ -18,7 +18,7 @@ import urllib.request
 
 from programs import ENVIRONMENT, FOLDER, SERVERS, answers, free_port, running, until
 
-# Azurite's only account, which its documentation names.
+# Azurite's well-known default account, from its documentation.
 ACCOUNT = "devstoreaccount1"
 KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw=="
 
@@ -28,7 +28,7 @@ def s3():
     port = free_port()
     serve = f"from moto.server import main; main(['-H', '127.0.0.1', '-p', '{port}'])"
     with running(sys.executable, "-c", serve, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-        until("the S3 server answers", lambda: answers(port))
+        until("the S3 emulator is listening", lambda: answers(port))
         urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{port}/bucket", method="PUT"), timeout=10)
         yield {"url": f"s3://bucket/app?endpoint=http://127.0.0.1:{port}&region=us-east-1"}
 
@@ -37,7 +37,7 @@ def s3():
 def google():
     port = free_port()
     with running(SERVERS[1], str(port)):
-        until("Google's server answers", lambda: answers(port))
+        until("the Google Cloud Storage emulator is listening", lambda: answers(port))
         ENVIRONMENT["STORAGE_EMULATOR_HOST"] = f"http://127.0.0.1:{port}"
         yield {"url": "gs://bucket/app"}
 
@@ -47,14 +47,14 @@ def azure():
     port = free_port()
     words = [SERVERS[0], "--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry", "--blobHost=127.0.0.1", f"--blobPort={port}"]
     with running(*words, stdout=subprocess.DEVNULL):
-        until("Azure's server answers", lambda: answers(port))
+        until("the Azure emulator is listening", lambda: answers(port))
         endpoint = f"http://127.0.0.1:{port}/{ACCOUNT}"
         urllib.request.urlopen(new_container(f"{endpoint}/box?restype=container"), timeout=10)
         yield {"type": "abs", "endpoint": endpoint, "account-name": ACCOUNT, "account-key": KEY, "bucket": "box", "path": "app"}
 
 
 def new_container(url):
-    """A signed request, as the documentation of "Authorize with Shared Key" has it."""
+    """Returns a request that creates the container, signed as in "Authorize with Shared Key"."""
     now = datetime.datetime.now(datetime.timezone.utc).strftime("%a, %d %b %Y %H:%M:%S GMT")
     headers = {"x-ms-date": now, "x-ms-version": "2021-08-06"}
     signed = "PUT" + "\n" * 12 + "".join(f"{name}:{value}\n" for name, value in headers.items())
@@ -65,7 +65,7 @@ def new_container(url):
 
 
 def openssh():
-    """OpenSSH's server and its maker of keys: this machine's, or Debian's packages unpacked aside."""
+    """Returns sshd, ssh-keygen and their environment, unpacking Debian's packages if necessary."""
     found = [shutil.which(name, path="/usr/sbin:/usr/local/sbin:" + os.environ["PATH"]) for name in ("sshd", "ssh-keygen")]
     if all(found):
         return *found, {}
@@ -73,7 +73,7 @@ def openssh():
     packages.mkdir()
     download = ["apt-get", "download", "-qq", "openssh-server", "openssh-client", "libwrap0"]
     if subprocess.run(download, cwd=packages, stderr=subprocess.DEVNULL).returncode != 0:
-        # A new machine knows no packages yet.
+        # A fresh host has no package lists yet.
         subprocess.run(["apt-get", "update", "-qq"], check=True)
         subprocess.run(download, cwd=packages, check=True, stderr=subprocess.DEVNULL)
     for package in packages.glob("*.deb"):
@@ -83,7 +83,7 @@ def openssh():
 
 
 def client():
-    """OpenSSH's `sftp`, which needs its `ssh` in the path."""
+    """Returns the path of OpenSSH's `sftp`, and adds the `ssh` that it needs to PATH."""
     unpacked = str(FOLDER / "packages/usr/bin")
     os.environ["PATH"] += os.pathsep + unpacked
     return shutil.which("sftp")
@@ -98,7 +98,7 @@ def sftp():
         subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", folder / key], check=True)
     user, as_user = os.environ.get("USER", ""), []
     if os.getuid() == 0:
-        # As root it would want a user and a folder of its own.
+        # As root, sshd would require a dedicated user and directory for privilege separation.
         user, as_user = "nobody", ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
         FOLDER.chmod(0o755)
         for path in (folder / "data", folder / "host"):
@@ -110,7 +110,7 @@ def sftp():
     words = [*as_user, program, "-D", "-e", "-f", str(folder / "config")]
     child = subprocess.Popen(words, env=os.environ | environment, stderr=(folder / "log").open("w"))
     try:
-        until("the SFTP server answers", lambda: answers(port))
+        until("the SFTP server is listening", lambda: answers(port))
         yield {
             "type": "sftp",
             "host": f"127.0.0.1:{port}",
@@ -126,7 +126,10 @@ def sftp():
 
 @contextlib.contextmanager
 def cutting(port, cuts, dice):
-    """A way to a server on which connections are cut so often, each somewhere in what a client sends. Yields its port and what was cut."""
+    """Runs a TCP proxy that cuts `cuts` connections, each at a random offset in the client's data.
+
+    Yields the proxy's port and the list of cut connections.
+    """
     lost = []
 
     def pass_on(source, to, length):
@@ -137,7 +140,7 @@ def cutting(port, cuts, dice):
             if length == 0:
                 lost.append(to)
         for end in (source, to):
-            # Whoever waits at the other end hears of it at once.
+            # Shut the socket down, so that a blocked peer notices immediately.
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)
 

@@ -1,7 +1,8 @@
-"""Replicas that sqlrep and Litestream write for each other.
+"""Tests that sqlrep and Litestream can restore and continue each other's replicas.
 
-The same database is written in a folder and on the servers of servers.py, all on this machine's loopback. At random transactions and times
-both programs have to restore the same bytes. Every step asserts; the script ends with 0, or with a traceback.
+A database is replicated to a directory and to each server of servers.py, all on the loopback
+interface. Both programs must restore identical bytes at randomly chosen transactions and times. The
+script fails at the first failed assertion.
 """
 
 import json
@@ -19,18 +20,18 @@ from servers import azure, cutting, google, s3, sftp
 
 RANDOM = random.Random(11)
 
-# Every level and a snapshot within seconds.
+# Short intervals, so that every compaction level and a snapshot appear within seconds.
 TIMES = """
 levels: [{interval: 1s}, {interval: 2s}]
 snapshot: {interval: 3s, retention: 1h}
 """
 
-# Connections that are lost on the way to a place.
+# Number of connections to the destination that the proxy cuts.
 CUTS = 10
 
 
 class Place:
-    """A configuration file that both programs read, for one database and its replica."""
+    """A database, its replica, and the configuration file that both programs read."""
 
     def __init__(self, name, replica):
         self.folder = FOLDER / name
@@ -59,7 +60,7 @@ class Place:
     def replicate(self, program, seconds):
         before = len(self.files())
         with running(program, "replicate", "-config", str(self.config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-            until("the first file is there", lambda: len(self.files()) > before)
+            until("the first file is stored", lambda: len(self.files()) > before)
             self.write(seconds)
 
     def files(self):
@@ -83,7 +84,7 @@ class Place:
     def compare(self, writer):
         files = self.files()
         levels = {file["level"] for file in files}
-        assert {0, 1, 2, 9} <= levels, f"{self.name}: {writer} has written levels {levels}"
+        assert {0, 1, 2, 9} <= levels, f"{self.name}: {writer} wrote only the levels {levels}"
         ends = sorted({file["max_txid"] for file in files if file["level"] == 0})
         for txid in RANDOM.sample(ends, min(6, len(ends))):
             self.both("-txid", txid)
@@ -92,31 +93,31 @@ class Place:
     def compare_whole(self):
         busy = self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
         assert busy == 0
-        assert self.both() == self.database.read_bytes(), f"{self.name}: not the database"
+        assert self.both() == self.database.read_bytes(), f"{self.name}: the restored file differs from the database"
 
     def story(self):
         self.replicate(SQLREP, 7)
         files = self.compare("sqlrep")
         self.compare_whole()
-        print(f"  {self.name}: Litestream restores {len(files)} files of sqlrep's")
-        # Each goes on where the other one stopped.
+        print(f"  {self.name}: Litestream restores {len(files)} files written by sqlrep")
+        # Each program resumes where the other stopped.
         self.replicate(LITESTREAM, 5)
         files = self.compare("litestream")
         self.both()
         self.replicate(SQLREP, 2)
         self.compare_whole()
-        print(f"  {self.name}: each goes on behind the other, {len(files)} files, {self.rows} rows")
+        print(f"  {self.name}: each program continues the other's replica, {len(files)} files, {self.rows} rows")
 
 
 def times(place):
-    """Both programs find the same state before a time."""
+    """Both programs restore the same state for a timestamp."""
     files = [file for file in place.files() if file["level"] == 0]
     for file in RANDOM.sample(files[1:], 5):
         place.both("-timestamp", file["timestamp"])
 
 
 def damage(place):
-    """A flipped bit in every file that ends with the newest state: both refuse, and leave nothing."""
+    """With a flipped bit in every file of the newest state, both restores fail without output."""
     files = list((place.folder / "replica/ltx").glob("*/*.ltx"))
     end = max(file.stem.split("-")[1] for file in files)
     newest = {file: file.read_bytes() for file in files if file.stem.endswith(end)}
@@ -129,10 +130,10 @@ def damage(place):
 
 
 def refusal(place):
-    """A second one that would write to the same replica is refused, and the first one goes on."""
+    """A second writer to the same replica is rejected, and the first writer continues."""
     words = [SQLREP, "replicate", "-config", str(place.config)]
     with running(*words):
-        until("the first one writes", lambda: (place.folder / "replica/lock.json").exists())
+        until("the first writer holds the lock", lambda: (place.folder / "replica/lock.json").exists())
         second = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, timeout=90, check=False)
         assert second.returncode == 1 and "another writer" in second.stderr, second
         place.write(0.1)
@@ -140,7 +141,7 @@ def refusal(place):
 
 
 def cluster(replica):
-    """What a node stores of its cluster is restored by both, at the end of every file."""
+    """Both programs restore identical states from a cluster's continuous backup."""
     http, raft = free_port(), free_port()
     flags = ["--data-dir", str(FOLDER / "node"), f"--http-addr=127.0.0.1:{http}", f"--raft-addr=127.0.0.1:{raft}"]
     flags += ["--mode=page", f"--backup={replica}", "--backup-interval=20ms", "--backup-snapshot-interval=3s"]
@@ -158,8 +159,8 @@ def cluster(replica):
         assert "error" not in answer and "error" not in answer["results"][0], answer
 
     with running(SQLREP, "node", *flags):
-        until("the node answers", lambda: answers(http))
-        until("it serves", serves)
+        until("the node is listening", lambda: answers(http))
+        until("the node is ready", serves)
         execute("CREATE TABLE t (id INTEGER PRIMARY KEY, x BLOB)")
         for _ in range(100):
             execute(f"INSERT INTO t (x) VALUES (randomblob({RANDOM.randrange(20000)}))")
@@ -177,22 +178,22 @@ def cluster(replica):
             states.append(to.read_bytes())
             to.unlink()
         assert states[0] == states[1], f"{txid}: {[len(state) for state in states]} bytes"
-    print(f"  cluster: Litestream restores {len(files)} files of a node's")
+    print(f"  cluster: Litestream restores {len(files)} files written by a node")
 
 
 def pages(replica):
-    """An S3 server lists a thousand files at a time."""
+    """Tests pagination: S3 lists at most 1,000 files per response."""
     place = Place("pages", {**replica, "sync-interval": "1ms"})
     with running(SQLREP, "replicate", "-config", str(place.config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-        until("the first file is there", place.files)
+        until("the first file is stored", place.files)
         while sum(file["level"] == 0 for file in place.files()) <= 1000:
             place.write(4)
     place.compare_whole()
-    print(f"  pages: Litestream restores {len(place.files())} files of sqlrep's")
+    print(f"  pages: Litestream restores {len(place.files())} files written by sqlrep")
 
 
 def cut(name, replica):
-    """Connections are lost in the middle of uploads; in the end nothing is missing."""
+    """Cuts connections during uploads, and checks that the replica is complete anyway."""
     place = Place(name, {**replica, "sync-interval": "20ms"})
     direct = place.config.read_text()
     port = int(re.search(r"127\.0\.0\.1:(\d+)", direct)[1])
@@ -201,13 +202,13 @@ def cut(name, replica):
         config.write_text(direct.replace(f":{port}", f":{cut_port}"))
         with running(SQLREP, "replicate", "-config", str(config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
             until(f"{CUTS} connections are cut", lambda: place.write(0.2) or len(lost) >= CUTS)
-            until("the place has files", place.files)
+            until("the destination has files", place.files)
             place.write(0.5)
     place.compare_whole()
-    print(f"  {name}: whole after {len(lost)} lost connections")
+    print(f"  {name}: complete after {len(lost)} lost connections")
 
 
-place = Place("folder", {"path": str(FOLDER / "folder/replica")})
+place = Place("directory", {"path": str(FOLDER / "directory/replica")})
 place.story()
 times(place)
 damage(place)
