@@ -4,29 +4,29 @@ const http = require('node:http')
 const net = require('node:net')
 
 const nodes = process.argv.slice(2).map(node => node.split(':'))
-let turn = 0
-const next = () => nodes[turn++ % nodes.length]
+let counter = 0
+const next = () => nodes[counter++ % nodes.length]
 
 const server = http.createServer((request, response) => {
   const [host, port] = next()
   const { method, url: path, headers } = request
-  const passed = http.request({ host, port, method, path, headers }, answer => {
-    response.writeHead(answer.statusCode, answer.headers)
-    answer.pipe(response)
+  const upstream = http.request({ host, port, method, path, headers }, upstreamResponse => {
+    response.writeHead(upstreamResponse.statusCode, upstreamResponse.headers)
+    upstreamResponse.pipe(response)
   })
-  passed.on('error', () => response.destroy())
-  request.pipe(passed)
+  upstream.on('error', () => response.destroy())
+  request.pipe(upstream)
 })
 
 server.on('upgrade', (request, socket, head) => {
   const [host, port] = next()
-  const passed = net.connect(Number(port), host, () => {
+  const upstream = net.connect(Number(port), host, () => {
     const headers = request.rawHeaders.map((text, at) => text + (at % 2 ? '\r\n' : ': ')).join('')
-    passed.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers}\r\n`)
-    passed.write(head)
-    passed.pipe(socket).pipe(passed)
+    upstream.write(`${request.method} ${request.url} HTTP/1.1\r\n${headers}\r\n`)
+    upstream.write(head)
+    upstream.pipe(socket).pipe(upstream)
   })
-  for (const [one, other] of [[passed, socket], [socket, passed]]) {
+  for (const [one, other] of [[upstream, socket], [socket, upstream]]) {
     one.on('error', () => other.destroy())
     one.on('close', () => other.destroy())
   }

@@ -32,18 +32,18 @@ func main() {
 	}
 	storage.CreateBucketWithOpts(fakestorage.CreateBucketOpts{Name: "bucket"})
 	var uploads sync.Mutex
-	log.Fatal(http.ListenAndServe(address, http.HandlerFunc(func(answer http.ResponseWriter, request *http.Request) {
+	log.Fatal(http.ListenAndServe(address, http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
 		name, isObject := strings.CutPrefix(request.URL.Path, "/bucket/")
 		if isObject && request.Method == http.MethodPut {
 			uploads.Lock()
 			defer uploads.Unlock()
 			if _, err := storage.GetObject("bucket", name); err == nil && request.Header.Get("x-goog-if-generation-match") == "0" {
-				answer.WriteHeader(http.StatusPreconditionFailed)
+				response.WriteHeader(http.StatusPreconditionFailed)
 				return
 			}
-			answer.Header().Set("ETag", "any")
+			response.Header().Set("ETag", "any")
 			request.URL.RawQuery = "X-Goog-Algorithm=none"
 		}
-		storage.HTTPHandler().ServeHTTP(answer, request)
+		storage.HTTPHandler().ServeHTTP(response, request)
 	})))
 }

@@ -19,7 +19,7 @@ import statistics
 import subprocess
 import time
 
-from programs import ENVIRONMENT, FOLDER, LITESTREAM, SQLREP, running, until
+from programs import ENVIRONMENT, DIRECTORY, LITESTREAM, SQLREP, running, wait_until
 from servers import client, sftp
 
 RANDOM = random.Random(5)
@@ -33,19 +33,19 @@ class Replica:
     """A database and its replica in a directory."""
 
     def __init__(self, name, program):
-        self.program, self.folder = program, FOLDER / f"{name}-{NAMES[program]}"
-        self.folder.mkdir()
-        self.database, self.config = self.folder / "app.db", self.folder / "litestream.yml"
-        self.changes = self.folder / "replica/ltx/0"
-        replica = json.dumps({"path": str(self.folder / "replica"), "sync-interval": "50ms"})
+        self.program, self.directory = program, DIRECTORY / f"{name}-{NAMES[program]}"
+        self.directory.mkdir()
+        self.database, self.config = self.directory / "app.db", self.directory / "litestream.yml"
+        self.changes = self.directory / "replica/ltx/0"
+        replica = json.dumps({"path": str(self.directory / "replica"), "sync-interval": "50ms"})
         self.config.write_text(f"dbs:\n  - path: {self.database}\n    monitor-interval: 50ms\n    replica: {replica}\n")
         self.connection = sqlite3.connect(self.database, isolation_level=None, timeout=10)
         self.connection.execute("PRAGMA journal_mode = wal")
         self.connection.execute("CREATE TABLE t (x BLOB)")
 
     def replicating(self):
-        words = [self.program, "replicate", "-config", str(self.config)]
-        return running(*words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        args = [self.program, "replicate", "-config", str(self.config)]
+        return running(*args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def files(self):
         return len(os.listdir(self.changes)) if self.changes.exists() else 0
@@ -65,12 +65,12 @@ class Replica:
             time.sleep(0.0005)
         return (time.monotonic() - began) * 1000
 
-    def restored(self):
+    def restore(self):
         """Restores the database. Returns the duration in seconds and the peak memory in MB."""
-        to = self.folder / "restored.db"
-        words = [self.program, "restore", "-config", str(self.config), "-o", str(to), str(self.database)]
+        to = self.directory / "restored.db"
+        args = [self.program, "restore", "-config", str(self.config), "-o", str(to), str(self.database)]
         began = time.monotonic()
-        child = subprocess.Popen(words, env=ENVIRONMENT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        child = subprocess.Popen(args, env=ENVIRONMENT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         _, status, used = os.wait4(child.pid, 0)
         took = time.monotonic() - began
         assert status == 0 and to.stat().st_size > MEGABYTES * 1_000_000
@@ -78,7 +78,7 @@ class Replica:
         return took, used.ru_maxrss / 1000
 
 
-def told(name, unit, values):
+def report(name, unit, values):
     for program, measured in values.items():
         print(f"  {name}, {NAMES[program]}: {statistics.median(measured):.2f} {unit} ({min(measured):.2f} to {max(measured):.2f})")
 
@@ -89,9 +89,9 @@ def commits():
     for _ in range(ROUNDS):
         for replica in replicas:
             with replica.replicating():
-                until("the replica is up to date", replica.is_quiet)
+                wait_until("the replica is up to date", replica.is_quiet)
                 times[replica.program] += [replica.stored_ms() for _ in range(COMMITS)]
-    told("commit-to-file latency", "ms", times)
+    report("commit-to-file latency", "ms", times)
 
 
 def restores():
@@ -101,17 +101,17 @@ def restores():
         for _ in range(MEGABYTES):
             replica.connection.execute("INSERT INTO t VALUES (randomblob(1000000))")
         with replica.replicating():
-            until("the replica is up to date", replica.is_quiet)
+            wait_until("the replica is up to date", replica.is_quiet)
             time.sleep(40)
-            stored = sum(file.stat().st_size for file in (replica.folder / "replica").rglob("*.ltx"))
-            told("storage for a new database", "x its size", {replica.program: [stored / replica.database.stat().st_size]})
+            stored = sum(file.stat().st_size for file in (replica.directory / "replica").rglob("*.ltx"))
+            report("storage for a new database", "x its size", {replica.program: [stored / replica.database.stat().st_size]})
     for _ in range(ROUNDS):
         for replica in replicas:
-            took, most = replica.restored()
+            took, peak = replica.restore()
             times[replica.program].append(took)
-            memory[replica.program].append(most)
-    told(f"restoring {MEGABYTES} MB", "s", times)
-    told("peak memory of the restore", "MB", memory)
+            memory[replica.program].append(peak)
+    report(f"restoring {MEGABYTES} MB", "s", times)
+    report("peak memory of the restore", "MB", memory)
 
 
 def switches(process):
@@ -124,33 +124,33 @@ def wake_ups():
     for program in (SQLREP, LITESTREAM):
         replica = Replica("idle", program)
         with replica.replicating() as child:
-            until("the replica is up to date", replica.is_quiet)
+            wait_until("the replica is up to date", replica.is_quiet)
             time.sleep(5)
             before = switches(child.pid)
             time.sleep(10)
             since = sum(count - before.get(thread, 0) for thread, count in switches(child.pid).items())
-            told("wake-ups when idle", "/s", {program: [since / 10]})
+            report("wake-ups when idle", "/s", {program: [since / 10]})
 
 
 def over_sftp():
     """Both clients download the same file. sqlrep also verifies it and writes a database."""
-    with sftp() as place:
+    with sftp() as destination:
         replica = Replica("sftp", SQLREP)
         for _ in range(MEGABYTES):
             replica.connection.execute("INSERT INTO t VALUES (randomblob(1000000))")
-        replica.config.write_text(f"dbs:\n  - path: {replica.database}\n    replica: {json.dumps(place)}\n")
+        replica.config.write_text(f"dbs:\n  - path: {replica.database}\n    replica: {json.dumps(destination)}\n")
         subprocess.run([SQLREP, "replicate", "-once", "-config", str(replica.config)], env=ENVIRONMENT, check=True)
-        largest = max(pathlib.Path(place["path"]).rglob("*.ltx"), key=lambda file: file.stat().st_size)
-        host, port = place["host"].split(":")
-        get = [client(), "-q", "-P", port, "-i", place["key-path"], "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]
-        get += [f"{place['user']}@{host}:{largest}", str(replica.folder / "got")]
+        largest = max(pathlib.Path(destination["path"]).rglob("*.ltx"), key=lambda file: file.stat().st_size)
+        host, port = destination["host"].split(":")
+        get = [client(), "-q", "-P", port, "-i", destination["key-path"], "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null"]
+        get += [f"{destination['user']}@{host}:{largest}", str(replica.directory / "got")]
         ratios = []
         for _ in range(ROUNDS):
             began = time.monotonic()
             subprocess.run(get, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             got = time.monotonic() - began
-            ratios.append(replica.restored()[0] / got)
-        told("restoring over SFTP / sftp get", "x", {SQLREP: ratios})
+            ratios.append(replica.restore()[0] / got)
+        report("restoring over SFTP / sftp get", "x", {SQLREP: ratios})
 
 
 commits()

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 
-SQLREP, LITESTREAM, FOLDER = *sys.argv[1:3], pathlib.Path(sys.argv[3])
+SQLREP, LITESTREAM, DIRECTORY = *sys.argv[1:3], pathlib.Path(sys.argv[3])
 SERVERS = sys.argv[4:]
 
 # Use dummy credentials for the local S3 server, never the host's own credentials.
@@ -22,38 +22,38 @@ ENVIRONMENT |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 
 
 def free_port():
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        return taken.getsockname()[1]
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
 
 
-def until(what, holds, seconds=60):
+def wait_until(what, condition, seconds=60):
     deadline = time.monotonic() + seconds
-    while not holds():
+    while not condition():
         assert time.monotonic() < deadline, f"timed out after {seconds} s waiting until {what}"
         time.sleep(0.02)
 
 
-def answers(port):
+def is_listening(port):
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1):
         return True
     return False
 
 
 @contextlib.contextmanager
-def running(*words, **more):
+def running(*args, **options):
     """Runs a program during the block, then interrupts it and checks that it exits cleanly."""
-    child = subprocess.Popen(words, env=ENVIRONMENT, **more)
+    child = subprocess.Popen(args, env=ENVIRONMENT, **options)
     try:
         yield child
         child.send_signal(signal.SIGINT)
-        assert child.wait(timeout=60) in (0, -signal.SIGINT, 255), f"{words}: {child.returncode}"
+        assert child.wait(timeout=60) in (0, -signal.SIGINT, 255), f"{args}: {child.returncode}"
     finally:
         child.kill()
         child.wait()
 
 
-def run(*words, fails=False):
-    done = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, timeout=120, check=False)
-    assert (done.returncode != 0) == fails, f"{words}: {done.returncode}\n{done.stdout}{done.stderr}"
+def run(*args, fails=False):
+    done = subprocess.run(args, env=ENVIRONMENT, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode != 0) == fails, f"{args}: {done.returncode}\n{done.stdout}{done.stderr}"
     return done.stdout

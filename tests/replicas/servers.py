@@ -16,7 +16,7 @@ import sys
 import threading
 import urllib.request
 
-from programs import ENVIRONMENT, FOLDER, SERVERS, answers, free_port, running, until
+from programs import ENVIRONMENT, DIRECTORY, SERVERS, is_listening, free_port, running, wait_until
 
 # Azurite's well-known default account, from its documentation.
 ACCOUNT = "devstoreaccount1"
@@ -28,7 +28,7 @@ def s3():
     port = free_port()
     serve = f"from moto.server import main; main(['-H', '127.0.0.1', '-p', '{port}'])"
     with running(sys.executable, "-c", serve, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-        until("the S3 emulator is listening", lambda: answers(port))
+        wait_until("the S3 emulator is listening", lambda: is_listening(port))
         urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{port}/bucket", method="PUT"), timeout=10)
         yield {"url": f"s3://bucket/app?endpoint=http://127.0.0.1:{port}&region=us-east-1"}
 
@@ -37,7 +37,7 @@ def s3():
 def google():
     port = free_port()
     with running(SERVERS[1], str(port)):
-        until("the Google Cloud Storage emulator is listening", lambda: answers(port))
+        wait_until("the Google Cloud Storage emulator is listening", lambda: is_listening(port))
         ENVIRONMENT["STORAGE_EMULATOR_HOST"] = f"http://127.0.0.1:{port}"
         yield {"url": "gs://bucket/app"}
 
@@ -45,9 +45,9 @@ def google():
 @contextlib.contextmanager
 def azure():
     port = free_port()
-    words = [SERVERS[0], "--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry", "--blobHost=127.0.0.1", f"--blobPort={port}"]
-    with running(*words, stdout=subprocess.DEVNULL):
-        until("the Azure emulator is listening", lambda: answers(port))
+    args = [SERVERS[0], "--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry", "--blobHost=127.0.0.1", f"--blobPort={port}"]
+    with running(*args, stdout=subprocess.DEVNULL):
+        wait_until("the Azure emulator is listening", lambda: is_listening(port))
         endpoint = f"http://127.0.0.1:{port}/{ACCOUNT}"
         urllib.request.urlopen(new_container(f"{endpoint}/box?restype=container"), timeout=10)
         yield {"type": "abs", "endpoint": endpoint, "account-name": ACCOUNT, "account-key": KEY, "bucket": "box", "path": "app"}
@@ -69,7 +69,7 @@ def openssh():
     found = [shutil.which(name, path="/usr/sbin:/usr/local/sbin:" + os.environ["PATH"]) for name in ("sshd", "ssh-keygen")]
     if all(found):
         return *found, {}
-    packages = FOLDER / "packages"
+    packages = DIRECTORY / "packages"
     packages.mkdir()
     download = ["apt-get", "download", "-qq", "openssh-server", "openssh-client", "libwrap0"]
     if subprocess.run(download, cwd=packages, stderr=subprocess.DEVNULL).returncode != 0:
@@ -84,7 +84,7 @@ def openssh():
 
 def client():
     """Returns the path of OpenSSH's `sftp`, and adds the `ssh` that it needs to PATH."""
-    unpacked = str(FOLDER / "packages/usr/bin")
+    unpacked = str(DIRECTORY / "packages/usr/bin")
     os.environ["PATH"] += os.pathsep + unpacked
     return shutil.which("sftp")
 
@@ -92,32 +92,32 @@ def client():
 @contextlib.contextmanager
 def sftp():
     program, keygen, environment = openssh()
-    folder, port = FOLDER / "sshd", free_port()
-    (folder / "data").mkdir(parents=True)
+    directory, port = DIRECTORY / "sshd", free_port()
+    (directory / "data").mkdir(parents=True)
     for key in ("host", "user"):
-        subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", folder / key], check=True)
+        subprocess.run([keygen, "-q", "-t", "ed25519", "-N", "", "-f", directory / key], check=True)
     user, as_user = os.environ.get("USER", ""), []
     if os.getuid() == 0:
         # As root, sshd would require a dedicated user and directory for privilege separation.
         user, as_user = "nobody", ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"]
-        FOLDER.chmod(0o755)
-        for path in (folder / "data", folder / "host"):
+        DIRECTORY.chmod(0o755)
+        for path in (directory / "data", directory / "host"):
             shutil.chown(path, "nobody")
-    (folder / "config").write_text(
-        f"Port {port}\nListenAddress 127.0.0.1\nHostKey {folder}/host\nAuthorizedKeysFile {folder}/user.pub\nPidFile none\n"
+    (directory / "config").write_text(
+        f"Port {port}\nListenAddress 127.0.0.1\nHostKey {directory}/host\nAuthorizedKeysFile {directory}/user.pub\nPidFile none\n"
         "StrictModes no\nUsePAM yes\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nSubsystem sftp internal-sftp\n"
     )
-    words = [*as_user, program, "-D", "-e", "-f", str(folder / "config")]
-    child = subprocess.Popen(words, env=os.environ | environment, stderr=(folder / "log").open("w"))
+    args = [*as_user, program, "-D", "-e", "-f", str(directory / "config")]
+    child = subprocess.Popen(args, env=os.environ | environment, stderr=(directory / "log").open("w"))
     try:
-        until("the SFTP server is listening", lambda: answers(port))
+        wait_until("the SFTP server is listening", lambda: is_listening(port))
         yield {
             "type": "sftp",
             "host": f"127.0.0.1:{port}",
             "user": user,
-            "path": str(folder / "data"),
-            "key-path": str(folder / "user"),
-            "host-key": " ".join((folder / "host.pub").read_text().split()[:2]),
+            "path": str(directory / "data"),
+            "key-path": str(directory / "user"),
+            "host-key": " ".join((directory / "host.pub").read_text().split()[:2]),
         }
     finally:
         child.terminate()
@@ -125,18 +125,18 @@ def sftp():
 
 
 @contextlib.contextmanager
-def cutting(port, cuts, dice):
+def cutting_proxy(port, cuts, rng):
     """Runs a TCP proxy that cuts `cuts` connections, each at a random offset in the client's data.
 
     Yields the proxy's port and the list of cut connections.
     """
     lost = []
 
-    def pass_on(source, to, length):
+    def forward(source, to, length):
         with contextlib.suppress(OSError):
-            while length > 0 and (piece := source.recv(min(length, 65536))):
-                to.sendall(piece)
-                length -= len(piece)
+            while length > 0 and (chunk := source.recv(min(length, 65536))):
+                to.sendall(chunk)
+                length -= len(chunk)
             if length == 0:
                 lost.append(to)
         for end in (source, to):
@@ -149,9 +149,9 @@ def cutting(port, cuts, dice):
             while True:
                 client, _ = listener.accept()
                 server = socket.create_connection(("127.0.0.1", port))
-                length = dice.randrange(1, 200_000) if len(lost) < cuts else sys.maxsize
+                length = rng.randrange(1, 200_000) if len(lost) < cuts else sys.maxsize
                 for way in ((client, server, length), (server, client, sys.maxsize)):
-                    threading.Thread(target=pass_on, args=way, daemon=True).start()
+                    threading.Thread(target=forward, args=way, daemon=True).start()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()

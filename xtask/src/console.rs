@@ -28,12 +28,12 @@ fn run_test(root: &Path, screenshot: Option<&str>) -> TaskResult<()> {
     )?;
     let cluster = Cluster::start(&mut Command::new(build_sqlrep(root)?), directory.path())?;
     let mut node = Command::new("node");
-    node.arg(root.join("tests/console/story.mjs"))
+    node.arg(root.join("tests/console/test_console.mjs"))
         .args(&cluster.addresses)
         .args(screenshot)
         .env("NODE_PATH", &modules)
         .env("CHROMIUM", chromium);
-    run_command("tests/console/story.mjs", &mut node)?;
+    run_command("tests/console/test_console.mjs", &mut node)?;
     cluster.stop()
 }
 

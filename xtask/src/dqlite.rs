@@ -147,7 +147,7 @@ fn suites(root: &Path) -> TaskResult<()> {
     let program = build_sqlrep(root)?;
     let directory = temporary_directory()?;
     let directory = directory.path();
-    let go_test = ("go-dqlite", "go_dqlite_story.go");
+    let go_test = ("go-dqlite", "test_go_dqlite.go");
     let go = PendingBuild::go(
         &root.join("tests/dqlite"),
         go_test,

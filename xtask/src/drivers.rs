@@ -29,8 +29,8 @@ const PYTHON: [&str; 4] = [
 ];
 
 const PYTHON_TESTS: [ClientTest; 2] = [
-    ("libsql-client (Python)", "libsql_client_story.py"),
-    ("SQLAlchemy", "sqlalchemy_libsql_story.py"),
+    ("libsql-client (Python)", "test_libsql_client.py"),
+    ("SQLAlchemy", "test_sqlalchemy_libsql.py"),
 ];
 
 const JAVASCRIPT: [&str; 7] = [
@@ -44,14 +44,14 @@ const JAVASCRIPT: [&str; 7] = [
 ];
 
 const JAVASCRIPT_TESTS: [ClientTest; 5] = [
-    ("@libsql/client", "libsql_client_story.cjs"),
-    ("Drizzle", "drizzle_story.cjs"),
-    ("Kysely", "kysely_story.cjs"),
-    ("Knex", "knex_story.cjs"),
-    ("Prisma's adapter", "prisma_story.cjs"),
+    ("@libsql/client", "test_libsql_client.cjs"),
+    ("Drizzle", "test_drizzle.cjs"),
+    ("Kysely", "test_kysely.cjs"),
+    ("Knex", "test_knex.cjs"),
+    ("Prisma's adapter", "test_prisma.cjs"),
 ];
 
-const GO_TEST: ClientTest = ("libsql-client-go", "libsql_client_go_story.go");
+const GO_TEST: ClientTest = ("libsql-client-go", "test_libsql_client_go.go");
 
 /// The Go driver has no releases. This version is its main branch as of May 2026.
 const GO: &str = "module client
@@ -61,7 +61,7 @@ go 1.21
 require github.com/tursodatabase/libsql-client-go v0.0.0-20260528064733-9d5d30a29a60
 ";
 
-const RUST_TEST: ClientTest = ("libsql (Rust)", "libsql_story.rs");
+const RUST_TEST: ClientTest = ("libsql (Rust)", "test_libsql.rs");
 
 const RUST: &str = r#"[package]
 name = "client"

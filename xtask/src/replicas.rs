@@ -54,7 +54,11 @@ fn run_test(root: &Path, measure: bool) -> TaskResult<()> {
              PyPI are required"
         )
     })?;
-    let script = if measure { "measure.py" } else { "story.py" };
+    let script = if measure {
+        "measure.py"
+    } else {
+        "test_interop.py"
+    };
     let mut python = Command::new("python3");
     python.arg(scripts_dir.join(script)).arg(program);
     python

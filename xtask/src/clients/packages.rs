@@ -18,12 +18,12 @@ const PYTHON: [&str; 4] = [
 const JAVASCRIPT: [&str; 2] = ["rqlite-js@2.5.7", "@babel/runtime@7.28.4"];
 
 const PYTHON_TESTS: [ClientTest; 3] = [
-    ("pyrqlite", "pyrqlite_story.py"),
-    ("rqdb", "rqdb_story.py"),
-    ("sqlalchemy-rqlite", "sqlalchemy_story.py"),
+    ("pyrqlite", "test_pyrqlite.py"),
+    ("rqdb", "test_rqdb.py"),
+    ("sqlalchemy-rqlite", "test_sqlalchemy.py"),
 ];
 
-const JAVASCRIPT_TESTS: [ClientTest; 1] = [("rqlite-js", "rqlite_js_story.cjs")];
+const JAVASCRIPT_TESTS: [ClientTest; 1] = [("rqlite-js", "test_rqlite_js.cjs")];
 
 /// gorqlite has no releases. This version is its main branch as of October 2026.
 const GO: &str = "module client
@@ -65,7 +65,7 @@ pub(super) fn install(
     // Go compiles its standard library on first use, so install the other clients in the meantime.
     let go = PendingBuild::go(
         scripts_dir,
-        ("gorqlite", "gorqlite_story.go"),
+        ("gorqlite", "test_gorqlite.go"),
         GO,
         directory,
         target,

@@ -16,13 +16,13 @@ from rqdb.connection import Connection
 from rqdb.cursor import Cursor
 from rqdb.errors import DBError, UnexpectedResponse
 
-from place import Place, fails, given
+from target import Target, assert_fails, parse_target
 
-BIGGEST = 2**63 - 1
+INT64_MAX = 2**63 - 1
 
 
-def known_as(place: Place, password: str, netrc: Path) -> None:
-    netrc.write_text(f"machine {place.host} login {place.user} password {password}\n")
+def set_credentials(target: Target, password: str, netrc: Path) -> None:
+    netrc.write_text(f"machine {target.host} login {target.user} password {password}\n")
     os.environ["NETRC"] = str(netrc)
 
 
@@ -49,7 +49,7 @@ def types(cursor: Cursor) -> None:
     assert cursor.rowcount == 2
     assert cursor.fetchone() == [1, "u1", "O'Brien \N{SNOWMAN}", 71.5]
     assert cursor.fetchall() == [[2, "u2", None, None]]
-    for number in (BIGGEST, -BIGGEST, 2**53 + 1):
+    for number in (INT64_MAX, -INT64_MAX, 2**53 + 1):
         assert cursor.execute("SELECT ?", (number,)).results == [[number]]
 
 
@@ -57,22 +57,22 @@ def transactions(cursor: Cursor) -> None:
     pet = "INSERT INTO pets (name, owner_id) SELECT ?, id FROM owners WHERE uid = ?"
     done = cursor.executemany3((("INSERT INTO owners (uid) VALUES (?)", ("u3",)), (pet, ("Fido", "u3"))))
     assert [item.rows_affected for item in done.items] == [1, 1]
-    undone = cursor.executemany3((("DELETE FROM pets", ()), (pet, (None, "u3"))), raise_on_error=False)
-    assert undone.items[-1].error == "NOT NULL constraint failed: pets.name", undone.items
+    rolled_back = cursor.executemany3((("DELETE FROM pets", ()), (pet, (None, "u3"))), raise_on_error=False)
+    assert rolled_back.items[-1].error == "NOT NULL constraint failed: pets.name", rolled_back.items
     both = cursor.executeunified3(((pet, ("Rex", "u1")), ("SELECT name FROM pets ORDER BY name", ())))
     assert both.items[1].results == [["Fido"], ["Rex"]], "a failed transaction changed the database"
 
 
-def levels(place: Place, connection: Connection) -> None:
+def levels(target: Target, connection: Connection) -> None:
     for level in ("none", "weak", "linearizable", "strong"):
         result = connection.cursor(read_consistency=level, freshness="1m").execute("SELECT count(*) FROM owners")
         # Level none may return a stale result, so only the absence of an error is checked.
         assert result.results == [[3]] or level == "none", (level, result.results)
-    assert "{}:{}".format(*connection.discover_leader()) == place.leader
+    assert "{}:{}".format(*connection.discover_leader()) == target.leader
 
 
 def errors(cursor: Cursor) -> None:
-    fails(DBError, "no such table: nowhere", lambda: cursor.execute("SELECT * FROM nowhere"))
+    assert_fails(DBError, "no such table: nowhere", lambda: cursor.execute("SELECT * FROM nowhere"))
     for sql, kind in (("SELEC 1", "is_syntax"), ("INSERT INTO owners (uid) VALUES ('u1')", "is_unique")):
         try:
             cursor.execute(sql)
@@ -94,21 +94,21 @@ def backups(connection: Connection, file: Path) -> None:
         assert database.execute("SELECT count(*) FROM pets").fetchone() == (2,)
 
 
-def main(place: Place, folder: Path) -> None:
-    netrc = folder / "netrc"
-    known_as(place, place.password, netrc)
-    connection = Connection([place.address], timeout=30, log=False)
+def main(target: Target, directory: Path) -> None:
+    netrc = directory / "netrc"
+    set_credentials(target, target.password, netrc)
+    connection = Connection([target.address], timeout=30, log=False)
     cursor = connection.cursor()
     for step in (definitions_and_rows, types, transactions):
         step(cursor)
-    levels(place, connection)
+    levels(target, connection)
     errors(cursor)
     explains(cursor)
-    backups(connection, folder / "copy.db")
-    known_as(place, "wrong", netrc)
-    fails(UnexpectedResponse, "401", lambda: cursor.execute("SELECT 1"))
+    backups(connection, directory / "copy.db")
+    set_credentials(target, "wrong", netrc)
+    assert_fails(UnexpectedResponse, "401", lambda: cursor.execute("SELECT 1"))
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder:
-        main(given(), Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        main(parse_target(), Path(directory))

@@ -24,9 +24,9 @@ async function transactions (db) {
   await kept.releaseSavepoint('inner_one')
   await assert.rejects(kept.executeRaw(insert('b')), error => /UNIQUE constraint failed: prisma_post.title/.test(error.cause.message))
   await kept.commit()
-  const undone = await db.startTransaction()
-  await undone.executeRaw(query('DELETE FROM prisma_post'))
-  await undone.rollback()
+  const rolledBack = await db.startTransaction()
+  await rolledBack.executeRaw(query('DELETE FROM prisma_post'))
+  await rolledBack.rollback()
   assert.strictEqual(await count(db), 2)
 }
 

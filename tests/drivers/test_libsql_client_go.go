@@ -23,7 +23,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func done(err error) {
+func check(err error) {
 	if err != nil {
 		panic(err)
 	}
@@ -35,14 +35,14 @@ func equal(found, wanted any) {
 	}
 }
 
-func fails(err error, says string) {
-	if err == nil || !strings.Contains(err.Error(), says) {
-		panic(fmt.Sprintf("expected an error containing %q, got: %v", says, err))
+func assertFails(err error, message string) {
+	if err == nil || !strings.Contains(err.Error(), message) {
+		panic(fmt.Sprintf("expected an error containing %q, got: %v", message, err))
 	}
 }
 
 func count(db *sql.DB) (rows int) {
-	done(db.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
+	check(db.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
 	return rows
 }
 
@@ -63,7 +63,7 @@ func values(db *sql.DB) {
 	var mark []byte
 	var serial int64
 	row := db.QueryRow("SELECT name, weight, made, mark, serial FROM tool WHERE id = ?", 1)
-	done(row.Scan(&name, &weight, &found, &mark, &serial))
+	check(row.Scan(&name, &weight, &found, &mark, &serial))
 	equal([]any{name, weight, mark, serial}, []any{"säge ☃", 7.5, []byte{0, 255}, int64(math.MaxInt64)})
 	equal(found.Equal(made), true)
 }
@@ -76,11 +76,11 @@ func transactions(db *sql.DB) {
 	must(kept.Exec("ROLLBACK TO inner_one"))
 	must(kept.Exec("RELEASE inner_one"))
 	_, err := kept.Exec("INSERT INTO tool (name) VALUES ('axe')")
-	fails(err, "UNIQUE constraint failed: tool.name")
-	done(kept.Commit())
-	undone := must(db.Begin())
-	must(undone.Exec("DELETE FROM tool"))
-	done(undone.Rollback())
+	assertFails(err, "UNIQUE constraint failed: tool.name")
+	check(kept.Commit())
+	rolledBack := must(db.Begin())
+	must(rolledBack.Exec("DELETE FROM tool"))
+	check(rolledBack.Rollback())
 	equal(count(db), 2)
 }
 
@@ -91,7 +91,7 @@ func oneConnection(db *sql.DB) {
 	for at := 1; at <= 10; at++ {
 		must(connection.ExecContext(context.Background(), "UPDATE tool SET serial = ?", at))
 		var found int
-		done(connection.QueryRowContext(context.Background(), "SELECT max(serial) FROM tool").Scan(&found))
+		check(connection.QueryRowContext(context.Background(), "SELECT max(serial) FROM tool").Scan(&found))
 		equal(found, at)
 	}
 }
@@ -104,5 +104,5 @@ func main() {
 		step(db)
 	}
 	_, err := db.Exec("SELECT * FROM nowhere")
-	fails(err, "no such table: nowhere")
+	assertFails(err, "no such table: nowhere")
 }

@@ -8,10 +8,10 @@
 const assert = require('node:assert')
 const { createClient, LibsqlError } = require('@libsql/client')
 
-const BIGGEST = 2n ** 63n - 1n
+const INT64_MAX = 2n ** 63n - 1n
 
-function code (expected, says) {
-  return error => error instanceof LibsqlError && error.code === expected && says.test(error.message)
+function code (expected, message) {
+  return error => error instanceof LibsqlError && error.code === expected && message.test(error.message)
 }
 
 async function count (client) {
@@ -32,22 +32,22 @@ async function values (client) {
   const picture = new Uint8Array([0, 255, 7])
   const added = await client.execute({
     sql: 'INSERT INTO pet (name, tag, picture, born, weight) VALUES (:name, :tag, :picture, :born, :weight)',
-    args: { name: "d'og ☃", tag: BIGGEST, picture, born, weight: 7.5 }
+    args: { name: "d'og ☃", tag: INT64_MAX, picture, born, weight: 7.5 }
   })
   assert.deepStrictEqual([added.rowsAffected, added.lastInsertRowid], [1, 1n])
   const { columns, columnTypes, rows } = await client.execute('SELECT name, CAST(tag AS TEXT) AS tag, picture, born, weight FROM pet')
   assert.deepStrictEqual(columns, ['name', 'tag', 'picture', 'born', 'weight'])
   assert.deepStrictEqual(columnTypes, ['TEXT', '', 'BLOB', 'DATETIME', 'REAL'])
   const [pet] = rows
-  assert.deepStrictEqual([pet.name, pet.tag, pet.weight], ["d'og ☃", String(BIGGEST), 7.5])
+  assert.deepStrictEqual([pet.name, pet.tag, pet.weight], ["d'og ☃", String(INT64_MAX), 7.5])
   assert.deepStrictEqual(new Uint8Array(pet.picture), picture)
   assert.deepStrictEqual(new Date(pet.born), born)
 }
 
-async function wholeNumbers (url, authToken) {
+async function bigIntegers (url, authToken) {
   const client = createClient({ url, authToken, intMode: 'bigint' })
   const { rows } = await client.execute('SELECT tag, -tag - 1 AS least FROM pet')
-  assert.deepStrictEqual([rows[0].tag, rows[0].least], [BIGGEST, -BIGGEST - 1n])
+  assert.deepStrictEqual([rows[0].tag, rows[0].least], [INT64_MAX, -INT64_MAX - 1n])
   client.close()
 }
 
@@ -78,9 +78,9 @@ async function transactions (client) {
   await kept.batch(["INSERT INTO pet (name) VALUES ('hen')", "UPDATE pet SET owner = 1 WHERE name = 'hen'"])
   await kept.commit()
   assert.strictEqual(await count(client), before + 2)
-  const undone = await client.transaction('deferred')
-  await undone.execute('DELETE FROM pet')
-  await undone.rollback()
+  const rolledBack = await client.transaction('deferred')
+  await rolledBack.execute('DELETE FROM pet')
+  await rolledBack.rollback()
   const dropped = await client.transaction('write')
   await dropped.execute('DELETE FROM pet')
   dropped.close()
@@ -98,18 +98,18 @@ async function errors (client) {
 }
 
 // When a client disconnects during COMMIT, the transaction stays atomic and blocks no other writer.
-async function closedWithinCommit (client, url, authToken) {
+async function disconnectDuringCommit (client, url, authToken) {
   await client.execute('CREATE TABLE IF NOT EXISTS half (n INTEGER)')
   await client.execute('DELETE FROM half')
   const began = Date.now()
   for (let n = 1; n <= 10; n++) {
-    const gone = createClient({ url, authToken })
-    const tx = await gone.transaction('write')
+    const disconnecting = createClient({ url, authToken })
+    const tx = await disconnecting.transaction('write')
     await tx.execute({ sql: 'INSERT INTO half VALUES (?)', args: [n] })
     await tx.execute({ sql: 'INSERT INTO half VALUES (?)', args: [n] })
     const committed = tx.commit().then(() => true, () => false)
     if (n % 2 === 0) await new Promise(resolve => setTimeout(resolve, n / 5))
-    gone.close()
+    disconnecting.close()
     await committed
   }
   await client.execute('INSERT INTO half VALUES (0)')
@@ -119,7 +119,7 @@ async function closedWithinCommit (client, url, authToken) {
 }
 
 // Each read sees the previous write, whichever node receives the read.
-async function ownWrites (client) {
+async function readYourWrites (client) {
   await client.execute('CREATE TABLE IF NOT EXISTS step (n INTEGER)')
   await client.execute('DELETE FROM step')
   for (let at = 1; at <= 20; at++) {
@@ -131,15 +131,15 @@ async function ownWrites (client) {
 async function main (url) {
   const authToken = process.env.CLIENT_TOKEN
   const client = createClient({ url, authToken })
-  for (const step of [migration, values, batches, transactions, errors, ownWrites]) {
+  for (const step of [migration, values, batches, transactions, errors, readYourWrites]) {
     await step(client)
   }
-  if (url.startsWith('ws')) await closedWithinCommit(client, url, authToken)
+  if (url.startsWith('ws')) await disconnectDuringCommit(client, url, authToken)
   client.close()
-  await wholeNumbers(url, authToken)
-  const stranger = createClient({ url, authToken: 'app:wrong' })
-  await assert.rejects(stranger.execute('SELECT 1'), /token/)
-  stranger.close()
+  await bigIntegers(url, authToken)
+  const unauthorized = createClient({ url, authToken: 'app:wrong' })
+  await assert.rejects(unauthorized.execute('SELECT 1'), /token/)
+  unauthorized.close()
 }
 
 main(process.argv[2]).catch(error => {

@@ -43,9 +43,9 @@ async fn transactions(connection: &Connection) -> libsql::Result<()> {
     let error = kept.execute(insert, ()).await.expect_err("a duplicate name should be rejected");
     assert!(error.to_string().contains("UNIQUE constraint failed: crate_part.name"), "{error}");
     kept.commit().await?;
-    let undone = connection.transaction().await?;
-    undone.execute("DELETE FROM crate_part", ()).await?;
-    undone.rollback().await?;
+    let rolled_back = connection.transaction().await?;
+    rolled_back.execute("DELETE FROM crate_part", ()).await?;
+    rolled_back.rollback().await?;
     assert_eq!(count(connection).await?, 2);
     Ok(())
 }

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Place:
+class Target:
     """A node of a cluster with TLS and authentication."""
 
     host: str
@@ -21,17 +21,17 @@ class Place:
         return f"{self.host}:{self.port}"
 
 
-def given() -> Place:
+def parse_target() -> Target:
     """Parses the arguments: the node and the leader, both as host:port."""
     address, leader = sys.argv[1:]
     host, port = address.rsplit(":", 1)
-    return Place(host, int(port), leader, os.environ["CLIENT_USER"], os.environ["CLIENT_PASSWORD"])
+    return Target(host, int(port), leader, os.environ["CLIENT_USER"], os.environ["CLIENT_PASSWORD"])
 
 
-def fails(kind: type[Exception], says: str, action: Callable[[], object]) -> None:
+def assert_fails(kind: type[Exception], message: str, action: Callable[[], object]) -> None:
     try:
         action()
     except kind as error:
-        assert says in str(error), f"expected {says!r} in the error: {error}"
+        assert message in str(error), f"expected {message!r} in the error: {error}"
         return
-    raise AssertionError(f"expected an error containing {says!r}")
+    raise AssertionError(f"expected an error containing {message!r}")

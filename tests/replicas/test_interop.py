@@ -15,8 +15,8 @@ import time
 import urllib.error
 import urllib.request
 
-from programs import ENVIRONMENT, FOLDER, LITESTREAM, SQLREP, answers, free_port, run, running, until
-from servers import azure, cutting, google, s3, sftp
+from programs import ENVIRONMENT, DIRECTORY, LITESTREAM, SQLREP, is_listening, free_port, run, running, wait_until
+from servers import azure, cutting_proxy, google, s3, sftp
 
 RANDOM = random.Random(11)
 
@@ -30,14 +30,14 @@ snapshot: {interval: 3s, retention: 1h}
 CUTS = 10
 
 
-class Place:
+class Fixture:
     """A database, its replica, and the configuration file that both programs read."""
 
     def __init__(self, name, replica):
-        self.folder = FOLDER / name
-        self.folder.mkdir()
-        self.database = self.folder / "app.db"
-        self.config = self.folder / "litestream.yml"
+        self.directory = DIRECTORY / name
+        self.directory.mkdir()
+        self.database = self.directory / "app.db"
+        self.config = self.directory / "litestream.yml"
         self.config.write_text(f"{TIMES}dbs:\n  - path: {self.database}\n    replica: {json.dumps(replica)}\n")
         self.name = name
         self.rows = 0
@@ -60,15 +60,15 @@ class Place:
     def replicate(self, program, seconds):
         before = len(self.files())
         with running(program, "replicate", "-config", str(self.config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-            until("the first file is stored", lambda: len(self.files()) > before)
+            wait_until("the first file is stored", lambda: len(self.files()) > before)
             self.write(seconds)
 
     def files(self):
         return json.loads(run(SQLREP, "backups", "-json", "-config", str(self.config), str(self.database)))
 
-    def restored(self, program, *words, fails=False):
-        to = self.folder / "restored.db"
-        run(program, "restore", "-config", str(self.config), "-o", str(to), *words, str(self.database), fails=fails)
+    def restore(self, program, *args, fails=False):
+        to = self.directory / "restored.db"
+        run(program, "restore", "-config", str(self.config), "-o", str(to), *args, str(self.database), fails=fails)
         if fails:
             assert not to.exists()
             return None
@@ -76,9 +76,9 @@ class Place:
         to.unlink()
         return content
 
-    def both(self, *words):
-        ours, theirs = self.restored(SQLREP, *words), self.restored(LITESTREAM, *words)
-        assert ours == theirs, f"{self.name}: {words}: {len(ours)} and {len(theirs)} bytes"
+    def restore_with_both(self, *args):
+        ours, theirs = self.restore(SQLREP, *args), self.restore(LITESTREAM, *args)
+        assert ours == theirs, f"{self.name}: {args}: {len(ours)} and {len(theirs)} bytes"
         return ours
 
     def compare(self, writer):
@@ -87,66 +87,66 @@ class Place:
         assert {0, 1, 2, 9} <= levels, f"{self.name}: {writer} wrote only the levels {levels}"
         ends = sorted({file["max_txid"] for file in files if file["level"] == 0})
         for txid in RANDOM.sample(ends, min(6, len(ends))):
-            self.both("-txid", txid)
+            self.restore_with_both("-txid", txid)
         return files
 
-    def compare_whole(self):
+    def compare_with_database(self):
         busy = self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
         assert busy == 0
-        assert self.both() == self.database.read_bytes(), f"{self.name}: the restored file differs from the database"
+        assert self.restore_with_both() == self.database.read_bytes(), f"{self.name}: the restored file differs from the database"
 
-    def story(self):
+    def run_interop(self):
         self.replicate(SQLREP, 7)
         files = self.compare("sqlrep")
-        self.compare_whole()
+        self.compare_with_database()
         print(f"  {self.name}: Litestream restores {len(files)} files written by sqlrep")
         # Each program resumes where the other stopped.
         self.replicate(LITESTREAM, 5)
         files = self.compare("litestream")
-        self.both()
+        self.restore_with_both()
         self.replicate(SQLREP, 2)
-        self.compare_whole()
+        self.compare_with_database()
         print(f"  {self.name}: each program continues the other's replica, {len(files)} files, {self.rows} rows")
 
 
-def times(place):
+def timestamps(fixture):
     """Both programs restore the same state for a timestamp."""
-    files = [file for file in place.files() if file["level"] == 0]
+    files = [file for file in fixture.files() if file["level"] == 0]
     for file in RANDOM.sample(files[1:], 5):
-        place.both("-timestamp", file["timestamp"])
+        fixture.restore_with_both("-timestamp", file["timestamp"])
 
 
-def damage(place):
+def corruption(fixture):
     """With a flipped bit in every file of the newest state, both restores fail without output."""
-    files = list((place.folder / "replica/ltx").glob("*/*.ltx"))
+    files = list((fixture.directory / "replica/ltx").glob("*/*.ltx"))
     end = max(file.stem.split("-")[1] for file in files)
     newest = {file: file.read_bytes() for file in files if file.stem.endswith(end)}
-    for file, whole in newest.items():
-        file.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
-    place.restored(SQLREP, fails=True)
-    place.restored(LITESTREAM, fails=True)
-    for file, whole in newest.items():
-        file.write_bytes(whole)
+    for file, original in newest.items():
+        file.write_bytes(original[:-1] + bytes([original[-1] ^ 1]))
+    fixture.restore(SQLREP, fails=True)
+    fixture.restore(LITESTREAM, fails=True)
+    for file, original in newest.items():
+        file.write_bytes(original)
 
 
-def refusal(place):
+def second_writer(fixture):
     """A second writer to the same replica is rejected, and the first writer continues."""
-    words = [SQLREP, "replicate", "-config", str(place.config)]
-    with running(*words):
-        until("the first writer holds the lock", lambda: (place.folder / "replica/lock.json").exists())
-        second = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, timeout=90, check=False)
+    args = [SQLREP, "replicate", "-config", str(fixture.config)]
+    with running(*args):
+        wait_until("the first writer holds the lock", lambda: (fixture.directory / "replica/lock.json").exists())
+        second = subprocess.run(args, env=ENVIRONMENT, capture_output=True, text=True, timeout=90, check=False)
         assert second.returncode == 1 and "another writer" in second.stderr, second
-        place.write(0.1)
-    place.compare_whole()
+        fixture.write(0.1)
+    fixture.compare_with_database()
 
 
 def cluster(replica):
     """Both programs restore identical states from a cluster's continuous backup."""
     http, raft = free_port(), free_port()
-    flags = ["--data-dir", str(FOLDER / "node"), f"--http-addr=127.0.0.1:{http}", f"--raft-addr=127.0.0.1:{raft}"]
+    flags = ["--data-dir", str(DIRECTORY / "node"), f"--http-addr=127.0.0.1:{http}", f"--raft-addr=127.0.0.1:{raft}"]
     flags += ["--mode=page", f"--backup={replica}", "--backup-interval=20ms", "--backup-snapshot-interval=3s"]
 
-    def serves():
+    def is_ready():
         try:
             return urllib.request.urlopen(f"http://127.0.0.1:{http}/readyz?sync", timeout=60).status == 200
         except urllib.error.HTTPError:
@@ -155,12 +155,12 @@ def cluster(replica):
     def execute(sql):
         body = json.dumps([sql]).encode()
         address = f"http://127.0.0.1:{http}/db/execute?durable=backup"
-        answer = json.load(urllib.request.urlopen(urllib.request.Request(address, body), timeout=60))
-        assert "error" not in answer and "error" not in answer["results"][0], answer
+        response = json.load(urllib.request.urlopen(urllib.request.Request(address, body), timeout=60))
+        assert "error" not in response and "error" not in response["results"][0], response
 
     with running(SQLREP, "node", *flags):
-        until("the node is listening", lambda: answers(http))
-        until("the node is ready", serves)
+        wait_until("the node is listening", lambda: is_listening(http))
+        wait_until("the node is ready", is_ready)
         execute("CREATE TABLE t (id INTEGER PRIMARY KEY, x BLOB)")
         for _ in range(100):
             execute(f"INSERT INTO t (x) VALUES (randomblob({RANDOM.randrange(20000)}))")
@@ -173,7 +173,7 @@ def cluster(replica):
     for txid in [*RANDOM.sample(ends, 6), ends[-1]]:
         states = []
         for program in (SQLREP, LITESTREAM):
-            to = FOLDER / "restored.db"
+            to = DIRECTORY / "restored.db"
             run(program, "restore", "-o", str(to), "-txid", txid, replica)
             states.append(to.read_bytes())
             to.unlink()
@@ -181,47 +181,47 @@ def cluster(replica):
     print(f"  cluster: Litestream restores {len(files)} files written by a node")
 
 
-def pages(replica):
+def pagination(replica):
     """Tests pagination: S3 lists at most 1,000 files per response."""
-    place = Place("pages", {**replica, "sync-interval": "1ms"})
-    with running(SQLREP, "replicate", "-config", str(place.config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-        until("the first file is stored", place.files)
-        while sum(file["level"] == 0 for file in place.files()) <= 1000:
-            place.write(4)
-    place.compare_whole()
-    print(f"  pages: Litestream restores {len(place.files())} files written by sqlrep")
+    fixture = Fixture("pages", {**replica, "sync-interval": "1ms"})
+    with running(SQLREP, "replicate", "-config", str(fixture.config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+        wait_until("the first file is stored", fixture.files)
+        while sum(file["level"] == 0 for file in fixture.files()) <= 1000:
+            fixture.write(4)
+    fixture.compare_with_database()
+    print(f"  pages: Litestream restores {len(fixture.files())} files written by sqlrep")
 
 
 def cut(name, replica):
     """Cuts connections during uploads, and checks that the replica is complete anyway."""
-    place = Place(name, {**replica, "sync-interval": "20ms"})
-    direct = place.config.read_text()
+    fixture = Fixture(name, {**replica, "sync-interval": "20ms"})
+    direct = fixture.config.read_text()
     port = int(re.search(r"127\.0\.0\.1:(\d+)", direct)[1])
-    with cutting(port, CUTS, RANDOM) as (cut_port, lost):
-        config = place.folder / "cut.yml"
+    with cutting_proxy(port, CUTS, RANDOM) as (cut_port, lost):
+        config = fixture.directory / "cut.yml"
         config.write_text(direct.replace(f":{port}", f":{cut_port}"))
         with running(SQLREP, "replicate", "-config", str(config), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-            until(f"{CUTS} connections are cut", lambda: place.write(0.2) or len(lost) >= CUTS)
-            until("the destination has files", place.files)
-            place.write(0.5)
-    place.compare_whole()
+            wait_until(f"{CUTS} connections are cut", lambda: fixture.write(0.2) or len(lost) >= CUTS)
+            wait_until("the destination has files", fixture.files)
+            fixture.write(0.5)
+    fixture.compare_with_database()
     print(f"  {name}: complete after {len(lost)} lost connections")
 
 
-place = Place("directory", {"path": str(FOLDER / "directory/replica")})
-place.story()
-times(place)
-damage(place)
-refusal(place)
+fixture = Fixture("directory", {"path": str(DIRECTORY / "directory/replica")})
+fixture.run_interop()
+timestamps(fixture)
+corruption(fixture)
+second_writer(fixture)
 with s3() as replica:
-    Place("s3", replica).story()
+    Fixture("s3", replica).run_interop()
     cluster(replica["url"].replace("/app?", "/cluster?"))
-    pages({"url": replica["url"].replace("/app?", "/pages?")})
+    pagination({"url": replica["url"].replace("/app?", "/pages?")})
     cut("cut-s3", {"url": replica["url"].replace("/app?", "/cut?")})
 with azure() as replica:
-    Place("azure", replica).story()
+    Fixture("azure", replica).run_interop()
 with google() as replica:
-    Place("google", replica).story()
+    Fixture("google", replica).run_interop()
 with sftp() as replica:
-    Place("sftp", replica).story()
+    Fixture("sftp", replica).run_interop()
     cut("cut-sftp", replica | {"path": f"{replica['path']}/cut"})

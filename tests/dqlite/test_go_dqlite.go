@@ -23,7 +23,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func done(err error) {
+func check(err error) {
 	if err != nil {
 		panic(err)
 	}
@@ -44,7 +44,7 @@ func code(err error) int {
 }
 
 func count(db *sql.DB) (rows int) {
-	done(db.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
+	check(db.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
 	return rows
 }
 
@@ -59,7 +59,7 @@ func values(db *sql.DB) {
 	var found time.Time
 	var good bool
 	var mark []byte
-	done(db.QueryRow("SELECT name, weight, made, good, mark FROM tool").Scan(&name, &weight, &found, &good, &mark))
+	check(db.QueryRow("SELECT name, weight, made, good, mark FROM tool").Scan(&name, &weight, &found, &good, &mark))
 	equal([]any{name, weight, found.UTC(), good, mark}, []any{"säge ☃", 7.5, made, true, []byte{0, 255}})
 	_, err := db.Exec("INSERT INTO tool (name) VALUES (?)", "säge ☃")
 	equal(code(err), 2067)
@@ -70,12 +70,12 @@ func prepared(db *sql.DB) {
 	for number := range 3 {
 		must(insert.Exec(fmt.Sprint("tool ", number)))
 	}
-	done(insert.Close())
+	check(insert.Close())
 	query := must(db.Prepare("SELECT name FROM tool WHERE id = ?"))
 	var name string
-	done(query.QueryRow(2).Scan(&name))
+	check(query.QueryRow(2).Scan(&name))
 	equal(name, "tool 0")
-	done(query.Close())
+	check(query.Close())
 	equal(count(db), 4)
 }
 
@@ -86,32 +86,32 @@ func transactions(db *sql.DB) {
 		tx := must(db.BeginTx(ctx, nil))
 		must(tx.Exec("DELETE FROM tool WHERE id = 1"))
 		var rows int
-		done(tx.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
+		check(tx.QueryRow("SELECT count(*) FROM tool").Scan(&rows))
 		equal(rows, before-1)
 		if commits {
-			done(tx.Commit())
+			check(tx.Commit())
 			equal(count(db), before-1)
 		} else {
-			done(tx.Rollback())
+			check(tx.Rollback())
 			equal(count(db), before)
 		}
 	}
 }
 
 // Closes a large result early, which interrupts the query, and then reads a large result in full.
-func parts(db *sql.DB) {
+func largeResults(db *sql.DB) {
 	const many = "WITH RECURSIVE n(a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM n LIMIT 50000) SELECT a, 'some text' FROM n"
 	rows := must(db.Query(many))
 	equal(rows.Next(), true)
-	done(rows.Close())
+	check(rows.Close())
 	var sum, number int
 	var text string
 	rows = must(db.Query(many))
 	for rows.Next() {
-		done(rows.Scan(&number, &text))
+		check(rows.Scan(&number, &text))
 		sum += number
 	}
-	done(rows.Err())
+	check(rows.Err())
 	equal(sum, 50000*50001/2)
 }
 
@@ -126,18 +126,18 @@ func transfer(db *sql.DB, store client.NodeStore) {
 	for _, member := range members {
 		equal(member.Role, client.Voter)
 		if member.ID != now.ID {
-			done(leader.Transfer(ctx, member.ID))
+			check(leader.Transfer(ctx, member.ID))
 			break
 		}
 	}
-	done(leader.Close())
+	check(leader.Close())
 	before := count(db)
 	must(db.Exec("INSERT INTO tool (name) VALUES ('after')"))
 	equal(count(db), before+1)
 	next := must(client.FindLeader(ctx, store))
 	files := must(next.Dump(ctx, "app"))
 	equal(strings.HasPrefix(string(files[0].Data), "SQLite format 3"), true)
-	done(next.Close())
+	check(next.Close())
 }
 
 func main() {
@@ -146,13 +146,13 @@ func main() {
 	for _, address := range os.Args[1:] {
 		nodes = append(nodes, client.NodeInfo{Address: address})
 	}
-	done(store.Set(context.Background(), nodes))
+	check(store.Set(context.Background(), nodes))
 	sql.Register("dqlite", must(driver.New(store)))
 	db := must(sql.Open("dqlite", "app"))
 	values(db)
 	prepared(db)
 	transactions(db)
-	parts(db)
+	largeResults(db)
 	transfer(db, store)
-	done(db.Close())
+	check(db.Close())
 }

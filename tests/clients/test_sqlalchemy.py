@@ -12,7 +12,7 @@ from sqlalchemy import URL, Engine, ForeignKey, create_engine, func, inspect, se
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, selectinload
 
-from place import Place, fails, given
+from target import Target, assert_fails, parse_target
 
 
 class Base(DeclarativeBase):
@@ -41,9 +41,9 @@ class Book(Base):
     author: Mapped[Author] = relationship(back_populates="books")
 
 
-def engine(place: Place, password: str) -> Engine:
+def engine(target: Target, password: str) -> Engine:
     url = URL.create(
-        "rqlite+pyrqlite", place.user, password, place.host, place.port, query={"scheme": "https", "timeout": "30"}
+        "rqlite+pyrqlite", target.user, password, target.host, target.port, query={"scheme": "https", "timeout": "30"}
     )
     return create_engine(url)
 
@@ -51,9 +51,9 @@ def engine(place: Place, password: str) -> Engine:
 def definitions(cluster: Engine) -> None:
     Base.metadata.drop_all(cluster)
     Base.metadata.create_all(cluster)
-    shown = inspect(cluster)
-    assert {"author", "book"} <= set(shown.get_table_names())
-    assert [key["referred_table"] for key in shown.get_foreign_keys("book")] == ["author"]
+    inspector = inspect(cluster)
+    assert {"author", "book"} <= set(inspector.get_table_names())
+    assert [key["referred_table"] for key in inspector.get_foreign_keys("book")] == ["author"]
 
 
 def objects(cluster: Engine) -> None:
@@ -86,20 +86,20 @@ def changes(cluster: Engine) -> None:
 def errors(cluster: Engine) -> None:
     with Session(cluster) as session:
         session.add(Author(name="Ann O'Brien \N{SNOWMAN}"))
-        fails(DBAPIError, "UNIQUE constraint failed: author.name", session.commit)
+        assert_fails(DBAPIError, "UNIQUE constraint failed: author.name", session.commit)
         session.rollback()
         assert session.scalar(select(func.count()).select_from(Author)) == 1
-        fails(DBAPIError, "no such table: nowhere", lambda: session.execute(text("SELECT * FROM nowhere")))
+        assert_fails(DBAPIError, "no such table: nowhere", lambda: session.execute(text("SELECT * FROM nowhere")))
 
 
-def main(place: Place) -> None:
+def main(target: Target) -> None:
     # pyrqlite also logs the errors that it raises.
     logging.getLogger("pyrqlite").setLevel(logging.CRITICAL)
-    cluster = engine(place, place.password)
+    cluster = engine(target, target.password)
     for step in (definitions, objects, changes, errors):
         step(cluster)
-    fails(DBAPIError, "401", engine(place, "wrong").connect)
+    assert_fails(DBAPIError, "401", engine(target, "wrong").connect)
 
 
 if __name__ == "__main__":
-    main(given())
+    main(parse_target())

@@ -10,14 +10,14 @@ from collections.abc import Callable
 
 from libsql_client import ClientSync, LibsqlError, Statement, create_client_sync
 
-BIGGEST = 2**63 - 1
+INT64_MAX = 2**63 - 1
 
 
-def fails(code: str, says: str, action: Callable[[], object]) -> None:
+def assert_fails(code: str, message: str, action: Callable[[], object]) -> None:
     try:
         action()
     except LibsqlError as error:
-        assert error.code == code and says in str(error), (error.code, str(error))
+        assert error.code == code and message in str(error), (error.code, str(error))
         return
     raise AssertionError(f"expected the error {code}")
 
@@ -36,17 +36,17 @@ def migration(client: ClientSync) -> None:
 
 def values(client: ClientSync) -> None:
     insert = "INSERT INTO book (title, cover, printed, sold, price) VALUES (?, ?, ?, ?, ?)"
-    added = client.execute(insert, ["Émile \N{SNOWMAN}", b"\x00\xff", "2024-02-29", BIGGEST, 7.5])
+    added = client.execute(insert, ["Émile \N{SNOWMAN}", b"\x00\xff", "2024-02-29", INT64_MAX, 7.5])
     assert (added.rows_affected, added.last_insert_rowid) == (1, 1)
-    found = client.execute("SELECT title, cover, printed, sold, price, author FROM book WHERE sold = :sold", {"sold": BIGGEST})
+    found = client.execute("SELECT title, cover, printed, sold, price, author FROM book WHERE sold = :sold", {"sold": INT64_MAX})
     assert found.columns == ("title", "cover", "printed", "sold", "price", "author")
-    assert found.rows[0].astuple() == ("Émile \N{SNOWMAN}", b"\x00\xff", "2024-02-29", BIGGEST, 7.5, None)
+    assert found.rows[0].astuple() == ("Émile \N{SNOWMAN}", b"\x00\xff", "2024-02-29", INT64_MAX, 7.5, None)
 
 
 def batches(client: ClientSync) -> None:
     insert = "INSERT INTO author (name) VALUES (?)"
     client.batch([Statement(insert, ["ann"]), Statement(insert, ["bob"])])
-    fails("SQLITE_CONSTRAINT", "UNIQUE", lambda: client.batch([Statement(insert, ["eve"]), Statement(insert, ["ann"])]))
+    assert_fails("SQLITE_CONSTRAINT", "UNIQUE", lambda: client.batch([Statement(insert, ["eve"]), Statement(insert, ["ann"])]))
     assert client.execute("SELECT count(*) FROM author").rows[0][0] == 2
 
 
@@ -57,16 +57,16 @@ def transactions(client: ClientSync) -> None:
         kept.execute("DELETE FROM author")
         kept.execute("ROLLBACK TO inner")
         kept.execute("RELEASE inner")
-        fails("SQLITE_CONSTRAINT", "author.name", lambda: kept.execute("INSERT INTO author (name) VALUES ('ann')"))
+        assert_fails("SQLITE_CONSTRAINT", "author.name", lambda: kept.execute("INSERT INTO author (name) VALUES ('ann')"))
         kept.commit()
-    with client.transaction() as undone:
-        undone.execute("DELETE FROM author")
-        undone.rollback()
+    with client.transaction() as rolled_back:
+        rolled_back.execute("DELETE FROM author")
+        rolled_back.rollback()
     assert client.execute("SELECT count(*) FROM author").rows[0][0] == 3
 
 
 def errors(client: ClientSync) -> None:
-    fails("SQLITE_ERROR", "no such table: nowhere", lambda: client.execute("SELECT * FROM nowhere"))
+    assert_fails("SQLITE_ERROR", "no such table: nowhere", lambda: client.execute("SELECT * FROM nowhere"))
 
 
 def main(url: str) -> None:

@@ -13,17 +13,17 @@ from pyrqlite import dbapi2
 from pyrqlite.connections import Connection
 from pyrqlite.cursors import Cursor
 
-from place import Place, fails, given
+from target import Target, assert_fails, parse_target
 
-BIGGEST = 2**63 - 1
+INT64_MAX = 2**63 - 1
 
 
-def connected(place: Place, password: str) -> Connection:
+def connect(target: Target, password: str) -> Connection:
     return dbapi2.connect(
         scheme="https",
-        host=place.host,
-        port=place.port,
-        user=place.user,
+        host=target.host,
+        port=target.port,
+        user=target.user,
         password=password,
         timeout=30,
         detect_types=dbapi2.PARSE_DECLTYPES,
@@ -69,7 +69,7 @@ def types(cursor: Cursor) -> None:
 
 
 def big_integers(cursor: Cursor) -> None:
-    for number in (BIGGEST, -BIGGEST, 2**53 + 1):
+    for number in (INT64_MAX, -INT64_MAX, 2**53 + 1):
         cursor.execute("UPDATE person SET account = ? WHERE id = 1", (number,))
         cursor.execute("SELECT account FROM person WHERE account = ?", (number,))
         assert tuple(cursor.fetchone()) == (number,)
@@ -92,10 +92,10 @@ def levels(cursor: Cursor) -> None:
 
 
 def errors(cursor: Cursor) -> None:
-    fails(dbapi2.Error, "syntax error", lambda: cursor.execute("SELEC 1"))
-    fails(dbapi2.Error, "no such table: nowhere", lambda: cursor.execute("SELECT * FROM nowhere"))
+    assert_fails(dbapi2.Error, "syntax error", lambda: cursor.execute("SELEC 1"))
+    assert_fails(dbapi2.Error, "no such table: nowhere", lambda: cursor.execute("SELECT * FROM nowhere"))
     taken = "INSERT INTO person (name) VALUES (?)"
-    fails(dbapi2.Error, "UNIQUE constraint failed: person.name", lambda: cursor.execute(taken, ("O'Brien",)))
+    assert_fails(dbapi2.Error, "UNIQUE constraint failed: person.name", lambda: cursor.execute(taken, ("O'Brien",)))
     # The client logs the error of `executemany` instead of raising it.
     cursor.executemany("INSERT INTO person (name) VALUES (?)", [("fresh",), ("O'Brien",)])
     cursor.execute("SELECT count(*) FROM person")
@@ -111,26 +111,26 @@ def queued(cursor: Cursor) -> None:
 def redirects(connection: Connection, leader: str) -> None:
     """Checks that the client follows a 301 redirect to the leader and keeps using that node."""
     body = json.dumps(["INSERT INTO person (name) VALUES ('redirected')"])
-    answer = connection._fetch_response(
+    response = connection._fetch_response(
         "POST", "/db/execute?redirect", body=body, headers={"Content-Type": "application/json"}
     )
-    assert answer.status == 200, answer.status
-    results = json.loads(answer.read())["results"]
+    assert response.status == 200, response.status
+    results = json.loads(response.read())["results"]
     assert results[0]["rows_affected"] == 1, results
     assert f"{connection.host}:{connection.port}" == leader, (connection.host, connection.port, leader)
 
 
-def main(place: Place) -> None:
+def main(target: Target) -> None:
     # The client also logs the errors that it raises.
     logging.getLogger("pyrqlite").setLevel(logging.CRITICAL)
-    connection = connected(place, place.password)
+    connection = connect(target, target.password)
     with connection.cursor() as cursor:
         for step in (definitions_and_rows, types, big_integers, fetching, levels, errors, queued):
             step(cursor)
-    redirects(connection, place.leader)
-    stranger = connected(place, "wrong").cursor()
-    fails(dbapi2.Error, "401", lambda: stranger.execute("SELECT 1"))
+    redirects(connection, target.leader)
+    unauthorized = connect(target, "wrong").cursor()
+    assert_fails(dbapi2.Error, "401", lambda: unauthorized.execute("SELECT 1"))
 
 
 if __name__ == "__main__":
-    main(given())
+    main(parse_target())

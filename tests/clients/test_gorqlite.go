@@ -23,7 +23,7 @@ import (
 	_ "github.com/rqlite/gorqlite/stdlib"
 )
 
-const biggest = int64(^uint64(0) >> 1)
+const int64Max = int64(^uint64(0) >> 1)
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -38,9 +38,9 @@ func equal(found, wanted any) {
 	}
 }
 
-func fails(err error, says string) {
-	if err == nil || !strings.Contains(err.Error(), says) {
-		panic(fmt.Sprintf("expected an error containing %q, got: %v", says, err))
+func assertFails(err error, message string) {
+	if err == nil || !strings.Contains(err.Error(), message) {
+		panic(fmt.Sprintf("expected an error containing %q, got: %v", message, err))
 	}
 }
 
@@ -111,7 +111,7 @@ func manyRows(connection *gorqlite.Connection) {
 }
 
 func bigIntegers(connection *gorqlite.Connection) {
-	for _, number := range []int64{biggest, -biggest, 1<<53 + 1} {
+	for _, number := range []int64{int64Max, -int64Max, 1<<53 + 1} {
 		rows := must(connection.QueryOneParameterized(statement("SELECT CAST(? AS TEXT)", number)))
 		var text int64
 		equal(rows.Next(), true)
@@ -125,10 +125,10 @@ func bigIntegers(connection *gorqlite.Connection) {
 // Statements that are sent together form one transaction.
 func transactions(connection *gorqlite.Connection) {
 	results, err := connection.Write([]string{"DELETE FROM agent", "INSERT INTO agent (id, name) VALUES (1, 'a'), (1, 'b')"})
-	fails(err, "UNIQUE constraint failed: agent.id")
-	fails(results[1].Err, "UNIQUE constraint failed: agent.id")
-	var told *gorqlite.StatementError
-	equal(errors.As(err, &told), true)
+	assertFails(err, "UNIQUE constraint failed: agent.id")
+	assertFails(results[1].Err, "UNIQUE constraint failed: agent.id")
+	var statementError *gorqlite.StatementError
+	equal(errors.As(err, &statementError), true)
 	equal(count(connection), int64(2))
 
 	both := must(connection.Request([]string{"DELETE FROM agent WHERE id = 2", "SELECT id FROM agent"}))
@@ -151,9 +151,9 @@ func levels(connection *gorqlite.Connection) {
 
 func otherErrors(connection *gorqlite.Connection) {
 	_, err := connection.WriteOne("INSERT blah")
-	fails(err, `near "blah": syntax error`)
+	assertFails(err, `near "blah": syntax error`)
 	_, err = connection.QueryOne("SELECT * FROM nowhere")
-	fails(err, "no such table: nowhere")
+	assertFails(err, "no such table: nowhere")
 }
 
 // Tests the database/sql driver.
@@ -184,5 +184,5 @@ func main() {
 
 	address.User = url.UserPassword(os.Getenv("CLIENT_USER"), "wrong")
 	_, err := gorqlite.Open(address.String())
-	fails(err, "401 Unauthorized")
+	assertFails(err, "401 Unauthorized")
 }

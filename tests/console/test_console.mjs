@@ -12,7 +12,7 @@ const { chromium } = /** @type {typeof import("playwright-core")} */ (
   createRequire(`${process.env.NODE_PATH}/`)("playwright-core")
 );
 
-const [address, , , picture] = process.argv.slice(2);
+const [address, , , screenshot] = process.argv.slice(2);
 const origin = `http://${address}`;
 const MARKUP = "<img src=x onerror=\"document.title='taken'\">";
 
@@ -23,12 +23,12 @@ const browser = await chromium.launch({
 try {
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
   /** @type {string[]} */
-  const elsewhere = [];
+  const externalRequests = [];
   /** @type {string[]} */
   const failures = [];
   page.on("request", (request) => {
     const url = request.url();
-    if (!url.startsWith(origin) && !url.startsWith("data:")) elsewhere.push(url);
+    if (!url.startsWith(origin) && !url.startsWith("data:")) externalRequests.push(url);
   });
   page.on("pageerror", (error) => failures.push(String(error)));
   await page.goto(`${origin}/`);
@@ -60,7 +60,7 @@ try {
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   await page.waitForFunction(() => document.querySelectorAll("#charts polyline[points]").length === 6);
-  if (picture !== undefined) {
+  if (screenshot !== undefined) {
     // Generate load for the screenshot, until each chart has several points.
     for (let points = 0; points < 15; ) {
       await run("INSERT INTO fruits (name, weight) VALUES ('pear', random() % 100 / 10.0)");
@@ -68,18 +68,18 @@ try {
       points = line?.split(" ").length ?? 0;
     }
     await run("SELECT name, count(*), avg(weight) FROM fruits WHERE name NOT LIKE '<%' GROUP BY name");
-    await page.screenshot({ path: picture, fullPage: true });
+    await page.screenshot({ path: screenshot, fullPage: true });
   }
 
   // The page must fit a phone screen, and be navigable by keyboard.
   await page.setViewportSize({ width: 360, height: 740 });
-  const wide = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth);
-  assert.equal(wide, 0, "the page scrolls horizontally");
+  const overflow = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth);
+  assert.equal(overflow, 0, "the page scrolls horizontally");
   await page.getByLabel("Statements").focus();
   await page.keyboard.press("Tab");
   assert.equal(await page.evaluate(() => document.activeElement?.tagName), "BUTTON");
 
-  assert.deepEqual(elsewhere, [], "the page must send requests only to its own node");
+  assert.deepEqual(externalRequests, [], "the page must send requests only to its own node");
   assert.deepEqual(failures, []);
   console.log("console: SQL, schema, members, charts, escaping, phone layout and keyboard navigation");
 } finally {
