@@ -6,7 +6,6 @@ script fails at the first failed assertion.
 """
 
 import json
-import os
 import random
 import re
 import sqlite3

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The request size limit in these tests. Longer text is run on a copy.
+/// The request size limit in these tests. A longer script runs on a copy of the database.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 struct Upload(Option<Bytes>);
@@ -274,7 +274,7 @@ fn short_and_long(script: &str) -> [String; 2] {
 }
 
 #[tokio::test]
-async fn short_and_long_text_do_what_sqlite_does() {
+async fn short_and_long_scripts_behave_as_in_sqlite() {
     for (mode, enabled) in [
         (Mode::Statement, true),
         (Mode::Page, true),
@@ -304,7 +304,7 @@ async fn short_and_long_text_do_what_sqlite_does() {
 }
 
 #[tokio::test]
-async fn short_and_long_text_use_the_local_time_and_functions_of_the_cluster() {
+async fn scripts_use_the_local_time_and_functions_of_the_cluster() {
     let fixture = Fixture::start(Mode::Page, &[("local_time", "IST-5:30")]).await;
     let script = "CREATE TABLE t AS SELECT time('2020-01-01', 'localtime'), answer();";
     for text in short_and_long(&format!("DROP TABLE IF EXISTS t; {script}")) {
@@ -318,7 +318,7 @@ async fn short_and_long_text_use_the_local_time_and_functions_of_the_cluster() {
 }
 
 #[tokio::test]
-async fn text_never_changes_the_encoding_or_ignores_a_pragma_that_matters() {
+async fn script_cannot_change_the_encoding_or_enable_unsupported_pragmas() {
     let fixture = Fixture::start(Mode::Page, &[]).await;
     // A database with a header but no encoding in it.
     let header = Request::execute("PRAGMA user_version = 1");
@@ -338,7 +338,7 @@ async fn text_never_changes_the_encoding_or_ignores_a_pragma_that_matters() {
 }
 
 #[tokio::test]
-async fn text_of_many_statements_does_not_conflict_with_concurrent_writes() {
+async fn script_with_many_statements_does_not_conflict_with_concurrent_writes() {
     let fixture = Fixture::start(Mode::Statement, &[("statements_max", "1024")]).await;
     fixture.load("CREATE TABLE t (v);").await.unwrap();
     let write = async {
@@ -355,9 +355,9 @@ async fn text_of_many_statements_does_not_conflict_with_concurrent_writes() {
     assert_eq!(found, ["SELECT sum(v) FROM t: [Integer(2000)]"]);
 }
 
-/// The request fails at the limit, and the text is then run on a copy.
+/// The script first fails at the limit as a request, and then again on a copy of the database.
 #[tokio::test]
-async fn loaded_text_is_subject_to_the_memory_limit() {
+async fn script_is_subject_to_the_memory_limit() {
     let settings = [("write_memory_bytes_max", "8388608")];
     let fixture = Fixture::start(Mode::Statement, &settings).await;
     let text = |bytes| format!("CREATE TABLE t AS SELECT length(hex(zeroblob({bytes}))) AS n;");

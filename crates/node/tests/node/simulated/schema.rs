@@ -73,8 +73,9 @@ struct Table {
 }
 
 impl Table {
-    /// Keeps the opcode and P4 of an EXPLAIN listing: P4 is the operand that points into the schema.
-    /// Other operands and `Transaction` instructions depend on the file and the connection's history.
+    /// Keeps the opcode and P4 of an EXPLAIN listing: P4 is the operand that points into the
+    /// schema. Other operands and `Transaction` instructions depend on the file and the
+    /// connection's history.
     fn normalize(mut self) -> Self {
         if self
             .columns
