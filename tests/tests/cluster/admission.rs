@@ -1,5 +1,6 @@
-//! More is asked than a node can do, by clients that storm, idle, trickle or go away: what doesn't fit is refused at once and
-//! certainly not done, the rest is served, and the nodes go on hearing each other.
+//! Admission control under overload, and with idle, slow or disconnecting clients. Excess requests
+//! are rejected immediately and never executed, the other requests are served, and heartbeats
+//! continue.
 
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
@@ -17,12 +18,13 @@ use std::time::Duration;
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 
-/// No election because a disk stood still for a third of a second: here only starved heartbeats are to cost one.
+/// Uses long timeouts, so that a disk stall of 300 ms doesn't trigger an election. In these tests,
+/// only starved heartbeats should cause an election.
 const PATIENT: &str = "--profile=wide";
 
-/// A gauge of `/metrics`.
+/// Returns the value of a gauge from `/metrics`.
 fn gauge(node: &Client, name: &str) -> f64 {
-    let (_, text) = node.get("/metrics").expect("it answers");
+    let (_, text) = node.get("/metrics").expect("failed to get /metrics");
     let line = text.lines().find_map(|line| {
         let (found, value) = line.split_once(' ')?;
         (found == format!("sqlrep_{name}")).then(|| value.parse().unwrap())
@@ -41,7 +43,7 @@ fn terms(cluster: &Cluster) -> Vec<serde_json::Value> {
     cluster.nodes.iter().map(term).collect()
 }
 
-/// Nothing waits or runs for anybody.
+/// Waits until no node has a queued or running request.
 fn holds_nothing(cluster: &Cluster) {
     for node in &cluster.nodes {
         for name in [
@@ -60,7 +62,8 @@ fn insert(client: &Client, id: u64) -> Answer {
     client.send("/db/execute", &body).unwrap()
 }
 
-/// Whether a write was done; else it was refused as a full queue refuses.
+/// Returns whether a write was committed. If it wasn't, asserts that it was rejected because the
+/// queue was full.
 fn is_done(answer: &Answer) -> bool {
     if answer.status == 200 {
         assert_eq!(answer.header("x-sqlrep-outcome"), "committed", "{answer:?}");
@@ -72,7 +75,8 @@ fn is_done(answer: &Answer) -> bool {
     false
 }
 
-/// 300 clients at once, a queue of four: everybody is answered, reads on every node and heartbeats live on.
+/// With 300 concurrent clients and a queue of four, every client gets a response. Reads on all
+/// nodes and heartbeats continue.
 #[test]
 fn a_write_storm_is_refused_where_it_does_not_fit_and_reads_live() {
     let mut cluster = Cluster::with(3, &["--queue=4", PATIENT]);
@@ -108,21 +112,21 @@ fn a_write_storm_is_refused_where_it_does_not_fit_and_reads_live() {
             })
             .collect();
         let ended: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
-        // First, so that a client that failed doesn't leave the readers running.
+        // Stop the readers first, so that they don't keep running if a client has panicked.
         over.store(true, Ordering::Release);
         ended.into_iter().for_each(|client| client.unwrap());
     });
     let (done, refused) = (done.into_inner().unwrap(), refused.into_inner().unwrap());
     assert_eq!(done.len() + refused.len(), 900);
     assert!(done.len() > 20 && refused.len() > 20, "{}", done.len());
-    // One at each level on each node.
-    assert!(reads.into_inner().unwrap() >= 6, "too few reads to tell");
-    assert_eq!(terms(&cluster), before, "an election");
+    // Expect at least one read per level and node.
+    assert!(reads.into_inner().unwrap() >= 6, "too few reads completed");
+    assert_eq!(terms(&cluster), before, "unexpected election");
     cluster.check(&done, &refused);
     holds_nothing(&cluster);
 }
 
-/// So many open files for this process and those that it starts.
+/// Raises the open file limit of this process and its children to at least `wanted`.
 fn open_files(wanted: u64) {
     let limits = getrlimit(Resource::Nofile);
     if limits.current.is_some_and(|current| current < wanted) {
@@ -130,7 +134,8 @@ fn open_files(wanted: u64) {
             current: Some(wanted),
             ..limits
         };
-        setrlimit(Resource::Nofile, raised).expect("4,096 open files; raise the hard limit");
+        setrlimit(Resource::Nofile, raised)
+            .expect("failed to allow 4,096 open files; raise the hard limit");
     }
 }
 
@@ -141,7 +146,7 @@ fn connect(node: &Client, said: &str) -> TcpStream {
     stream
 }
 
-/// Whether the other side has said anything.
+/// Returns whether the server has sent any data.
 fn has_said(stream: &TcpStream) -> bool {
     stream.set_nonblocking(true).unwrap();
     let said = stream.peek(&mut [0]);
@@ -149,7 +154,7 @@ fn has_said(stream: &TcpStream) -> bool {
     said.is_ok_and(|bytes| bytes > 0)
 }
 
-/// What the other side says until it closes; a reset ends it too.
+/// Reads until the server closes or resets the connection.
 fn rest(mut stream: TcpStream) -> String {
     let mut text = Vec::new();
     let ended = stream.read_to_end(&mut text);
@@ -158,8 +163,8 @@ fn rest(mut stream: TcpStream) -> String {
     text
 }
 
-/// 1,000 idle connections, heads and bodies that trickle: others are served, slow bodies are cut, and the connection above the
-/// limit is told so by name.
+/// With 1,000 idle connections and incomplete headers and bodies, other clients are still served.
+/// Slow bodies time out, and a connection above the limit gets an error that states the reason.
 #[test]
 fn idle_and_trickling_clients_leave_a_node_to_the_others() {
     open_files(4096);
@@ -180,9 +185,11 @@ fn idle_and_trickling_clients_leave_a_node_to_the_others() {
         node.rows("SELECT count(*) FROM ledger", "linearizable")
             .unwrap();
     }
-    // More than there is room for, also without those whose time is over by now.
+    // Exceed the limit, even if some of the earlier connections have timed out.
     let mut more: Vec<_> = (0..200).map(|_| connect(node, "")).collect();
-    let told = until("a connection is refused", || more.iter().position(has_said));
+    let told = until("a connection is rejected", || {
+        more.iter().position(has_said)
+    });
     let refused = rest(more.swap_remove(told));
     assert!(refused.starts_with("HTTP/1.1 503 "), "{refused}");
     assert!(refused.contains("too many connections"), "{refused}");
@@ -192,8 +199,10 @@ fn idle_and_trickling_clients_leave_a_node_to_the_others() {
         assert!(told.starts_with("HTTP/1.1 408 "), "{told}");
     }
     drop((idle, heads, more));
-    until("there is room again", || node.is_ready().then_some(()));
-    assert_eq!(terms(&cluster), before, "an election");
+    until("the node accepts connections again", || {
+        node.is_ready().then_some(())
+    });
+    assert_eq!(terms(&cluster), before, "unexpected election");
     cluster.check(&done, &BTreeSet::new());
 }
 
@@ -207,7 +216,7 @@ fn write_and_wait(node: &Client, id: u64) -> TcpStream {
     )
 }
 
-/// Clients that went away while their writes waited: nothing waits for them, and what waited is never done.
+/// A queued write whose client disconnects is removed from the queue and never executed.
 #[test]
 fn writes_of_clients_that_went_away_are_withdrawn() {
     let mut cluster = Cluster::start(3);
@@ -237,7 +246,8 @@ fn writes_of_clients_that_went_away_are_withdrawn() {
     holds_nothing(&cluster);
 }
 
-/// A query that never ends, of a client that went away, at the node that runs it and at one that had it forwarded.
+/// An endless query is canceled when its client disconnects, whether the client is connected to the
+/// leader or to a follower that forwarded the query.
 #[test]
 fn queries_of_clients_that_went_away_are_stopped() {
     let mut cluster = Cluster::with(3, &["--readers=1"]);
@@ -256,10 +266,11 @@ fn queries_of_clients_that_went_away_are_stopped() {
     holds_nothing(&cluster);
 }
 
-/// How long an answer is waited for that may not come.
+/// Read timeout for a response that may never arrive.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// One address may not take all: its requests come at a rate, and it is told when to try again.
+/// The request rate and the number of connections are limited per client address, and the client is
+/// told when to retry.
 #[test]
 fn one_clients_requests_are_bounded() {
     let mut alone = Cluster::with(1, &["--client-requests=50", "--client-connections=3"]);
@@ -269,20 +280,22 @@ fn one_clients_requests_are_bounded() {
     let mut answers = answers.take(10_000);
     let refused = answers.find(|answer| answer.status != 200).unwrap();
     assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
-    until("a second later it goes on", || {
+    until("the rate limit admits a request again", || {
         let answer = node.send("/db/query", "[\"SELECT 1\"]").unwrap();
         (answer.status == 200).then_some(())
     });
     let open = || TcpStream::connect(&node.http).unwrap();
-    until("another connection is refused", || {
-        // The node lets go of connections that say nothing: each look has its own.
+    until("an excess connection is rejected", || {
+        // The node closes idle connections, so each attempt opens new connections.
         let _held: Vec<_> = std::iter::repeat_with(open).take(3).collect();
-        // Who sends nothing certainly comes to read why.
+        // Send nothing, so that a connection reset can't discard the response.
         let mut told = String::new();
         let mut one_more = open();
         one_more.set_read_timeout(Some(LOOK)).unwrap();
         one_more.read_to_string(&mut told).ok()?;
         told.contains("503 Service Unavailable").then_some(())
     });
-    until("there is room again", || node.is_ready().then_some(()));
+    until("the node accepts connections again", || {
+        node.is_ready().then_some(())
+    });
 }

@@ -1,4 +1,4 @@
-//! `--backup`: a copy outside of the cluster, which the cluster's end doesn't touch.
+//! Continuous backup (`--backup`), which survives the loss of the whole cluster.
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
@@ -23,7 +23,7 @@ fn backup(node: &NodeProcess) -> Value {
     node.client.status()["sqlrep"]["backup"].clone()
 }
 
-/// A write that is in the backup when it is answered.
+/// Executes a write that is acknowledged only once it is in the backup. Returns its log index.
 pub(crate) fn safe(node: &NodeProcess, sql: &str) -> u64 {
     let path = "/db/execute?durable=backup&raft_index";
     let (status, answer) = node.client.post(path, &json!([sql])).unwrap();
@@ -51,11 +51,12 @@ fn whole_copies(place: &Path) -> usize {
     fs::read_dir(place.join("ltx/9")).map_or(0, Iterator::count)
 }
 
-/// Leaders are killed under load, and each next one goes on with what changed. Then all machines are gone: what was answered is in the backup,
-/// and a new cluster begins with it, whose own backup goes on at the same place.
+/// Leaders are killed under load, and each new leader continues the backup incrementally. After all
+/// nodes are lost, the backup contains every acknowledged write. A new cluster is restored from the
+/// backup and continues it at the same destination.
 fn a_cluster_is_lost_and_its_backup_is_not() {
     let place = tempfile::tempdir().unwrap();
-    // All flags may be there from the first start on.
+    // `--restore-from` is allowed on the first start, when the destination is still empty.
     let origin = format!("--restore-from={}", place.path().display());
     let mut cluster = cluster(place.path(), &[&origin]);
     cluster.start_all();
@@ -83,11 +84,11 @@ fn a_cluster_is_lost_and_its_backup_is_not() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    assert_eq!(whole_copies(place.path()), 1, "only changes follow");
+    assert_eq!(whole_copies(place.path()), 1, "expected only one full copy");
 
     let (_folder, database) = restored(place.path(), &[]);
     let found = ids(&database);
-    assert!(found.is_superset(&done), "acknowledged and lost");
+    assert!(found.is_superset(&done), "acknowledged writes were lost");
     assert!(found.contains(&1_000_001));
     let (_folder, before) = restored(place.path(), &["-raft-index", &early.to_string()]);
     let before = ids(&before);
@@ -102,7 +103,8 @@ fn a_cluster_is_lost_and_its_backup_is_not() {
     assert!(ids(&database).contains(&1_000_002));
 }
 
-/// The place is away, and a file of it is damaged: writes go on, operators are told, and both are mended.
+/// The destination becomes unavailable, and later one of its files is corrupted. Writes continue,
+/// both failures are reported, and the backup recovers from both.
 fn a_place_that_fails_holds_nothing_up_and_is_mended() {
     let folder = tempfile::tempdir().unwrap();
     let (place, away) = (folder.path().join("place"), folder.path().join("away"));
@@ -113,14 +115,16 @@ fn a_place_that_fails_holds_nothing_up_and_is_mended() {
     safe(node, "INSERT INTO ledger VALUES (1)");
     let proven = |at_least: u64| {
         let index = || backup(node)["proven_index"].as_u64();
-        until("a proof", || index().filter(|index| *index >= at_least))
+        until("the backup is verified", || {
+            index().filter(|index| *index >= at_least)
+        })
     };
     proven(1);
 
     fs::rename(&place, &away).unwrap();
-    fs::write(&place, "this is no folder").unwrap();
+    fs::write(&place, "not a directory").unwrap();
     node.client.must("INSERT INTO ledger VALUES (2)");
-    until("every node tells that the backup fails", || {
+    until("every node reports the backup failure", || {
         let fails = |node: &NodeProcess| backup(node)["failing"].is_string();
         cluster.nodes.iter().all(fails).then_some(())
     });
@@ -155,7 +159,7 @@ fn a_place_that_fails_holds_nothing_up_and_is_mended() {
     let said = cluster.nodes.iter().map(NodeProcess::said);
     assert!(
         said.into_iter().any(|said| said.contains(name)),
-        "the file is named"
+        "no node logged the name of the corrupt file"
     );
 }
 

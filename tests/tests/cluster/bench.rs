@@ -1,23 +1,25 @@
-//! `sqlrep bench`, run as an operator runs it but shortly: every figure has its row, with unit, durability and target.
+//! Short runs of `sqlrep bench`. Every measurement must have a row with its unit, durability and
+//! target.
 
 use crate::command::{Run, sqlrep};
 use crate::waiting::until;
 use serde_json::Value;
 
-/// Runs until the machine was steady enough for one round: what else goes on is told as unsteady, with code 1.
+/// Runs a benchmark, and retries while it exits with code 1 because the machine is too busy for a
+/// stable round.
 fn bench(arguments: &[&str]) -> Run {
     let folder = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", folder.path().display());
     let short = ["--rounds=3", "--slice-ms=50", &dir];
     let all = [&["bench"], arguments, &short].concat();
-    let run = until("a steady round", || {
+    let run = until("a round is stable", || {
         let run = sqlrep(&all, "");
         let unsteady = run.code == Some(1) && run.err.contains("too busy");
         (!unsteady).then_some(run)
     });
     assert_eq!(run.code, Some(0), "{run:?}");
     let left = std::fs::read_dir(folder.path()).unwrap();
-    assert_eq!(left.count(), 0, "the measured folder is removed");
+    assert_eq!(left.count(), 0, "the benchmark left files behind");
     run
 }
 
@@ -30,7 +32,8 @@ fn rows(run: &Run) -> Vec<Value> {
     rows.cloned().collect()
 }
 
-/// The targets in their order; each row must have a durability and a range around its median.
+/// Returns the targets in order. Asserts that each row has a durability and a range that contains
+/// its median.
 fn targets(run: &Run) -> Vec<String> {
     let rows = rows(run);
     for row in &rows {
@@ -187,7 +190,7 @@ fn growth_has_a_figure_for_each_stop_and_a_page() {
     assert!(page.contains("five nodes") && page.contains("20,000 rows"));
 }
 
-/// The subjects of a comparison: who, and with how many clients.
+/// Returns the name and the number of clients of each subject of a comparison.
 fn subjects(comparison: &Value) -> Vec<(String, u64)> {
     let all = comparison["subjects"].as_array().unwrap().iter();
     all.map(|one| {
@@ -232,7 +235,8 @@ fn modes_are_compared_in_both_places_with_json_and_a_page() {
     }
 }
 
-/// Both modes and both baselines have their figures, and the rows of targets are there. A moment of mixed work may have no write.
+/// Asserts that a comparison has figures for both modes and both baselines, and the expected
+/// targets. A short run of the mixed workload may contain no write.
 fn compared(one: &Value) {
     let both = |clients| [("statement mode", clients), ("page mode", clients)];
     let beside = [("raw write and sync", 1), ("plain SQLite, WAL, FULL", 1)];
@@ -276,7 +280,8 @@ fn compared(one: &Value) {
     assert_eq!(judged.is_empty(), !writes, "{judged:?}");
 }
 
-/// The table, beside a slow network: an answer takes a round trip between nodes at least. The floor keeps raw probes alike.
+/// With a simulated network delay, the table shows a latency of at least one round trip between
+/// nodes. The sync floor keeps the raw disk probes stable.
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn a_delay_between_nodes_is_in_every_answer() {

@@ -1,4 +1,5 @@
-//! `sqlrep check`: directories that are sound, damaged, in use or none of ours, and clusters that are equal or not known.
+//! `sqlrep check` on data directories that are intact, corrupt, in use or foreign, and on running
+//! clusters.
 
 use crate::cluster::Cluster;
 use crate::command::{Run, sqlrep};
@@ -12,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Bytes and time of change of everything in a folder.
+/// Returns the contents and modification time of everything under `directory`.
 fn tree(folder: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, SystemTime)> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -27,11 +28,14 @@ fn tree(folder: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, SystemTime)> {
     all
 }
 
-/// Checks a directory, and that not a byte of it was changed.
+/// Checks a data directory, and asserts that the check didn't modify it.
 fn check(directory: &Path) -> Run {
     let before = tree(directory);
     let run = sqlrep(&["check", directory.to_str().unwrap()], "");
-    assert!(tree(directory) == before, "the check changed something");
+    assert!(
+        tree(directory) == before,
+        "the check modified the directory"
+    );
     run
 }
 
@@ -42,7 +46,7 @@ fn is_sound(directory: &Path) -> String {
     run.out
 }
 
-/// The line of one part.
+/// Returns the output line for `part`.
 fn line<'a>(run: &'a Run, part: &str) -> &'a str {
     let found = run.out.lines().find(|line| line.starts_with(part));
     found.unwrap_or_else(|| panic!("no {part}: {run:?}"))
@@ -71,14 +75,15 @@ fn filled(node: &NodeProcess) {
             "INSERT INTO t VALUES ({id}, 'name ' || {id} || hex(randomblob(150)))"
         ));
     }
-    // A node that stops makes the newest reset point durable (safety rule 33: reset points), and there is one in any 64
-    // entries: on a fast machine, without these, the base file could lack most of the rows.
+    // On shutdown, a node makes its newest reset point durable (safety rule 33: reset points), and
+    // every 64 entries contain a reset point. Without these extra entries, the base file could lack
+    // most of the rows on a fast machine.
     for _ in 0..64 {
         node.must("UPDATE t SET id = id WHERE id = 0");
     }
 }
 
-/// A node's directory after writes, and a copy of it for each harm.
+/// The data directory of a stopped node, from which each test case takes a copy to corrupt.
 struct Copies {
     cluster: Cluster,
     made: u32,
@@ -107,7 +112,7 @@ impl Copies {
     }
 }
 
-/// Pages of a table or an index, as plain SQLite tells them.
+/// Returns the leaf pages of a table or index, according to plain SQLite.
 fn pages_of(directory: &Path, name: &str) -> Vec<u64> {
     let sqlite = rusqlite::Connection::open(directory.join("db/1/main.db")).unwrap();
     let sql = "SELECT pageno FROM dbstat WHERE name = ?1 AND pagetype = 'leaf'";
@@ -125,7 +130,7 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     }
     let node = &mut copies.cluster.nodes[0];
     node.spawn(&[]);
-    until("it is ready", || node.is_ready().then_some(()));
+    until("the node is ready", || node.is_ready().then_some(()));
     let path = node.directory.to_str().unwrap().to_owned();
     let running = sqlrep(&["check", &path], "");
     assert_eq!(running.code, Some(3), "{running:?}");
@@ -135,7 +140,7 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     let out = is_sound(copies.original());
     assert!(!out.contains(" 0 log entries will be replayed"), "{out}");
 
-    // A torn tail: bytes of a write that the crash cut short.
+    // Simulate a torn tail: part of a write that the crash interrupted.
     let torn = copies.next();
     let segment = torn.join("log/0000000000000001.seg");
     let used = fs::read(&segment).unwrap();
@@ -185,7 +190,7 @@ fn damage_beside_the_pages_is_named_and_ends_no_check() {
     let said = line(&run, &format!("page {page} "));
     assert!(
         said.ends_with("table t"),
-        "the log's damage hides no page's"
+        "the corrupt log must not hide the corrupt page"
     );
 
     for (lost, part) in [
@@ -263,7 +268,7 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
         }
         writer.join().unwrap()
     });
-    assert!(written > 2, "{written} writes were under way");
+    assert!(written > 2, "only {written} writes ran during the checks");
 
     let leader = cluster.leader();
     cluster.nodes[(leader + 1) % 3].kill();

@@ -1,4 +1,4 @@
-//! The smallest HTTP and JSON client: what the tests know of the API, written apart from the product's own client.
+//! A minimal HTTP and JSON client for the tests, written independently of the product's client.
 
 use crate::waiting::{LIMIT, until};
 use serde_json::{Value, json};
@@ -6,21 +6,21 @@ use std::time::Duration;
 use ureq::Agent;
 use ureq::http::{HeaderMap, Response};
 
-/// How long a question about a node's state may take.
+/// Timeout for a request that polls the state of a node.
 const LOOK_MAX: Duration = Duration::from_secs(10);
 
-/// What a client knows of its write.
+/// The outcome of a write, as the client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Acknowledged.
+    /// The write was acknowledged.
     Done,
-    /// It certainly didn't happen.
+    /// The write definitely had no effect.
     Refused(String),
-    /// It may have happened.
+    /// The write may or may not have been committed.
     Unknown(String),
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -29,12 +29,12 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// As JSON, or the text as a JSON string.
+    /// Parses the body as JSON. A body that isn't JSON is returned as a JSON string.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| Value::String(self.text.clone()))
     }
 
-    /// A header; empty if it isn't there.
+    /// Returns the value of a header, or an empty string if the header is absent.
     pub(crate) fn header(&self, name: &str) -> &str {
         let value = self.headers.get(name);
         value.map_or("", |value| value.to_str().unwrap())
@@ -44,9 +44,9 @@ impl Answer {
 /// A client of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    /// `host:port`.
+    /// The node's HTTP address, as `host:port`.
     pub(crate) http: String,
-    /// How long a request may take.
+    /// Timeout for each request.
     limit: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Client {
         }
     }
 
-    /// One that calls a write unknown after `limit`.
+    /// Returns a client of the same node with another request timeout.
     pub(crate) fn within(&self, limit: Duration) -> Self {
         Self {
             http: self.http.clone(),
@@ -76,7 +76,7 @@ impl Client {
         Some((answer.status, answer.text))
     }
 
-    /// Sends JSON, or what claims to be it.
+    /// Posts `body` with a JSON content type. The body doesn't have to be valid JSON.
     pub(crate) fn send(&self, path: &str, body: &str) -> Result<Answer, String> {
         let request = agent(self.limit).post(self.url(path));
         answer(
@@ -86,7 +86,7 @@ impl Client {
         )
     }
 
-    /// Sends statements that are to be done once under `key`.
+    /// Posts statements to `/db/execute` with an idempotency key.
     pub(crate) fn once(&self, key: &str, body: &str) -> Result<Answer, String> {
         let request = agent(self.limit).post(self.url("/db/execute"));
         let request = request.header("content-type", "application/json");
@@ -98,12 +98,12 @@ impl Client {
         Ok((answer.status, answer.json()))
     }
 
-    /// Any request; one without a body if that is empty, as `GET` wants it.
+    /// Sends a request with any method. An empty `body` is omitted, as `GET` requires.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Answer, String> {
         self.request_with(method, path, &[("content-type", "application/json")], body)
     }
 
-    /// The same with headers of the caller's alone.
+    /// Like [`request`](Self::request), but sends only the given headers.
     pub(crate) fn request_with(
         &self,
         method: &str,
@@ -123,12 +123,12 @@ impl Client {
         })
     }
 
-    /// Sends a file.
+    /// Uploads a file.
     pub(crate) fn upload(&self, path: &str, file: &[u8]) -> Result<Answer, String> {
         answer(agent(self.limit).post(self.url(path)).send(file))
     }
 
-    /// A whole file, or why it isn't one.
+    /// Downloads a whole file. Fails unless the status is 200.
     pub(crate) fn download(&self, path: &str) -> Result<Vec<u8>, String> {
         let sent = agent(self.limit).get(self.url(path)).call();
         let mut response = sent.map_err(|error| error.to_string())?;
@@ -140,7 +140,8 @@ impl Client {
         }
     }
 
-    /// Begins to read a file, lets `meanwhile` happen, and reads on; the bytes that came, as an error if their end didn't.
+    /// Starts a download, calls `meanwhile`, and reads the rest. If the download is truncated, the
+    /// error is the number of bytes received.
     pub(crate) fn interrupted(
         &self,
         path: &str,
@@ -162,7 +163,7 @@ impl Client {
         }
     }
 
-    /// Begins to read a file and hangs up.
+    /// Starts a download and then disconnects.
     pub(crate) fn abandoned(&self, path: &str) {
         let response = agent(self.limit).get(self.url(path)).call().unwrap();
         let mut first = [0; 512];
@@ -174,18 +175,19 @@ impl Client {
         answer(request.send(body.to_string()))
     }
 
-    /// Whether it serves, and has applied what the leader had committed.
+    /// Returns whether the node is serving and has applied everything that the leader had
+    /// committed.
     pub(crate) fn is_ready(&self) -> bool {
         matches!(self.get("/readyz?sync&timeout=2s"), Some((200, _)))
     }
 
     pub(crate) fn status(&self) -> Value {
-        let (code, text) = self.get("/status").expect("it answers");
+        let (code, text) = self.get("/status").expect("failed to get /status");
         assert_eq!(code, 200);
         serde_json::from_str(&text).unwrap()
     }
 
-    /// One write; every answer is sorted into what the client may believe.
+    /// Executes one write and classifies the response.
     pub(crate) fn execute(&self, sql: &str) -> Outcome {
         self.write("/db/execute", &json!([sql]))
     }
@@ -205,18 +207,19 @@ impl Client {
         }
     }
 
-    /// A write that has to succeed; again if it came between two leaders, as every client may.
+    /// Executes a write that must succeed. Retries if the write was rejected because of a leader
+    /// change, which is safe for any client.
     pub(crate) fn must(&self, sql: &str) {
-        until(&format!("{sql} at {}", self.http), || {
+        until(&format!("{sql} succeeds on {}", self.http), || {
             match self.execute(sql) {
                 Outcome::Done => Some(()),
                 Outcome::Refused(cause) if cause.contains("leadership changed") => None,
-                outcome => panic!("{sql} at {}: {outcome:?}", self.http),
+                outcome => panic!("{sql} failed on {}: {outcome:?}", self.http),
             }
         });
     }
 
-    /// The rows of a query, or why there are none.
+    /// Runs a query at the given read level and returns its rows.
     pub(crate) fn rows(&self, sql: &str, level: &str) -> Result<Value, String> {
         let path = format!("/db/query?level={level}");
         let (status, answer) = self.post(&path, &json!([sql]))?;

@@ -1,4 +1,4 @@
-//! A cluster on loopback, and what has to hold of it after every story.
+//! A local cluster, and the invariants that tests verify on it.
 
 use crate::process::{NodeProcess, free_addresses};
 use crate::waiting::{LIMIT, until, until_within};
@@ -7,21 +7,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// A cluster on loopback.
+/// A cluster of node processes on the loopback interface.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<NodeProcess>,
     folder: TempDir,
-    /// What all are started with.
+    /// Flags that are passed to every node.
     flags: Vec<String>,
 }
 
 impl Cluster {
-    /// Founding members that aren't started yet.
+    /// Creates a cluster of `size` initial members without starting them.
     pub(crate) fn of(size: usize) -> Self {
         Self::with(size, &[])
     }
 
-    /// As [`of`](Self::of), all of them with `flags`.
+    /// Like [`new`](Self::new), but passes `flags` to every node.
     pub(crate) fn with(size: usize, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let addresses = free_addresses(2 * size);
@@ -36,33 +36,33 @@ impl Cluster {
         }
     }
 
-    /// Starts `size` founding members and waits until all serve.
+    /// Starts `size` initial members and waits until all are ready.
     pub(crate) fn start(size: usize) -> Self {
         let mut cluster = Self::of(size);
         cluster.start_all();
         cluster
     }
 
-    /// What a founding member is started with beside its own addresses.
+    /// Returns the flags of an initial member, apart from its own ID, directory and addresses.
     pub(crate) fn founding(&self) -> Vec<String> {
         let mut flags = self.joining();
         flags.push(format!("--bootstrap-expect={}", self.nodes.len()));
         flags
     }
 
-    /// What a later member is started with.
+    /// Returns the flags of a node that joins later.
     pub(crate) fn joining(&self) -> Vec<String> {
         let addresses: Vec<&str> = self.nodes.iter().map(|node| node.raft.as_str()).collect();
         let join = format!("--join={}", addresses.join(","));
         self.flags.iter().cloned().chain([join]).collect()
     }
 
-    /// Starts those that don't run, and waits until all serve.
+    /// Starts every node that isn't running, and waits until all are ready.
     pub(crate) fn start_all(&mut self) {
         self.start_all_within(LIMIT);
     }
 
-    /// The same for nodes that need longer.
+    /// Like [`start_all`](Self::start_all), but with an explicit timeout.
     pub(crate) fn start_all_within(&mut self, limit: Duration) {
         let founding = self.founding();
         for node in &mut self.nodes {
@@ -85,15 +85,15 @@ impl Cluster {
         }
     }
 
-    /// A node that isn't a founding member, on its own directory and ports.
+    /// Creates an additional node with its own directory and ports, without starting it.
     pub(crate) fn newcomer(&self, id: u64) -> NodeProcess {
         let addresses = free_addresses(2);
         NodeProcess::new(id, self.folder.path(), &addresses[0], &addresses[1])
     }
 
-    /// Where the leader stands in `nodes`, told by a node that runs.
+    /// Waits until a running node reports that it is the leader, and returns its index in `nodes`.
     pub(crate) fn leader(&mut self) -> usize {
-        until("somebody leads", || {
+        until("a node is the leader", || {
             let running: Vec<bool> = self.nodes.iter_mut().map(NodeProcess::is_running).collect();
             (0..self.nodes.len()).filter(|at| running[*at]).find(|at| {
                 let state = self.nodes[*at].get("/status");
@@ -102,20 +102,23 @@ impl Cluster {
         })
     }
 
-    /// Every node shows the same rows, at level none, once it has caught up.
+    /// Runs a linearizable query, waits until every node returns the same rows at level `none`,
+    /// and returns the rows.
     pub(crate) fn agree(&self, sql: &str) -> Value {
-        let first = until("a linearizable read", || {
+        let first = until("a linearizable read succeeds", || {
             self.nodes[0].rows(sql, "linearizable").ok()
         });
         for node in &self.nodes {
-            until(&format!("node {} shows what node 1 shows", node.id), || {
-                (node.rows(sql, "none").ok()? == first).then_some(())
-            });
+            until(
+                &format!("node {} returns the same rows as the first node", node.id),
+                || (node.rows(sql, "none").ok()? == first).then_some(()),
+            );
         }
         first
     }
 
-    /// Every acknowledged id is there once, refused ones aren't, unknown ones at most once.
+    /// Asserts that `ledger` contains every acknowledged ID, no rejected ID and no duplicate, and
+    /// that all databases are identical.
     pub(crate) fn check(&self, done: &BTreeSet<u64>, refused: &BTreeSet<u64>) {
         let rows = self.agree("SELECT id FROM ledger ORDER BY id");
         let found: Vec<u64> = rows
@@ -123,17 +126,17 @@ impl Cluster {
             .map(|rows| rows.iter().map(|row| row[0].as_u64().unwrap()).collect())
             .unwrap_or_default();
         let distinct: BTreeSet<u64> = found.iter().copied().collect();
-        assert_eq!(distinct.len(), found.len(), "a write was done twice");
+        assert_eq!(distinct.len(), found.len(), "a write was applied twice");
         let lost: Vec<_> = done.difference(&distinct).collect();
-        assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
+        assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
         let ghosts: Vec<_> = refused.intersection(&distinct).collect();
-        assert!(ghosts.is_empty(), "refused and present: {ghosts:?}");
+        assert!(ghosts.is_empty(), "rejected writes are present: {ghosts:?}");
         self.agree_on_bytes();
     }
 
-    /// All databases have one checksum at one applied index.
+    /// Waits until all nodes have the same applied index, and asserts that their checksums match.
     pub(crate) fn agree_on_bytes(&self) {
-        until("checksums at one index are equal", || {
+        until("all nodes have the same applied index", || {
             let seen: Vec<(Value, Value)> = self
                 .nodes
                 .iter()

@@ -1,5 +1,5 @@
-//! A script or dashboard that was written for an earlier release works with this one: `tests/released` has the flags of each, and what
-//! it answered to each route.
+//! Compatibility with scripts and dashboards written for earlier releases. `tests/released` records
+//! the flags of each release and its response to each route.
 
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
@@ -12,7 +12,7 @@ const FLAGS: [&str; 2] = [
     include_str!("../../released/a834171/flags.txt"),
 ];
 
-/// A line is `COMMAND --flag=VALUE`, with the values that it takes if they are words.
+/// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
 #[test]
 fn the_flags_of_an_earlier_release_are_taken() {
     for line in FLAGS.into_iter().flat_map(str::lines) {
@@ -43,7 +43,7 @@ fn call(node: &Client, asked: &Value, session: &str) -> Answer {
     node.request(text("method"), &path, text("body")).unwrap()
 }
 
-/// Whether `now` has everything that `then` had, each of the same kind.
+/// Returns whether `now` has every field of the recorded shape `then`, with the same type.
 fn holds(then: &Value, now: &Value) -> bool {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => then

@@ -1,5 +1,6 @@
-//! Equal bytes on every node, whatever SQL does: chance, time, triggers, virtual tables, changes of the schema; whoever
-//! gathered the requests into entries, and whatever a node went through meanwhile.
+//! All nodes end with byte-identical databases, whatever the SQL uses (random numbers, the time,
+//! triggers, virtual tables, schema changes), whichever leader batches the requests, and despite
+//! restarts and snapshots.
 
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
@@ -64,13 +65,14 @@ const STATEMENTS: [&str; 28] = [
     "VACUUM",
 ];
 
-/// Clients at work, each through its own node.
+/// Number of concurrent clients, which are spread over the nodes.
 const CLIENTS: usize = 6;
 
-/// Statements that are asked for in one part of the story.
+/// Number of requests in each phase of the test.
 const PART: usize = 240;
 
-/// Sends `PART` requests through `clients` at once, and tells whether `meanwhile` is done while they do.
+/// Sends `REQUESTS_PER_PHASE` requests concurrently through `clients`, and runs `meanwhile` at the
+/// same time.
 fn at_once(clients: &[Client], meanwhile: impl FnOnce()) {
     let next = AtomicUsize::new(0);
     let done = AtomicUsize::new(0);
@@ -84,7 +86,8 @@ fn at_once(clients: &[Client], meanwhile: impl FnOnce()) {
                     if client.write("/db/request", &request(at, place)) == Outcome::Done {
                         done.fetch_add(1, Ordering::Relaxed);
                     } else {
-                        // A killed node refuses at once, and would use up all the requests.
+                        // Requests to a killed node fail immediately and would use up the whole
+                        // phase.
                         pause();
                     }
                 }
@@ -92,10 +95,10 @@ fn at_once(clients: &[Client], meanwhile: impl FnOnce()) {
         }
         meanwhile();
     });
-    assert!(done.into_inner() > PART / 4, "hardly anything was done");
+    assert!(done.into_inner() > PART / 4, "too few requests succeeded");
 }
 
-/// A statement alone, or several as one transaction or one after the other.
+/// Builds a request with either one statement or three.
 fn request(at: usize, client: usize) -> Value {
     let one = |step: usize| STATEMENTS[(at * 5 + step * 11) % STATEMENTS.len()];
     match (at + client) % 5 {
@@ -104,15 +107,15 @@ fn request(at: usize, client: usize) -> Value {
     }
 }
 
-/// A reset point lies behind everything, so that all nodes' last checkpoints are of one state: entries that change
-/// nothing lead to it, since every 64th is one.
+/// Appends 64 entries that change nothing. Every 64th entry is a reset point, so the last
+/// checkpoints of all nodes then contain the same state.
 fn to_a_reset_point(node: &NodeProcess) {
     for _ in 0..64 {
         node.must("DELETE FROM ledger WHERE id = 0");
     }
 }
 
-/// Rules 33, 34 and 38: see the file's story.
+/// Rules 33, 34 and 38: the databases stay identical through kills, failover and a snapshot.
 fn the_same_requests_give_the_same_bytes() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();
@@ -142,11 +145,14 @@ fn the_same_requests_give_the_same_bytes() {
     let had = cluster.nodes[away].generations();
     let others = [clients[leader].clone(), clients[(leader + 1) % 3].clone()];
     at_once(&others, || {});
-    until("what the third missed is purged", || {
-        others[0].must("INSERT INTO words (body) SELECT hex(randomblob(500)) FROM t LIMIT 20");
-        let purged = cluster.nodes[leader].status()["sqlrep"]["purged_index"].as_u64();
-        (purged > missed).then_some(())
-    });
+    until(
+        "the leader has purged the entries that the stopped node missed",
+        || {
+            others[0].must("INSERT INTO words (body) SELECT hex(randomblob(500)) FROM t LIMIT 20");
+            let purged = cluster.nodes[leader].status()["sqlrep"]["purged_index"].as_u64();
+            (purged > missed).then_some(())
+        },
+    );
     cluster.start_all();
     let has = cluster.nodes[away].generations();
     assert!(has.last() > had.last(), "no snapshot: {had:?}, {has:?}");
@@ -163,7 +169,8 @@ fn the_same_requests_give_the_same_bytes() {
     equal_files(&cluster);
 }
 
-/// The files of stopped nodes are one database, and plain SQLite finds nothing wrong with it.
+/// Asserts that the stopped nodes have identical database files, which pass plain SQLite's
+/// integrity check.
 fn equal_files(cluster: &Cluster) {
     let files: Vec<Vec<u8>> = cluster
         .nodes
@@ -176,7 +183,11 @@ fn equal_files(cluster: &Cluster) {
             .iter()
             .zip(&files[0])
             .position(|(one, other)| one != other);
-        assert_eq!(differs, None, "main.db of node {} differs there", node.id);
+        assert_eq!(
+            differs, None,
+            "main.db of node {} differs at this offset",
+            node.id
+        );
         assert_eq!(file.len(), files[0].len(), "main.db of node {}", node.id);
     }
     let path = main_file(&cluster.nodes[0]);
@@ -192,13 +203,14 @@ fn equal_files(cluster: &Cluster) {
     }
 }
 
-/// The newest generation is the live one; a former one may not be gone yet.
+/// Returns the database file of the newest generation. An older generation may not have been
+/// deleted yet.
 fn main_file(node: &NodeProcess) -> std::path::PathBuf {
     let live = node
         .generations()
         .last()
         .copied()
-        .expect("it has a database");
+        .expect("the node has no database");
     let folder = node.directory.join("db").join(live.to_string());
     folder.join("main.db")
 }

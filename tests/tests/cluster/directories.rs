@@ -1,4 +1,5 @@
-//! Data directories that aren't this node's, or that it can't write: refused by name, and nothing is lost.
+//! A node rejects a data directory that is foreign or not writable, states the reason, and loses no
+//! data.
 
 use crate::cluster::Cluster;
 use crate::command::{Run, run};
@@ -11,13 +12,13 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// As status tells it.
+/// Returns the cluster ID from `/status`.
 fn name(cluster: &Cluster) -> String {
     let status = cluster.nodes[0].status();
     status["sqlrep"]["cluster"].as_str().unwrap().to_owned()
 }
 
-/// A node of another cluster in the place of a member would answer its clients from other data.
+/// If a node of another cluster replaced a member, it would serve clients from the wrong data.
 #[test]
 fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
     let mut cluster = Cluster::start(3);
@@ -43,7 +44,7 @@ fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
     ends(&run, 3, &format!("to cluster {ours}"));
     ends(&run, 3, "restore this node's own data directory");
 
-    // Both directories are as they were.
+    // Both directories are unchanged.
     foreign.nodes[0].directory.clone_from(&own);
     foreign.nodes[0].spawn(&[]);
     foreign.ready();
@@ -57,15 +58,15 @@ fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
     cluster.check(&[1, 2].into(), &[].into());
 }
 
-/// Whoever owns nothing on most systems: the user and group `nobody`.
+/// ID of the user and group `nobody`, which own no files on most systems.
 const NOBODY: u32 = 65534;
 
 fn allow(path: &Path, mode: u32) {
     std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// Runs a node's command as a user for whom permissions count: this one, or nobody if this one is root. The program lies
-/// where that user may read it.
+/// Runs a node as a user to whom file permissions apply: the current user, or `nobody` if the
+/// current user is root. That user must be able to read `program`.
 fn run_unprivileged(node: &NodeProcess, program: &Path) -> Run {
     let mut command = Command::new(program);
     let meant = node.command(&[]);
@@ -107,7 +108,8 @@ fn a_directory_that_cannot_be_written_is_refused_with_what_to_do() {
     refused(&node, "failed to create the directory");
     assert_eq!(std::fs::read_dir(&locked).unwrap().count(), 0);
 
-    // Once started by somebody else: its files are there and can't be used, which is no corruption.
+    // Simulate a directory that another user has initialized. Its files are inaccessible, which
+    // must not be reported as corruption.
     let used = folder.path().join("used");
     std::fs::create_dir(&used).unwrap();
     allow(&used, 0o777);

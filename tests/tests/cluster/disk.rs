@@ -1,5 +1,5 @@
-//! A disk that fails under a program, running or starting. Nothing in the program is prepared for it: the system is told that
-//! the program's files mustn't grow, and an append is an I/O error then; or a file is cut under it, and a read finds its end.
+//! Disk failures in a running or starting node. The binary has no hooks for these tests: a file
+//! size limit makes writes fail, and truncating a file makes reads fail.
 #![cfg(target_os = "linux")]
 
 use crate::client::Outcome;
@@ -13,18 +13,18 @@ use rustix::process::{Resource, Rlimit, prlimit};
 use serde_json::json;
 use std::process::Command;
 
-/// Writes behind this offset fail: the log of these tests has passed it.
+/// File size limit. The log in these tests is already longer, so appends fail.
 const LIMIT_BYTES: u64 = 1 << 20;
 
-/// What a shell does before it becomes the program.
+/// The setup that a shell performs before it executes the node.
 enum Before {
-    /// A write that the limit refuses is an error, without the signal that goes with it.
+    /// Ignores `SIGXFSZ`, so that a write beyond the limit returns an error instead.
     Unsignalled,
-    /// This, and the limit.
+    /// Ignores `SIGXFSZ` and also sets the file size limit.
     Limited,
 }
 
-/// The node's command, after what a shell does.
+/// Returns a command that starts the node through a shell with the given setup.
 fn command(node: &NodeProcess, before: &Before) -> Command {
     let script = match before {
         Before::Unsignalled => "trap '' XFSZ && exec \"$@\"".to_owned(),
@@ -46,8 +46,8 @@ fn command(node: &NodeProcess, before: &Before) -> Command {
     command
 }
 
-/// Rule 6: a write of the log that fails ends the process with the code that calls for another disk, and so does the next
-/// start on that disk; once it works, what was acknowledged is there.
+/// Rule 6: a failed log write terminates the process with the exit code for disk failures, and so
+/// does a restart on the same disk. Once the disk works again, every acknowledged write is present.
 fn a_failed_write_ends_the_process_with_code_5_and_loses_nothing() {
     let mut cluster = Cluster::of(1);
     let unsignalled = command(&cluster.nodes[0], &Before::Unsignalled);
@@ -83,7 +83,7 @@ fn a_failed_write_ends_the_process_with_code_5_and_loses_nothing() {
     cluster.nodes[0].must("INSERT INTO t VALUES (6, 'it goes on')");
 }
 
-/// Cuts every segment of a node's log to its first bytes.
+/// Truncates every segment of a node's log to 4 KiB.
 fn cut_log(node: &NodeProcess) {
     let entries = std::fs::read_dir(node.directory.join("log")).unwrap();
     for entry in entries {
@@ -95,8 +95,8 @@ fn cut_log(node: &NodeProcess) {
     }
 }
 
-/// Rule 6: a leader that can't read what a follower lacks from its log ends with that code, too, and the others go on with all
-/// that was acknowledged.
+/// Rule 6: a leader that can't read the log entries that a follower needs exits with the same code.
+/// The other nodes continue with every acknowledged write.
 fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -104,7 +104,8 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     cluster.nodes[leader].must("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
     cluster.agree("SELECT count(*) FROM t");
     cluster.nodes[late].kill();
-    // More than the log keeps in memory, on one row; other text each time, since page sets hold what has changed.
+    // Write more to one row than the log caches in memory. Each text is different, because page
+    // sets contain only the changes.
     for id in 0..48 {
         let text = noise(100 + id, 900 << 10);
         let sql = format!("INSERT OR REPLACE INTO t VALUES (1, '{id} {text}')");
@@ -112,7 +113,7 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     }
     let shown = |node: &NodeProcess, level| node.rows("SELECT substr(x, 1, 3) FROM t", level);
     let last = json!([["47 "]]);
-    until("the other one has it all", || {
+    until("the running follower has applied all writes", || {
         (shown(&cluster.nodes[other], "none").ok()? == last).then_some(())
     });
     cut_log(&cluster.nodes[leader]);
@@ -123,7 +124,7 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     assert_eq!(ended.code(), Some(5), "{said}");
     assert!(said.contains("the disk failed"), "{said}");
     assert!(said.contains("the file is truncated"), "{said}");
-    until("the late one is told all", || {
+    until("the restarted follower has caught up", || {
         (shown(&cluster.nodes[late], "linearizable").ok()? == last).then_some(())
     });
 }

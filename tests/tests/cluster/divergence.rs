@@ -1,5 +1,5 @@
-//! A running cluster, one of whose databases isn't what the others have: found out, taken out of service, repaired, back; as an
-//! operator sees it.
+//! Divergence and corruption as an operator sees them: the affected node is detected, taken out of
+//! service, repaired and returned to service.
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
@@ -12,7 +12,7 @@ use sqlrep_store::{Checksum, InstallEnd, Options, PageNumber, PinKind, Store, pa
 use std::path::Path;
 use std::sync::Arc;
 
-/// Installs the database that is there with one letter changed: every hash, sum and position in it is right.
+/// Reinstalls the database with one letter changed, and with valid hashes, checksum and position.
 fn alter(directory: &Path) {
     let disk = Arc::new(RealDisk::open(directory).unwrap());
     let store = Store::open(Options::new(disk)).unwrap();
@@ -59,7 +59,8 @@ fn counted(node: &NodeProcess, name: &str) -> f64 {
     line.unwrap().parse().unwrap()
 }
 
-/// Rule 31: the check tells that replicas differ; the one that does judges itself, is repaired, and is equal again.
+/// Rule 31: the check reports that the replicas differ. The diverged node detects its own
+/// divergence, is repaired, and then matches the others.
 fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
@@ -74,19 +75,19 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     }
     let sick = 2;
     alter(&cluster.nodes[sick].directory);
-    // Two of three that differ can't tell who is wrong before the third one answers.
+    // Two nodes that differ can't determine which has diverged until the third node responds.
     let founding = cluster.founding();
     for at in [0, sick] {
         cluster.nodes[at].spawn(&founding);
     }
     let address = format!("--addr=http://{}", cluster.nodes[0].http);
-    let run = until("the check ends with code 6", || {
+    let run = until("the check exits with code 6", || {
         let run = sqlrep(&["check", "--cluster", &address], "");
         assert_ne!(run.code, Some(0), "{run:?}");
         (run.code == Some(6)).then_some(run)
     });
     assert!(run.out.contains("replicas differ"), "{run:?}");
-    until("it is in doubt", || {
+    until("the node suspects that it has diverged", || {
         let status = cluster.nodes[sick].status();
         let told = &status["sqlrep"]["in_doubt"];
         told.as_str()
@@ -94,20 +95,23 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
             .then_some(())
     });
     assert!(counted(&cluster.nodes[sick], "in_doubt") >= 1.0);
-    // Statement mode's stop left entries behind the last reset point, whose replay compares; page mode's left none.
+    // In statement mode, the shutdown leaves entries after the last reset point, and replaying them
+    // compares checksums. In page mode, it leaves no such entries.
     let compared = || counted(&cluster.nodes[sick], "checksum_mismatches_total") >= 1.0;
     match mode() {
-        "statement" => until("its replay compares", || compared().then_some(())),
+        "statement" => until("the replay detects a checksum mismatch", || {
+            compared().then_some(())
+        }),
         _ => assert!(!compared()),
     }
     cluster.nodes[1].spawn(&founding);
-    until("it is out of service", || {
+    until("the node is out of service", || {
         let status = cluster.nodes[sick].status();
         let repaired = counted(&cluster.nodes[sick], "state_repairs_total") >= 1.0;
         let told = status["sqlrep"]["out_of_service"].is_string();
         (told || repaired).then_some(())
     });
-    until("it is repaired", || {
+    until("the node is repaired", || {
         (counted(&cluster.nodes[sick], "state_repairs_total") >= 1.0).then_some(())
     });
     cluster.ready();
@@ -129,21 +133,22 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     assert_eq!(run.code, Some(0), "{run:?}");
 }
 
-/// Flips a bit of a row in the base file of a node that is stopped.
+/// Flips one bit of a row in the base file of a stopped node.
 fn rot(node: &NodeProcess) {
     const PAGE_BYTES: usize = 4096;
     let generation = node.generations().pop().unwrap();
     let file = node.directory.join(format!("db/{generation}/main.db"));
     let mut bytes = std::fs::read(&file).unwrap();
-    // Behind the schema and the root of the table.
+    // Skip the schema page and the root page of the table.
     let rows = &mut bytes[2 * PAGE_BYTES..];
     let at = rows.windows(8).position(|window| window == b"the same");
     rows[at.unwrap()] ^= 1;
     std::fs::write(&file, bytes).unwrap();
 }
 
-/// Rule 16: a node that finds its own page damaged serves nothing while nobody can repair it, says so everywhere, and returns by
-/// itself once the others are there.
+/// Rule 16: a node that finds a corrupt page is out of service while no other node can repair it,
+/// and reports this in its responses, status and metrics. It recovers automatically once the other
+/// nodes are running.
 fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
@@ -162,7 +167,7 @@ fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
     cluster.nodes[sick].spawn(&founding);
     let node = &cluster.nodes[sick];
     let select = "SELECT count(*), sum(length(text)) FROM t";
-    let refused = until("it finds the page", || {
+    let refused = until("the node detects the corrupt page", || {
         let read = node.post("/db/query?level=none", &json!([select]));
         let (status, answer) = read.ok()?;
         assert!(answer["results"][0]["values"].is_null(), "{answer}");

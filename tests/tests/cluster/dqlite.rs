@@ -1,5 +1,5 @@
-//! dqlite's protocol at whole programs: how a client finds who serves it, and what its transactions keep others from. What others wrote for
-//! dqlite runs by `cargo xtask dqlite`.
+//! The dqlite protocol against real nodes: leader discovery and transaction isolation.
+//! `cargo xtask dqlite` runs third-party dqlite clients.
 
 use crate::cluster::Cluster;
 use crate::mode::{mode, test_in_both_modes};
@@ -14,23 +14,23 @@ const EXEC_SQL: u8 = 8;
 const QUERY_SQL: u8 = 9;
 const TRANSFER: u8 = 17;
 
-/// A text as it stands in a message: a NUL behind it, and zeros up to a whole word.
+/// Encodes a string: NUL-terminated, and padded with zeros to a whole word.
 fn text(text: &str) -> Vec<u8> {
     let mut bytes = text.as_bytes().to_vec();
     bytes.resize((text.len() + 1).next_multiple_of(8), 0);
     bytes
 }
 
-/// What an answer begins with: its kind, a number, and a text where it has one.
+/// The start of a response: its type, a number, and a string if it has one.
 type Told = (u8, u64, String);
 
-/// A request.
+/// Encodes a request.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     let words = u32::try_from(body.len() / 8).unwrap().to_le_bytes();
     [&words[..], &[kind, 0, 0, 0], body].concat()
 }
 
-/// The request to execute `sql`.
+/// Encodes a request that executes `sql`.
 pub(crate) fn exec(sql: &str) -> Vec<u8> {
     message(EXEC_SQL, &[vec![0; 8], text(sql)].concat())
 }
@@ -52,7 +52,7 @@ impl Client {
         client
     }
 
-    /// The kind of the answer, and its body.
+    /// Sends a request, and returns the type byte of the response followed by its body.
     fn ask(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
         self.0.write_all(&message(kind, body)).unwrap();
         let mut head = [0; 8];
@@ -83,7 +83,7 @@ impl Client {
         assert_eq!(told.0, 6, "{sql}: {told:?}");
     }
 
-    /// The one number that a query gives.
+    /// Runs a query that returns a single integer.
     fn number(&mut self, sql: &str) -> i64 {
         let rows = self.ask(QUERY_SQL, &[vec![0; 8], text(sql)].concat());
         assert_eq!(rows[0], 7, "{sql}");
@@ -92,7 +92,7 @@ impl Client {
     }
 }
 
-/// Three nodes, and where each serves dqlite's clients.
+/// Starts three nodes, and returns the cluster and the dqlite address of each node.
 pub(crate) fn started() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::of(3);
     let addresses = free_addresses(3);
@@ -105,9 +105,9 @@ pub(crate) fn started() -> (Cluster, Vec<String>) {
     (cluster, addresses)
 }
 
-/// Asks any node who leads, and that one whether it is so.
+/// Asks the first node for the leader, and waits until that node confirms that it is the leader.
 pub(crate) fn leader(nodes: &[String]) -> (u64, String) {
-    until("a node leads and says so", || {
+    until("a node confirms that it is the leader", || {
         let (_, id, address) = Client::new(&nodes[0]).told(LEADER, &[0; 8]);
         if address.is_empty() {
             return None;
@@ -130,7 +130,7 @@ fn a_client_finds_the_leader_and_looks_for_the_next_one() {
     assert_eq!(moved[0], 8, "{moved:?}");
     let lost = client.exec("COMMIT");
     assert_eq!((lost.0, lost.1), (0, 10_250), "{lost:?}");
-    let (now, second) = until("the next one leads", || {
+    let (now, second) = until("the target of the transfer is the leader", || {
         Some(leader(&nodes)).filter(|(now, _)| *now == next)
     });
     assert_eq!((now, second != first), (next, true));
@@ -140,7 +140,7 @@ fn a_client_finds_the_leader_and_looks_for_the_next_one() {
     cluster.agree_on_bytes();
 }
 
-/// Both add one to what they have read.
+/// Two clients increment the value that they have read.
 fn no_update_of_two_clients_is_lost() {
     let (_cluster, nodes) = started();
     let (_, address) = leader(&nodes);
@@ -156,7 +156,7 @@ fn no_update_of_two_clients_is_lost() {
             (read, other.exec("COMMIT").0)
         });
         if mode() == "statement" {
-            // Nobody waits: the second ends first, and so the first is the one that conflicts.
+            // Transactions don't block: the second commits first, so the first gets a conflict.
             assert_eq!(waits.join().unwrap(), (0, 6));
             let late = one.exec("COMMIT");
             assert_eq!((late.0, late.1), (0, 517), "{late:?}");
@@ -167,7 +167,8 @@ fn no_update_of_two_clients_is_lost() {
     });
 }
 
-/// As on one connection of SQLite's, though each transaction runs on a connection of its own.
+/// TEMP objects behave as on a single SQLite connection, although each transaction runs on a
+/// connection of its own.
 fn temporary_tables_live_as_long_as_their_client() {
     let (cluster, nodes) = started();
     let (_, address) = leader(&nodes);
@@ -189,13 +190,17 @@ fn temporary_tables_live_as_long_as_their_client() {
                 (VALUES (7, 'integer', '31'), (9, 'text', '69742773' || '00C3A9'), (10, 'blob', '00FF'), (11, 'real', hex(0.1)), (12, 'null', ''))";
     assert_eq!(client.number(kept), 5);
     assert_eq!(client.exec("INSERT INTO own (a) VALUES (2)").1, 2067);
-    // Outside of a transaction too it is one statement, for the database and for TEMP.
+    // Even outside a transaction, one statement can change both the main database and TEMP.
     client.must("DELETE FROM t WHERE a = 1");
     assert_eq!(client.number("SELECT id FROM own WHERE a = 101"), 13);
     assert_eq!(other.number("SELECT count(*) FROM t"), 1);
-    assert_eq!(other.exec("DELETE FROM own").0, 0, "it is nobody else's");
+    assert_eq!(
+        other.exec("DELETE FROM own").0,
+        0,
+        "another client must not see the table"
+    );
 
-    // What is too large ends with its transaction.
+    // TEMP data that is too large is dropped when its transaction ends.
     client.must("INSERT INTO own (a) VALUES (zeroblob(1000000))");
     let gone = client.exec("DELETE FROM own");
     assert!(gone.2.contains("no such table"), "{gone:?}");
@@ -203,7 +208,7 @@ fn temporary_tables_live_as_long_as_their_client() {
     cluster.agree_on_bytes();
 }
 
-/// As in SQLite, where BEGIN alone reads nothing.
+/// As in SQLite, `BEGIN` alone doesn't take a snapshot.
 fn a_transaction_sees_what_was_committed_before_its_first_statement() {
     let (_cluster, nodes) = started();
     let (_, address) = leader(&nodes);

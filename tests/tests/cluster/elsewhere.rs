@@ -1,4 +1,4 @@
-//! A client that asks a follower: it is served there, or sent to the leader if it asks for that.
+//! A follower forwards requests to the leader, or redirects the client if the client asks for that.
 
 use crate::cluster::Cluster;
 use serde_json::json;
@@ -28,18 +28,22 @@ fn followers_forward_and_tell_who_served_or_redirect() {
     assert_eq!(answer.header("location"), there);
     assert_eq!(answer.header("x-sqlrep-outcome"), "refused");
     let rows = follower.rows("SELECT count(*) FROM t", "linearizable");
-    assert_eq!(rows.unwrap(), json!([[0]]), "a redirect does nothing");
+    assert_eq!(
+        rows.unwrap(),
+        json!([[0]]),
+        "a redirected write was executed"
+    );
 
     let answer = cluster.nodes[leader].send(path, &insert).unwrap();
     assert_eq!(
         answer.status, 200,
-        "the leader redirects nobody: {answer:?}"
+        "the leader must not redirect: {answer:?}"
     );
     assert_eq!(
         answer.header("x-rqlite-served-by"),
         cluster.nodes[leader].http
     );
-    // What any node holds is answered anywhere.
+    // Any node serves a read at level `none`, without a redirect.
     let query = json!(["SELECT 1"]).to_string();
     let answer = follower
         .send("/db/query?level=none&redirect", &query)

@@ -1,12 +1,14 @@
-//! Nodes that nobody lets in yet: they say whom they asked and what each one answered, and go on trying.
+//! Joining and bootstrapping. A node that can't join yet logs the response from each address and
+//! keeps retrying.
 
 use crate::cluster::Cluster;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 
-/// The first warning of a node that nobody admits yet: seconds after its start, since nodes are rarely started at once.
+/// Waits for the first warning of a node that can't join. The warning comes several seconds after
+/// startup, because nodes rarely start at the same time.
 fn warning(node: &NodeProcess) -> String {
-    until("the node warns that it waits", || {
+    until("the node warns that it is waiting to join", || {
         let said = node.said();
         let mut warnings = said.lines().filter(|line| line.contains(" WARN "));
         let found = warnings.find(|line| line.contains("waiting to join or bootstrap a cluster"));
@@ -70,20 +72,26 @@ fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
         let (_, nodes) = node.get("/nodes?ver=2")?;
         (node.is_ready() && nodes.matches("\"id\"").count() == 3).then_some(())
     };
-    until("all have joined", || has_three_voters(&cluster.nodes[0]));
+    until("all nodes have joined", || {
+        has_three_voters(&cluster.nodes[0])
+    });
     cluster.nodes[0].must("CREATE TABLE t AS SELECT 1 AS x");
 
     cluster.nodes[0].kill();
     std::fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
     // The wait ends as soon as the cluster is found. It is long for the sake of a busy machine.
     cluster.nodes[0].spawn(&["--rejoin-wait=60s", "--leave-on-stop"].map(str::to_owned));
-    until("it has rejoined", || has_three_voters(&cluster.nodes[0]));
+    until("the node has rejoined", || {
+        has_three_voters(&cluster.nodes[0])
+    });
     cluster.nodes[0].must("INSERT INTO t VALUES (2)");
 
     assert!(cluster.nodes[0].stop().success());
     assert!(!cluster.nodes[0].directory.join("identity").exists());
     cluster.nodes[0].spawn(&[]);
-    until("it has rejoined", || has_three_voters(&cluster.nodes[0]));
+    until("the node has rejoined", || {
+        has_three_voters(&cluster.nodes[0])
+    });
     assert_eq!(
         cluster.agree("SELECT sum(x) FROM t"),
         serde_json::json!([[3]])

@@ -1,4 +1,4 @@
-//! Nodes die, freeze and come back while clients write.
+//! Nodes are killed, paused and restarted while clients write.
 
 use crate::cluster::Cluster;
 use crate::load::Load;
@@ -12,10 +12,10 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Waits until `more` further writes are acknowledged.
+/// Waits until `more` additional writes are acknowledged.
 fn progress(load: &Load, more: u64) {
     let from = load.acknowledged();
-    until("writes go on", || {
+    until("more writes are acknowledged", || {
         (load.acknowledged() >= from + more).then_some(())
     });
 }
@@ -39,7 +39,11 @@ fn kill_nine_of_the_leader_loses_nothing() {
         cluster.start_all();
     }
     let (done, refused) = load.end();
-    assert!(done.len() > 100, "too few writes to tell: {}", done.len());
+    assert!(
+        done.len() > 100,
+        "too few writes were acknowledged: {}",
+        done.len()
+    );
     cluster.check(&done, &refused);
 }
 
@@ -70,7 +74,7 @@ fn a_majority_and_all_nodes_die_and_come_back_also_during_recovery() {
         node.kill();
     }
     let founding = cluster.founding();
-    // Again while they recover.
+    // Kill the nodes again during recovery.
     for node in &mut cluster.nodes {
         node.spawn(&founding);
     }
@@ -109,14 +113,14 @@ fn a_leader_that_is_stopped_hands_over() {
     cluster.check(&done, &refused);
 }
 
-/// What a node has said since it opened its directory last.
+/// Returns what a node has logged since it last opened its data directory.
 fn life(node: &NodeProcess) -> String {
     let said = node.said();
     let life = said.rsplit_once("log to replay");
     life.map_or_else(String::new, |(_, life)| life.to_owned())
 }
 
-/// How many entries this life has applied again, as it said last.
+/// Returns the number of replayed entries from the latest progress message in `log`.
 fn applied_again(life: &str) -> Option<u64> {
     let line = life
         .lines()
@@ -125,7 +129,8 @@ fn applied_again(life: &str) -> Option<u64> {
     number.split_whitespace().next()?.parse().ok()
 }
 
-/// Whether the entry that it notes as being replayed is behind the first. Its log says so only after a second, when it may be done.
+/// Returns whether the node's `applying` file names an entry after the first one to replay. The log
+/// reports progress only after a second, when the replay may already be complete.
 fn is_past_the_first(node: &NodeProcess, life: &str) -> bool {
     let number = |text: &str, name: &str| -> Option<u64> {
         text.split_once(name)?
@@ -145,7 +150,8 @@ fn has_replayed(life: &str) -> bool {
     life.contains("log replayed")
 }
 
-/// Starts all, waits until each has applied some of its log again, and kills all. Whether every one of them had more to apply.
+/// Starts all nodes, waits until each has replayed part of its log, and kills them. Returns whether
+/// the replay was interrupted on every node.
 fn die_while_replaying(cluster: &mut Cluster) -> bool {
     let founding = cluster.founding();
     let lives: Vec<usize> = cluster.nodes.iter().map(NodeProcess::lives).collect();
@@ -153,7 +159,7 @@ fn die_while_replaying(cluster: &mut Cluster) -> bool {
         node.spawn(&founding);
     }
     for (node, before) in cluster.nodes.iter().zip(lives) {
-        until("a node has applied some of its log again", || {
+        until("the node has replayed part of its log", || {
             let is_new = node.lives() > before;
             let life = life(node);
             let begun = is_past_the_first(node, &life)
@@ -169,8 +175,8 @@ fn die_while_replaying(cluster: &mut Cluster) -> bool {
     cluster.nodes.iter().all(interrupted)
 }
 
-/// The second kill meets nodes that have applied some of their log again, and not all of it. The disk is slow, so that a
-/// checkpoint is seconds behind the applied end; each write is some work to apply.
+/// The second kill interrupts the nodes in the middle of their replay. A slow disk keeps the
+/// checkpoint seconds behind the applied state, and each write is expensive to apply.
 fn all_nodes_die_again_while_they_replay_their_logs() {
     let mut cluster = Cluster::with(
         3,
@@ -188,10 +194,10 @@ fn all_nodes_die_again_while_they_replay_their_logs() {
     }
     let (done, refused) = load.end();
     let rounds = (1..=15).find(|_| die_while_replaying(&mut cluster));
-    // Page mode copies what statement mode executes, and may be done before a kill arrives.
+    // Page mode copies pages instead of executing SQL, so its replay may finish before the kill.
     assert!(
         rounds.is_some() || mode() == "page",
-        "each time some node was done before it was killed"
+        "in every round, a node finished its replay before it was killed"
     );
     cluster.start_all();
     cluster.nodes[2].must("INSERT INTO ledger VALUES (0)");

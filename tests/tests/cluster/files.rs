@@ -1,4 +1,4 @@
-//! Whole databases in and out, as people have them and as they want them.
+//! Loading and downloading whole databases, in the formats that users have.
 
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use serde_json::json;
 use std::path::Path;
 
-/// What a database of people has.
+/// A database with the features that real applications use.
 const SCHEMA: &str = "
     PRAGMA page_size=1024; PRAGMA auto_vacuum=INCREMENTAL; PRAGMA journal_mode=WAL;
     PRAGMA user_version=7;
@@ -32,7 +32,7 @@ fn dumped(sqlite: &Connection) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// A file as a program leaves it, and what is in it.
+/// Creates a database file with plain SQLite, and returns its bytes and its SQL dump.
 fn original(folder: &Path) -> (Vec<u8>, String) {
     let path = folder.join("app.db");
     let sqlite = Connection::open(&path).unwrap();
@@ -42,7 +42,7 @@ fn original(folder: &Path) -> (Vec<u8>, String) {
     (std::fs::read(&path).unwrap(), text)
 }
 
-/// Opens what was downloaded as any program would.
+/// Opens a downloaded file with plain SQLite and checks its integrity.
 fn opened(folder: &Path, file: &[u8]) -> Connection {
     let path = folder.join("copy.db");
     std::fs::write(&path, file).unwrap();
@@ -80,7 +80,7 @@ fn a_file_is_in_at_once_and_out_again_from_any_node() {
         assert_eq!(String::from_utf8(dump).unwrap(), text);
     }
     cluster.agree_on_bytes();
-    // It is a database as any other, and stays.
+    // The loaded database is writable and survives a restart.
     cluster.nodes[0].must("INSERT INTO notes (text) VALUES ('a third one')");
     for node in &mut cluster.nodes {
         node.kill();
@@ -112,14 +112,11 @@ fn a_dump_is_loaded_as_people_save_it() {
         let dump = String::from_utf8(dump).unwrap();
         assert_eq!(dump.replace("\r\n", "\n"), text);
     }
-    until(
-        "the six databases that were replaced have left the disks",
-        || {
-            let mut kept = cluster.nodes.iter().map(|node| node.generations().len());
-            kept.all(|count| count == 1).then_some(())
-        },
-    );
-    // What is wrong is told with its line, and nothing has changed.
+    until("the six replaced databases are deleted", || {
+        let mut kept = cluster.nodes.iter().map(|node| node.generations().len());
+        kept.all(|count| count == 1).then_some(())
+    });
+    // An error is reported with its line number, and the database is unchanged.
     let wrong =
         "CREATE TABLE new (x);\nINSERT INTO new VALUES (1);\nINSERT INTO nowhere VALUES (1);\n";
     let answer = cluster.nodes[0]
@@ -141,7 +138,7 @@ fn the_commands_take_files_as_people_have_them() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let (_, text) = original(folder.path());
-    // A program has it open, and its last row is in the write-ahead log alone.
+    // The database is open in an application, and its last row is only in the WAL.
     let open = Connection::open(at("app.db")).unwrap();
     open.execute_batch("PRAGMA journal_mode=WAL; INSERT INTO words VALUES ('c', 3);")
         .unwrap();
@@ -178,7 +175,7 @@ fn the_commands_take_files_as_people_have_them() {
     assert_eq!(run.code, Some(1));
     assert!(run.err.contains("line 2: "), "{run:?}");
 
-    // A new cluster begins with the packed dump, whoever of them is first.
+    // A new cluster is initialized from the compressed dump, whichever node becomes the leader.
     let out = at("out.sql.gz");
     let mut other = Cluster::with(3, &["--init-from", &out]);
     other.start_all();
@@ -193,22 +190,23 @@ fn the_commands_take_files_as_people_have_them() {
     assert!(cluster.leader() < 3);
 }
 
-/// Sends a file until some of it is in the log, and goes on.
+/// Starts an upload in the background, and returns once part of the file is in the log.
 fn uploading(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Answer, String>> {
     let (through, file) = (node.clone(), file.to_owned());
     #[allow(
         clippy::disallowed_methods,
-        reason = "a client of its own beside this one"
+        reason = "the upload runs concurrently with the test"
     )]
     let upload = std::thread::spawn(move || through.upload("/db/load", &file));
-    until("some of it is in the log", || {
+    until("part of the file is in the log", || {
         let metrics = node.status()["sqlrep"]["metrics"].clone();
         (metrics["load_replicated_pages"].as_f64()? > 1000.0).then_some(())
     });
     upload
 }
 
-/// Whoever dies in the middle, the database is the old one or the new one. `SQLREP_TEST_MB` gives it another size.
+/// Whichever node is killed during a load, the cluster has either the old or the new database.
+/// `SQLREP_TEST_MB` sets the size of the file.
 fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     let megabytes: u64 = std::env::var("SQLREP_TEST_MB").map_or(50, |size| size.parse().unwrap());
     let count = megabytes * 250;
@@ -239,7 +237,7 @@ fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
         "{answer:?}"
     );
     load.end();
-    // Whoever takes a file in may die too: nothing of it is left, and the next one is loaded.
+    // If the node that receives the file is killed, the load has no effect and the next load works.
     let lost = uploading(&cluster.nodes[receiver], &file);
     cluster.nodes[receiver].kill();
     lost.join().unwrap().unwrap_err();
@@ -249,7 +247,7 @@ fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     assert_eq!(cluster.agree("SELECT id FROM ledger"), json!(null));
     let rows = cluster.agree("SELECT count(*), sum(length(x)) FROM t");
     assert_eq!(rows, json!([[count, count * 4000]]));
-    // It comes out again of a node that joins with nothing.
+    // A new node that joins with an empty directory can serve a backup of the loaded database.
     let mut newcomer = cluster.newcomer(4);
     newcomer.spawn(&cluster.joining());
     cluster.nodes.push(newcomer);
@@ -291,7 +289,8 @@ fn what_comes_out_of_one_mode_goes_into_the_other() {
     }
 }
 
-/// Both tables are always written together, and a file that is cut off is an error.
+/// A trigger writes both tables together, so a consistent backup has as many rows in each. A
+/// truncated download must be an error.
 fn a_backup_is_one_state_and_whole_or_none() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(3);
@@ -302,7 +301,7 @@ fn a_backup_is_one_state_and_whole_or_none() {
     );
     let load = Load::start(&cluster);
     for round in 0..4 {
-        until("more is written", || {
+        until("more writes are acknowledged", || {
             (load.acknowledged() > 100 * round).then_some(())
         });
         for node in &cluster.nodes {
@@ -316,7 +315,7 @@ fn a_backup_is_one_state_and_whole_or_none() {
             assert_eq!(count("ledger"), count("twin"));
             assert!(
                 count("ledger").cast_unsigned() >= written,
-                "what was acknowledged is in it"
+                "the backup lacks acknowledged writes"
             );
         }
     }
@@ -329,7 +328,8 @@ fn a_backup_is_one_state_and_whole_or_none() {
         assert!(came.unwrap_err() > 0, "{path}");
         cluster.start_all();
     }
-    // A follower goes on with its backup when the leader dies, and with its work when whoever downloads does.
+    // A follower completes its backup when the leader is killed, and keeps serving when the client
+    // disconnects.
     let leader = cluster.leader();
     let follower = cluster.nodes[(leader + 1) % 3].client.clone();
     let whole = follower.interrupted("/db/backup", || cluster.nodes[leader].kill());
@@ -340,14 +340,15 @@ fn a_backup_is_one_state_and_whole_or_none() {
     follower.must("DELETE FROM large");
 }
 
-/// What an operator of one node has, written for rqlite: wait, back up and restore with curl.
+/// Scripts written for a single rqlite node work unchanged. They use curl to wait for the node,
+/// back it up and restore it.
 fn an_operators_scripts_for_rqlite_do_their_work() {
     if std::process::Command::new("curl")
         .arg("-V")
         .output()
         .is_err()
     {
-        println!("skipped: there is no curl on this machine");
+        println!("skipped: curl is not installed");
         return;
     }
     let folder = tempfile::tempdir().unwrap();

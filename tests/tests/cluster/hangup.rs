@@ -1,4 +1,5 @@
-//! A client's socket closes in the middle of its COMMIT: all of its transaction is there or nothing, and nobody waits for it.
+//! A client disconnects in the middle of its `COMMIT`. The transaction is committed entirely or not
+//! at all, and doesn't block other clients.
 
 use crate::cluster::Cluster;
 use crate::dqlite;
@@ -7,13 +8,16 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-/// How often all of a COMMIT is sent.
+/// Number of rounds that send the complete `COMMIT` before they disconnect.
 const WHOLE: usize = 6;
 
-/// Cuts a COMMIT everywhere. `begun` is a client's socket, by turn, that has run these statements, and what says COMMIT there.
+/// Disconnects at various offsets of a `COMMIT`. `begin` takes the round number and some
+/// statements, runs the statements on a new connection, and returns the socket and the encoded
+/// `COMMIT`.
 ///
-/// A COMMIT that was sent and not answered may still happen behind later requests. So each turn adds to a decimal digit of its own, which
-/// tells a late one from one that happened twice.
+/// A `COMMIT` that was sent but not acknowledged may still take effect after later requests. Each
+/// round therefore increments its own decimal digit, which distinguishes a late commit from a
+/// duplicate.
 fn story(cluster: &Cluster, begun: impl Fn(usize, &[String]) -> (TcpStream, Vec<u8>)) {
     let writer = &cluster.nodes[0];
     let commit_bytes = begun(0, &transaction(0)).1.len();
@@ -25,18 +29,21 @@ fn story(cluster: &Cluster, begun: impl Fn(usize, &[String]) -> (TcpStream, Vec<
         socket.write_all(&commit[..sent]).unwrap();
         drop(socket);
         wholes.extend((sent == commit_bytes).then_some(digit));
-        // Whatever becomes of it, the next one isn't held up.
+        // Whatever the outcome, the next write isn't blocked.
         writer.must("UPDATE pair SET x = x");
         let shown = writer.rows("SELECT x FROM pair ORDER BY id", "linearizable");
         let shown = shown.unwrap();
         let now = shown[0][0].as_i64().unwrap();
         let told = format!("{sent} of {commit_bytes} bytes: {before}, then {shown}");
-        assert_eq!(shown, json!([[now], [now]]), "by half; {told}");
+        assert_eq!(shown, json!([[now], [now]]), "partially committed; {told}");
         let is_in = |sum: i64, digit: i64| sum / digit % 10 == 1;
         let once: i64 = wholes.iter().filter(|digit| is_in(now, **digit)).sum();
-        assert_eq!(now, once, "twice, or without its COMMIT; {told}");
+        assert_eq!(now, once, "committed twice or without a COMMIT; {told}");
         let is_lost = |digit: &i64| is_in(before, *digit) && !is_in(now, *digit);
-        assert!(!wholes.iter().any(is_lost), "lost; {told}");
+        assert!(
+            !wholes.iter().any(is_lost),
+            "a committed transaction was lost; {told}"
+        );
         before = now;
     }
     cluster.agree_on_bytes();
@@ -47,13 +54,14 @@ const TABLE: [&str; 2] = [
     "INSERT INTO pair VALUES (1, 0), (2, 0)",
 ];
 
-/// All of it but its COMMIT.
+/// Returns the statements of a transaction, without the `COMMIT`.
 fn transaction(amount: i64) -> [String; 3] {
     let add = |id| format!("UPDATE pair SET x = x + {amount} WHERE id = {id}");
     ["BEGIN IMMEDIATE".to_owned(), add(1), add(2)]
 }
 
-/// A message of a WebSocket's client. It has to be masked; zeros change nothing.
+/// Encodes a WebSocket client frame. Client frames must be masked, and a mask of zeros leaves the
+/// payload unchanged.
 fn frame(message: &Value) -> Vec<u8> {
     let text = message.to_string();
     let length = u16::try_from(text.len()).unwrap().to_be_bytes();
@@ -66,10 +74,10 @@ fn request(sql: &str) -> Vec<u8> {
     frame(&json!({"type": "request", "request_id": 1, "request": execute}))
 }
 
-/// What the server says next.
+/// Reads the server's next text message.
 fn said(socket: &mut impl Read) -> Value {
     let mut head = [0; 2];
-    // It also asks whether the client is there.
+    // Skip ping frames.
     while head != [0x81, head[1]] {
         socket.read_exact(&mut head).unwrap();
     }
@@ -83,7 +91,7 @@ fn said(socket: &mut impl Read) -> Value {
     serde_json::from_slice(&text).unwrap()
 }
 
-/// A stream that is open on a WebSocket.
+/// Opens a WebSocket and a Hrana stream on it.
 fn opened(http: &str) -> BufReader<TcpStream> {
     let mut socket = TcpStream::connect(http).unwrap();
     socket.set_read_timeout(Some(LIMIT)).unwrap();

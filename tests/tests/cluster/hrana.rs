@@ -1,5 +1,5 @@
-//! libSQL's protocol at whole programs: a stream that goes from node to node, what its transactions keep others from, and what becomes of them.
-//! Its drivers have their own stories (`cargo xtask drivers`).
+//! libSQL's Hrana protocol against real nodes: streams that move between nodes, transaction
+//! isolation, and failover. `cargo xtask drivers` tests the real drivers.
 
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -7,7 +7,7 @@ use crate::mode::{mode, test_in_both_modes};
 use crate::process::NodeProcess;
 use serde_json::{Value, json};
 
-/// A driver that asks another node each time.
+/// A driver that sends each request to the next node in turn.
 struct Driver {
     nodes: Vec<Client>,
     turn: usize,
@@ -32,7 +32,7 @@ impl Driver {
         }
     }
 
-    /// The next request, for whichever node.
+    /// Builds the next request, which any node accepts.
     fn body(&self, sql: &str) -> Value {
         json!({"baton": self.baton, "requests": [of_sql(sql)]})
     }
@@ -95,7 +95,7 @@ fn a_stream_goes_from_node_to_node() {
     cluster.agree_on_bytes();
 }
 
-/// Both add one to what they have read.
+/// Two transactions increment the value that they have read.
 fn no_update_is_lost_between_two_transactions() {
     let cluster = Cluster::start(3);
     let (mut one, mut other) = (Driver::new(&cluster), Driver::new(&cluster));
@@ -108,7 +108,7 @@ fn no_update_is_lost_between_two_transactions() {
     }
     one.must("UPDATE ledger SET x = x + 1 RETURNING x");
     one.must("COMMIT");
-    // It drafts on, and is a conflict as a whole.
+    // The optimistic transaction continues, and the conflict is reported at commit.
     other.must("UPDATE ledger SET x = x + 1 RETURNING x");
     let error = other.run("COMMIT").unwrap_err();
     assert_eq!(
@@ -120,7 +120,7 @@ fn no_update_is_lost_between_two_transactions() {
     if mode() != "page" {
         return;
     }
-    // Who asks for the writer at the beginning has it alone.
+    // `BEGIN IMMEDIATE` takes the write lock, so the second transaction waits.
     one.must("BEGIN IMMEDIATE");
     assert_eq!(one.must("SELECT x FROM ledger")[0][0]["value"], "1");
     std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ fn no_update_is_lost_between_two_transactions() {
     });
 }
 
-/// The answer was lost, and the client asks again, elsewhere.
+/// The client loses a response and retries the request on other nodes.
 fn a_request_that_is_sent_again_writes_once() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
@@ -155,7 +155,7 @@ fn a_request_that_is_sent_again_writes_once() {
     let other = driver.body("INSERT INTO ledger (x) VALUES (0)");
     assert_eq!(everywhere(&other, code), ["BATON_REUSED"; 3]);
     driver.must("SELECT 1");
-    // Rows aren't kept in the log.
+    // The log doesn't store returned rows.
     let rows = driver.body("INSERT INTO ledger (x) VALUES (0) RETURNING id");
     let kept = [
         json!(null),
@@ -176,7 +176,8 @@ fn a_request_that_is_sent_again_writes_once() {
     assert_eq!(driver.count(), "3");
 }
 
-/// A transaction on the leader, which has deleted the only row; the other nodes.
+/// Begins a transaction on the leader and deletes the only row. Returns the driver, the index of
+/// the leader, and clients of the other nodes.
 fn begun_on_the_leader(cluster: &mut Cluster) -> (Driver, usize, Vec<Client>) {
     let leader = cluster.leader();
     let mut driver = Driver::new(cluster);
@@ -189,7 +190,7 @@ fn begun_on_the_leader(cluster: &mut Cluster) -> (Driver, usize, Vec<Client>) {
     (driver, leader, others)
 }
 
-/// Nothing slips out of it into a transaction of its own.
+/// No statement of the aborted transaction may run in autocommit mode instead.
 fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
     for end in ["ROLLBACK", "COMMIT"] {
         let mut cluster = Cluster::start(3);
@@ -214,7 +215,7 @@ fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
     }
 }
 
-/// Nobody but the log knows of it.
+/// After the leader is killed, only the log records the commit.
 fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
     let mut cluster = Cluster::start(3);
     let (driver, leader, others) = begun_on_the_leader(&mut cluster);
@@ -237,7 +238,7 @@ fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
     cluster.agree_on_bytes();
 }
 
-/// An address has moved to another cluster.
+/// Simulates an address that now points to another cluster.
 fn a_baton_of_another_cluster_does_nothing_here() {
     let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     let mut driver = Driver::new(&other);

@@ -1,4 +1,4 @@
-//! A node that nobody asks anything waits on alarms of the kernel's.
+//! An idle node sleeps on kernel timers.
 
 use crate::cluster::Cluster;
 use crate::waiting::until;
@@ -9,12 +9,12 @@ fn each_chore_waits_on_a_timer_of_the_kernel() {
     cluster.start_all();
     let open = format!("/proc/{}/fd", cluster.nodes[0].pid().as_raw_nonzero());
     let is_timer = |file: &std::fs::DirEntry| {
-        // A descriptor may be closed meanwhile.
+        // A descriptor may be closed while the directory is being listed.
         std::fs::read_link(file.path()).is_ok_and(|to| to.ends_with("anon_inode:[timerfd]"))
     };
     let timers = until("a timer is open", || {
         let files = std::fs::read_dir(&open).unwrap().map(Result::unwrap);
         Some(files.filter(is_timer).count()).filter(|count| *count > 0)
     });
-    assert!(timers < 10, "{timers} timers for six chores");
+    assert!(timers < 10, "{timers} timers for six background tasks");
 }

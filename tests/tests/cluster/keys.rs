@@ -1,4 +1,5 @@
-//! Clients that send a write again under its key, to any node, until it is acknowledged.
+//! Idempotency keys: clients retry a write with the same key, on any node, until it is
+//! acknowledged.
 
 use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
@@ -11,10 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long a client waits for one answer before it asks another node.
+/// Time that a client waits for a response before it tries another node.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// One attempt to write `id` under its key; none: nothing that can be relied on came back.
+/// Makes one attempt to write `id` with its key. Returns `None` if the write was not acknowledged.
 fn attempt(client: &Client, id: u64) -> Option<Answer> {
     let body = json!([["INSERT INTO ledger (id) VALUES (?)", id]]).to_string();
     let answer = client.once(&format!("ledger {id}"), &body).ok()?;
@@ -31,7 +32,8 @@ fn attempt(client: &Client, id: u64) -> Option<Answer> {
     None
 }
 
-/// Writes `id`, from node to node, until it is acknowledged; whether an earlier attempt had done it.
+/// Retries the write of `id` on each node in turn until it is acknowledged. Returns whether an
+/// earlier attempt had already committed it.
 fn insist(clients: &[Client], id: u64, from: usize) -> bool {
     let mut at = from;
     until("a write is acknowledged", || {
@@ -41,7 +43,7 @@ fn insist(clients: &[Client], id: u64, from: usize) -> bool {
     })
 }
 
-/// Clients that write distinct ids and give up on none of them.
+/// Clients that write distinct IDs and retry each write until it is acknowledged.
 struct Insisting {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -76,12 +78,13 @@ impl Insisting {
 
     fn progress(&self, more: u64) {
         let from = self.written.load(Ordering::Acquire);
-        until("writes go on", || {
+        until("more writes are acknowledged", || {
             (self.written.load(Ordering::Acquire) >= from + more).then_some(())
         });
     }
 
-    /// Ends the writers; how many ids they wrote, and how many of the acknowledgements were of an earlier attempt.
+    /// Stops the writers. Returns the number of IDs written, and how many of the acknowledgments
+    /// replayed the result of an earlier attempt.
     fn end(self) -> (u64, u64) {
         self.stop.store(true, Ordering::Release);
         for writer in self.writers {
@@ -92,7 +95,7 @@ impl Insisting {
     }
 }
 
-/// Every id from 1 to `last` is there once, on every node.
+/// Asserts that every node has each ID from 1 to `last` exactly once.
 fn check(cluster: &Cluster, last: u64) {
     let all = (1..=last).collect();
     cluster.check(&all, &[].into());
@@ -100,8 +103,9 @@ fn check(cluster: &Cluster, last: u64) {
     assert_eq!(count[0][0], json!(last));
 }
 
-/// Rules 28 and 30: clients that send again after every lost or refused answer, while leaders die, freeze and come back,
-/// write each id exactly once; and once all is quiet, each key is still known on every node.
+/// Rules 28 and 30: clients that retry after every lost response or rejection write each ID exactly
+/// once, while leaders are killed, paused and restarted. Afterwards, the keys are still recognized
+/// through every node.
 fn who_insists_under_a_key_writes_once_whoever_dies() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[1].must("CREATE TABLE ledger (id INTEGER)");
@@ -121,24 +125,25 @@ fn who_insists_under_a_key_writes_once_whoever_dies() {
     }
     let (written, replayed) = load.end();
     println!("{written} writes, {replayed} acknowledged by a replay");
-    assert!(written > 300, "too few writes to tell: {written}");
+    assert!(written > 300, "too few writes were acknowledged: {written}");
     check(&cluster, written);
     for (id, node) in (1..=written).zip(cluster.nodes.iter().cycle()) {
-        let answer = attempt(node, id).expect("nothing fails any more");
+        let answer = attempt(node, id).expect("a retry failed on a healthy cluster");
         assert_eq!(answer.json()["replayed"], json!(true), "{id}: {answer:?}");
     }
     check(&cluster, written);
 }
 
-/// What a retry of `id` says: that it is one, and where the first one stands.
+/// Retries the write of `id`, and returns the `replayed` flag and the log index from the response.
 fn retried(client: &Client, id: u64) -> (Value, String) {
-    let answer = until("a retry is answered", || attempt(client, id));
+    let answer = until("a retry is acknowledged", || attempt(client, id));
     let index = answer.header("x-sqlrep-index").to_owned();
     (answer.json()["replayed"].clone(), index)
 }
 
-/// Rules 5 and 29: a node that was emptied and got all by a snapshot answers retries as the leader did that executed them,
-/// and so do all of them after kill -9 and a restart; a key of another request is refused.
+/// Rules 5 and 29: a new node that received its state in a snapshot responds to retries like the
+/// leader that executed the requests, and so do all nodes after kill -9 and a restart. Reusing a
+/// key for a different request is rejected.
 fn keys_survive_restarts_and_come_with_a_snapshot() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();
@@ -146,7 +151,7 @@ fn keys_survive_restarts_and_come_with_a_snapshot() {
     cluster.nodes[0].must("CREATE TABLE ballast (x)");
     let mut firsts = Vec::new();
     for (id, node) in (1..=30).zip(cluster.nodes.iter().cycle()) {
-        let first = attempt(node, id).expect("it is quiet");
+        let first = attempt(node, id).expect("a write failed on a healthy cluster");
         assert!(first.json()["replayed"].is_null(), "{first:?}");
         firsts.push((json!(true), first.header("x-sqlrep-index").to_owned()));
     }
@@ -181,7 +186,7 @@ fn keys_survive_restarts_and_come_with_a_snapshot() {
     check(&cluster, 30);
 }
 
-/// Writes until the leader's log begins behind what stands in it now.
+/// Writes until the leader has purged all entries that are currently in its log.
 fn purge(cluster: &mut Cluster) {
     const BALLAST: &str =
         "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 2000)
@@ -196,20 +201,20 @@ fn purge(cluster: &mut Cluster) {
         leader.must(BALLAST);
     }
     until("the log is purged", || {
-        // What was certainly not done, because leadership moved, is asked for again.
+        // Ignore the outcome: a write that was rejected because of a leader change is retried.
         leader.execute(BALLAST);
         (number("purged_index") > beyond).then_some(())
     });
 }
 
-/// Has the node at `at` lead.
+/// Transfers leadership to the node at index `at`.
 fn lead(cluster: &mut Cluster, at: usize) {
     let body = json!({ "id": cluster.nodes[at].id.to_string() }).to_string();
-    until("it leads", || {
+    until("the node is the leader", || {
         if cluster.leader() == at {
             return Some(());
         }
-        // Refused while it catches up.
+        // The transfer is rejected while the node is catching up.
         drop(cluster.nodes[at].send("/leader", &body));
         pause();
         None

@@ -1,15 +1,17 @@
-//! Transactions larger than the memory that nodes are given for them, on three nodes, by the measurement that an operator runs.
+//! Transactions that exceed the nodes' transaction memory, run on three nodes by
+//! `sqlrep bench large`.
 
 use crate::command::sqlrep;
 use crate::mode::{mode, test_in_both_modes};
 use serde_json::Value;
 
-/// The table; each of the three statements changes all of it.
+/// Size of the table. Each of the three statements rewrites all of it.
 const MIB: f64 = 96.0;
 
-/// What a node may have. In statement mode 80 MiB were measured; in page mode 190 MiB on the leader, of them 32 MiB of entries that the log
-/// keeps and a few parts of 8 MiB on their way to each follower. A node that held a set as a whole would have it as parts and as
-/// commands too, twice the table more.
+/// Returns the maximum memory that a node may use. The measured peak is 80 MiB in statement mode,
+/// and 190 MiB on the leader in page mode. The latter includes 32 MiB of cached log entries and a
+/// few 8 MiB parts in flight to each follower. A node that held a whole page set in memory, both as
+/// parts and as commands, would need twice the table's size more.
 fn memory_mib_max() -> f64 {
     match mode() {
         "page" => 280.0,
@@ -17,8 +19,8 @@ fn memory_mib_max() -> f64 {
     }
 }
 
-/// Rule 26: a large transaction is one entry of SQL, or a set of many parts of which few are in memory at a time; either way all
-/// nodes have the same bytes in the end.
+/// Rule 26: a large transaction is either one entry of SQL, or a page set of many parts of which
+/// only a few are in memory at a time. In both cases, all nodes end with identical databases.
 fn transactions_larger_than_memory_end_equal_on_all_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", folder.path().display());
@@ -54,7 +56,7 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
         }
     }
     let left = std::fs::read_dir(folder.path()).unwrap();
-    assert_eq!(left.count(), 0, "the measured folder is removed");
+    assert_eq!(left.count(), 0, "the benchmark left files behind");
 }
 
 test_in_both_modes!(

@@ -1,4 +1,4 @@
-//! Clients that write beside the faults, and remember what they were told.
+//! Background clients that write while a test injects faults, and record the outcome of each write.
 
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How long one write may take before its client calls it unknown.
+/// Timeout after which a client treats the outcome of a write as unknown.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -18,7 +18,8 @@ struct Told {
     refused: BTreeSet<u64>,
 }
 
-/// Writers of distinct ids into `ledger`, a table without a unique key: what is done twice is seen twice.
+/// Writers that insert distinct IDs into `ledger`. The table has no unique key, so a write that is
+/// applied twice is visible.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     told: Arc<Mutex<Told>>,
@@ -26,7 +27,8 @@ pub(crate) struct Load {
     writers: Vec<JoinHandle<()>>,
 }
 
-/// Threads that each call `each` with their number and the next id, from 1 on, until they are to stop.
+/// Starts `count` threads that call `each` with their thread number and the next ID, starting at 1,
+/// until `stop` is set.
 pub(crate) fn writers(
     count: usize,
     stop: &Arc<AtomicBool>,
@@ -37,7 +39,7 @@ pub(crate) fn writers(
         let (stop, next, each) = (stop.clone(), next.clone(), each.clone());
         #[allow(
             clippy::disallowed_methods,
-            reason = "clients of a test are threads of their own"
+            reason = "each test client runs on its own thread"
         )]
         std::thread::spawn(move || {
             while !stop.load(Ordering::Acquire) {
@@ -48,20 +50,20 @@ pub(crate) fn writers(
     (0..count).map(writer).collect()
 }
 
-/// Adds an id.
+/// Inserts an ID.
 const LIGHT: &str = "INSERT INTO ledger (id) VALUES (?)";
 
-/// The same, with a million steps of work before it.
+/// Inserts an ID after about a million steps of computation.
 const HEAVY: &str = "INSERT INTO ledger (id) WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 100000) \
                      SELECT max(?, 0 * count(*)) FROM c";
 
 impl Load {
-    /// One writer per node and two on the first.
+    /// Starts one writer per node, and a second writer on the first node.
     pub(crate) fn start(cluster: &Cluster) -> Self {
         Self::of(cluster, LIGHT)
     }
 
-    /// The same, whose writes take each node some time to apply.
+    /// Like [`start`](Self::start), but each write is expensive to apply.
     pub(crate) fn heavy(cluster: &Cluster) -> Self {
         Self::of(cluster, HEAVY)
     }
@@ -87,7 +89,7 @@ impl Load {
         self.acknowledged.load(Ordering::Acquire)
     }
 
-    /// Ends the writers; what they were told: done, refused.
+    /// Stops the writers, and returns the acknowledged IDs and the rejected IDs.
     pub(crate) fn end(self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         self.stop.store(true, Ordering::Release);
         for writer in self.writers {
@@ -116,13 +118,13 @@ fn write(client: &Client, sql: &str, id: u64) -> Outcome {
     let body = serde_json::json!([[sql, id]]);
     let outcome = client.write("/db/execute", &body);
     if matches!(outcome, Outcome::Refused(_)) {
-        // Nobody listens, or nobody leads: not as fast as the machine can.
+        // The node is down or there is no leader. Pause to avoid a busy loop.
         pause();
     }
     outcome
 }
 
-/// Text of so many bytes that no encoding of the log makes much shorter; another one for each seed.
+/// Generates `bytes` bytes of text that compresses poorly. Each seed gives a different text.
 pub(crate) fn noise(seed: u64, bytes: usize) -> String {
     let mut word = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut letter = || {

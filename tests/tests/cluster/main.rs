@@ -1,9 +1,7 @@
-//! Whole programs: processes on loopback, killed, paused, stopped and joined as machines are. After each story every
-//! acknowledged write is there exactly once, what was refused isn't, and all databases are equal byte for byte.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test says what went wrong by panicking"
-)]
+//! End-to-end tests. They run real `sqlrep` processes on the loopback interface, and kill, pause,
+//! stop and add nodes. The fault tests then verify that every acknowledged write is present exactly
+//! once, that no rejected write is present, and that all databases are byte-identical.
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod admission;
 mod backups;

@@ -1,4 +1,5 @@
-//! Nodes join, are removed, are wiped; a second cluster never forms.
+//! Membership changes: nodes join, are removed and lose their disks, and a second cluster never
+//! forms.
 
 use crate::cluster::Cluster;
 use crate::command::{Run, sqlrep};
@@ -6,7 +7,8 @@ use crate::load::Load;
 use crate::waiting::until;
 use serde_json::json;
 
-/// As a supervisor starts it: by the line that started it first, on an empty disk, and after that on one that it knows.
+/// The node is restarted with its original command line, as a supervisor would do: first on an
+/// empty disk, and later on the disk that it has initialized.
 #[test]
 fn a_node_whose_disk_is_gone_comes_back_by_the_same_line() {
     let mut cluster = Cluster::start(3);
@@ -17,10 +19,10 @@ fn a_node_whose_disk_is_gone_comes_back_by_the_same_line() {
         cluster.nodes[lost].kill();
         std::fs::remove_dir_all(&cluster.nodes[lost].directory).unwrap();
         cluster.start_all();
-        until("writes go on", || {
+        until("more writes are acknowledged", || {
             (load.acknowledged() > before + 50).then_some(())
         });
-        until("it votes again", || {
+        until("the node is a voter again", || {
             let (_, nodes) = cluster.nodes[lost].get("/nodes?ver=2")?;
             let ids = (1..=3).all(|id| nodes.contains(&format!("{{\"id\":\"{id}\"")));
             (ids && nodes.matches("\"voter\":true").count() == 3).then_some(())
@@ -37,7 +39,9 @@ fn a_newcomer_gets_a_snapshot_and_votes_and_a_learner_reads() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
-    until("some writes", || (load.acknowledged() > 100).then_some(()));
+    until("some writes are acknowledged", || {
+        (load.acknowledged() > 100).then_some(())
+    });
     let through = ["--join".to_owned(), cluster.nodes[2].raft.clone()];
     let mut fourth = cluster.newcomer(4);
     fourth.spawn(&through);
@@ -47,7 +51,7 @@ fn a_newcomer_gets_a_snapshot_and_votes_and_a_learner_reads() {
     cluster.nodes.extend([fourth, learner]);
     cluster.ready();
     cluster.check(&done, &refused);
-    until("four voters and a learner", || {
+    until("the cluster has four voters and a learner", || {
         let (_, nodes) = cluster.nodes[1].get("/nodes?nonvoters&ver=2")?;
         let nodes: serde_json::Value = serde_json::from_str(&nodes).ok()?;
         let voters = nodes["nodes"]
@@ -68,7 +72,7 @@ fn a_removed_node_is_gone_and_the_others_go_on() {
     let answer = cluster.nodes[stays].delete("/remove", &body);
     assert_eq!(answer.unwrap().status, 200);
     let mut gone = cluster.nodes.remove(goes);
-    until("two members", || {
+    until("the cluster has two members", || {
         let (_, nodes) = cluster.nodes[0].get("/nodes?ver=2")?;
         let nodes: serde_json::Value = serde_json::from_str(&nodes).ok()?;
         (nodes["nodes"].as_array()?.len() == 2).then_some(())
@@ -90,9 +94,10 @@ fn two_wiped_directories_form_no_second_cluster() {
         std::fs::remove_dir_all(&node.directory).unwrap();
         node.spawn(&founding);
     }
-    // The third alone has no majority, and the wiped two belong to nobody: neither serves writes.
+    // The third node has no quorum and the two wiped nodes aren't members, so no node accepts
+    // writes.
     let status = |at: usize| cluster.nodes[at].get("/readyz?timeout=1s");
-    until("all three say that they aren't ready", || {
+    until("no node is ready", || {
         let unready = (0..3).all(|at| matches!(status(at), Some((503, _)) | None));
         unready.then_some(())
     });
@@ -112,11 +117,11 @@ fn nodes_that_start_one_after_the_other_find_each_other() {
     let mut cluster = Cluster::of(3);
     let founding = cluster.founding();
     cluster.nodes[0].spawn(&founding);
-    until("the first answers, and isn't ready", || {
+    until("the first node responds but isn't ready", || {
         matches!(cluster.nodes[0].get("/readyz?timeout=1s"), Some((503, _))).then_some(())
     });
     cluster.nodes[2].spawn(&founding);
-    until("the last answers", || {
+    until("the last node responds", || {
         cluster.nodes[2].get("/status").map(|_| ())
     });
     assert!(matches!(
@@ -132,7 +137,7 @@ fn nodes(cluster: &Cluster, through: usize, change: &[&str]) -> Run {
     sqlrep(&[&["nodes", "--addr", &address], change].concat(), "")
 }
 
-/// Who is listed as what, once all of them are.
+/// Waits until the member list equals `wanted`, which holds each node's ID and whether it votes.
 fn listed(cluster: &Cluster, through: usize, wanted: &[(&str, bool)]) {
     until(&format!("the members are {wanted:?}"), || {
         let (_, text) = cluster.nodes[through].get("/nodes?ver=2&nonvoters")?;
@@ -183,7 +188,7 @@ fn a_node_that_leaves_at_its_stop_comes_back_as_a_new_one() {
     for leaves in [cluster.leader(), 1] {
         assert!(cluster.nodes[leaves].stop().success());
         let left = std::fs::read_dir(&cluster.nodes[leaves].directory).unwrap();
-        assert!(left.count() <= 1, "only its lock may be there");
+        assert!(left.count() <= 1, "only the lock file may remain");
         let others = ["1", "2", "3"].map(|id| (id, true));
         let others: Vec<_> = (0..3)
             .filter(|at| *at != leaves)
@@ -196,7 +201,7 @@ fn a_node_that_leaves_at_its_stop_comes_back_as_a_new_one() {
         listed(&cluster, leaves, &["1", "2", "3"].map(|id| (id, true)));
     }
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[2]]));
-    // The last one has nobody to leave the data to.
+    // The last node keeps its data, because no other node could take over.
     for node in &mut cluster.nodes {
         assert!(node.stop().success());
     }
@@ -217,7 +222,9 @@ fn who_is_away_for_longer_than_allowed_is_removed() {
         0,
         &[("1", true), ("2", true), ("3", true), ("4", false)],
     );
-    until("the replica is there", || replica.is_ready().then_some(()));
+    until("the read replica is ready", || {
+        replica.is_ready().then_some(())
+    });
     replica.kill();
     listed(&cluster, 0, &[("1", true), ("2", true), ("3", true)]);
     let leads = cluster.leader();
@@ -225,11 +232,11 @@ fn who_is_away_for_longer_than_allowed_is_removed() {
     let (one, other) = ((leads + 1) % 3, (leads + 2) % 3);
     let ids = [one, other].map(|at| (["1", "2", "3"][at], true));
     listed(&cluster, one, &ids);
-    // One of two can't be spared.
+    // With only two voters left, neither is removed.
     cluster.nodes[other].kill();
     let again = cluster.founding();
     cluster.nodes[other].spawn(&again);
-    until("it serves again", || {
+    until("the node is ready again", || {
         cluster.nodes[other].is_ready().then_some(())
     });
     cluster.nodes[other].must("INSERT INTO t VALUES (1)");
@@ -246,7 +253,7 @@ fn one_name_in_join_is_enough_to_form_a_cluster_of_one() {
     alone.nodes[0].must("CREATE TABLE t (x)");
 }
 
-/// As rqlite's nodes are started where names are discovered.
+/// Uses rqlite's flags for DNS discovery.
 #[test]
 fn nodes_find_each_other_as_rqlites_do() {
     let mut cluster = Cluster::of(3);

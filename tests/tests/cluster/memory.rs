@@ -1,4 +1,4 @@
-//! A cluster whose nodes have 256 MiB each does its work, with room to spare.
+//! Nodes that are limited to 256 MiB handle a demanding workload within that limit.
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
@@ -48,13 +48,14 @@ fn a_node_does_its_work_within_the_memory_it_is_given() {
     for node in &cluster.nodes {
         let process = node.pid().as_raw_nonzero().get().unsigned_abs();
         let bytes = most_resident_of(process).unwrap();
-        println!("at most {} MiB", bytes / MIB);
+        println!("peak memory: {} MiB", bytes / MIB);
         assert!(bytes < 256 * MIB, "{} MiB", bytes / MIB);
     }
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[30_003]]));
 }
 
-/// Rule 45: the member with the least memory sets the write limit, until the cluster has its own.
+/// Rule 45: the member with the least memory determines the memory limit for writes, unless the
+/// cluster setting overrides it.
 fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     let mut cluster = Cluster::start(1);
     let mut small = cluster.newcomer(2);
@@ -63,7 +64,7 @@ fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     cluster.nodes.push(small);
     cluster.ready();
     let [large, small] = &cluster.nodes[..] else {
-        panic!("there are two nodes");
+        panic!("expected two nodes");
     };
     large.must("CREATE TABLE t (n)");
     let select = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 400) \

@@ -1,5 +1,6 @@
-//! Migrations as five tools write them for SQLite, each a rebuild of a table that others refer to: a cluster that enforces foreign keys
-//! ends up with what plain SQLite has, through whichever node they are sent.
+//! Schema migrations as five tools generate them for SQLite. Each rebuilds a table that another
+//! table references. A cluster that enforces foreign keys must end with the same contents as plain
+//! SQLite, whichever node receives the migration.
 
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
@@ -13,10 +14,11 @@ const BEFORE: [&str; 4] = [
     "INSERT INTO book (title, author_id) VALUES ('Notes', 1), ('Compilers', 2), ('Links', 2)",
 ];
 
-/// What one request holds, and its parameters.
+/// The path of a request with its query parameters, and its statements.
 type Sent = (&'static str, &'static [&'static str]);
 
-/// The schema editor: keys off, looked at, a transaction of its own, all references checked.
+/// Django's schema editor disables foreign keys, reads the setting back, runs its own transaction
+/// and checks all references.
 const DJANGO: Sent = (
     "/db/execute",
     &[
@@ -35,7 +37,7 @@ const DJANGO: Sent = (
     ],
 );
 
-/// Batch mode, written to a script, which is one text.
+/// Alembic's batch mode, exported as a script and sent as one string.
 const ALEMBIC: Sent = (
     "/db/execute",
     &[r"PRAGMA foreign_keys=OFF;
@@ -61,7 +63,7 @@ COMMIT;
 PRAGMA foreign_keys=ON;"],
 );
 
-/// Split at its breakpoints, and run in a transaction.
+/// Drizzle splits the migration at its breakpoints and runs it in a transaction.
 const DRIZZLE: Sent = (
     "/db/request?transaction",
     &[
@@ -76,7 +78,7 @@ const DRIZZLE: Sent = (
     ],
 );
 
-/// Deferred and off, behind another change, without a transaction.
+/// Prisma defers and disables foreign keys after another change, without a transaction.
 const PRISMA: Sent = (
     "/db/execute",
     &[r#"-- CreateTable
@@ -95,7 +97,7 @@ PRAGMA defer_foreign_keys=OFF;
 "#],
 );
 
-/// There and back again by way of a temporary table.
+/// Rails copies the rows to a temporary table and back.
 const RAILS: Sent = (
     "/db/request",
     &[
@@ -118,7 +120,7 @@ const RAILS: Sent = (
     ],
 );
 
-/// Everything in the database, each row as text.
+/// Returns the schema and all rows of the database as text.
 fn contents(rows: &dyn Fn(&str) -> Vec<String>) -> Vec<String> {
     let mut all = rows(
         "SELECT type || ' ' || name || ' ' || coalesce(sql, '') FROM sqlite_schema ORDER BY name",

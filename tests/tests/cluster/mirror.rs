@@ -1,4 +1,5 @@
-//! `--mirror`: a SQLite file beside each node, which Python's own SQLite reads all the while. These stories need `python3`.
+//! `--mirror`: each node maintains a plain SQLite file, which Python's SQLite reads concurrently.
+//! These tests need `python3`.
 
 use crate::cluster::Cluster;
 use crate::load::writers;
@@ -15,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Reads until its standard input ends, and tells how often it did. Every state that it sees is whole.
+/// A script that reads the mirror until its standard input is closed, and then prints the number of
+/// reads. It asserts that every state it sees is consistent.
 const READER: &str = r#"
 import sqlite3, sys, threading
 over = threading.Event()
@@ -36,7 +38,7 @@ while not over.is_set() or looks == 0:
 print(looks)
 "#;
 
-/// What every database of these stories begins with.
+/// The initial contents of the database.
 const ACCOUNTS: &str = "CREATE TABLE accounts (id INTEGER PRIMARY KEY, n INTEGER); \
                         INSERT INTO accounts VALUES (1, 1000), (2, 0); CREATE TABLE notes (text)";
 
@@ -47,16 +49,19 @@ impl Reader {
         let mut command = Command::new("python3");
         command.args(["-c", READER]).arg(mirror);
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        Self(pipes.spawn().expect("python3 is there"))
+        Self(pipes.spawn().expect("failed to start python3"))
     }
 
-    /// How often it has looked.
+    /// Stops the reader and returns its number of reads.
     fn end(mut self) -> u64 {
         drop(self.0.stdin.take());
         let mut told = String::new();
         let mut out = self.0.stdout.take().unwrap();
         out.read_to_string(&mut told).unwrap();
-        assert!(self.0.wait().unwrap().success(), "the reader says why");
+        assert!(
+            self.0.wait().unwrap().success(),
+            "the reader failed; see its standard error"
+        );
         told.trim().parse().unwrap()
     }
 }
@@ -70,7 +75,7 @@ fn flags(node: &NodeProcess, mut others: Vec<String>) -> Vec<String> {
     others
 }
 
-/// The file as SQLite reads it, without what belongs to its journal mode, and the counters of changes.
+/// Zeroes the header fields that may differ: the journal mode and the change counters.
 fn bytes(mut file: Vec<u8>) -> Vec<u8> {
     for part in [18..20, 24..28, 40..44, 92..96] {
         file[part].fill(0);
@@ -78,14 +83,17 @@ fn bytes(mut file: Vec<u8>) -> Vec<u8> {
     file
 }
 
-/// The mirror shows what the node answers, byte for byte.
+/// Waits until the mirror is byte-identical to a backup of the node.
 fn agrees(node: &NodeProcess) {
-    until(&format!("the mirror of node {} is equal", node.id), || {
-        let mut mirror = Connection::open(mirror_of(node)).unwrap();
-        let mirror = mirror.serialize("main").ok()?.to_vec();
-        let database = node.download("/db/backup?level=none").ok()?;
-        (bytes(mirror) == bytes(database)).then_some(())
-    });
+    until(
+        &format!("the mirror of node {} matches its database", node.id),
+        || {
+            let mut mirror = Connection::open(mirror_of(node)).unwrap();
+            let mirror = mirror.serialize("main").ok()?.to_vec();
+            let database = node.download("/db/backup?level=none").ok()?;
+            (bytes(mirror) == bytes(database)).then_some(())
+        },
+    );
 }
 
 fn has_accounts(node: &NodeProcess) {
@@ -96,7 +104,8 @@ fn has_accounts(node: &NodeProcess) {
     });
 }
 
-/// Moves money and writes notes until it is told to stop; what fails between two leaders changes nothing.
+/// Starts writers that transfer money and insert notes until `stop` is set. A transaction that
+/// fails during a leader change has no effect.
 fn load(cluster: &Cluster, stop: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandle<()>> {
     let clients: Vec<_> = cluster
         .nodes
@@ -118,7 +127,7 @@ fn load(cluster: &Cluster, stop: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandl
     })
 }
 
-/// Another database with the same accounts, whose tables lie elsewhere.
+/// Builds a database with the same accounts, whose tables are on different pages.
 fn another(folder: &Path) -> Vec<u8> {
     let path = folder.join("another.db");
     let database = Connection::open(&path).unwrap();
@@ -130,7 +139,8 @@ fn another(folder: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap()
 }
 
-/// How long after its answer a write is in the mirror, ascending.
+/// Measures the delay from the acknowledgment of a write until it appears in the mirror. Returns
+/// the delays in ascending order.
 fn delays(node: &NodeProcess) -> Vec<Duration> {
     let (clock, mirror) = (
         SystemClock::start(),
@@ -200,7 +210,7 @@ fn every_program_reads_a_whole_state_from_the_mirror_whatever_happens() {
     println!("states read: {looks:?}");
     let delays = delays(&cluster.nodes[0]);
     println!(
-        "a write is in the mirror {:?} after its answer, at most {:?}",
+        "mirror lag after acknowledgment: median {:?}, maximum {:?}",
         delays[25], delays[49]
     );
 }
@@ -222,10 +232,10 @@ fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
     node.must("CREATE TABLE t (a)");
     shows(node, "sqlrep_mirror_failing 1");
     assert!(node.said().contains("failed to update the mirror"));
-    // Somebody's own file is there first.
+    // An unrelated file already exists at the mirror's path.
     std::fs::create_dir(path.parent().unwrap()).unwrap();
     std::fs::write(&path, "my notes").unwrap();
-    until("it is refused", || {
+    until("the node rejects the file", || {
         node.said().contains("is not a mirror").then_some(())
     });
     node.must("INSERT INTO t VALUES (1)");

@@ -1,4 +1,4 @@
-//! Nodes that come back at other addresses, and one that finds nobody to lead it.
+//! Nodes that restart at new addresses, and a node that finds no leader.
 
 use crate::cluster::Cluster;
 use crate::waiting::until;
@@ -19,7 +19,7 @@ fn three_nodes_on_other_ports_are_ready_and_hold_their_data() {
     assert_eq!(cluster.agree("SELECT x FROM t"), json!([["kept"]]));
     cluster.nodes[2].must("INSERT INTO t VALUES ('more')");
     let moved: Vec<String> = cluster.nodes.iter().map(|node| node.raft.clone()).collect();
-    until("each node has everybody's new address", || {
+    until("every node knows all new addresses", || {
         let mut nodes = cluster.nodes.iter();
         let knows = |text: &str| moved.iter().all(|address| text.contains(address));
         let all = nodes.all(|node| {
@@ -41,7 +41,7 @@ fn a_node_without_a_leader_says_so_and_what_can_be_done() {
     let founding = cluster.founding();
     cluster.nodes[0].spawn(&founding);
     let node = &cluster.nodes[0];
-    let told = until("the node tells that it finds no leader", || {
+    let told = until("the node logs that it found no leader", || {
         let said = node.said();
         let told = said.lines().find(|line| line.contains("no leader found"));
         told.map(str::to_owned)
@@ -74,7 +74,7 @@ fn a_node_without_a_leader_says_so_and_what_can_be_done() {
     );
 
     cluster.start_all();
-    until("and that there is one again", || {
+    until("the node logs that a leader is available again", || {
         let said = cluster.nodes[0].said();
         said.contains("a leader is available again").then_some(())
     });

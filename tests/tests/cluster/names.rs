@@ -1,4 +1,4 @@
-//! Nodes that are called by names, as a StatefulSet's pods are.
+//! Nodes that are identified by names, like the pods of a StatefulSet.
 
 use crate::cluster::Cluster;
 use crate::command::{run, sqlrep};
@@ -9,7 +9,7 @@ use sqlrep_core::NodeId;
 
 const NAMES: [&str; 3] = ["db-0", "db-1.rack \"b\"", "db-2"];
 
-/// Starts a node of the cluster by a name, or by the one that its directory has.
+/// Starts a node with the given name, or with the name stored in its data directory.
 fn start_as(cluster: &mut Cluster, at: usize, name: Option<&str>) {
     let command = cluster.nodes[at].command_as(name, &cluster.founding());
     cluster.nodes[at].spawn_as(command);
@@ -22,7 +22,7 @@ fn ids(list: &Value) -> Vec<&str> {
     ids
 }
 
-/// Everything that tells of nodes tells these names.
+/// Asserts that every endpoint and command that lists nodes shows these names.
 fn shown(node: &NodeProcess, own: &str, names: &[&str]) {
     let json = |path: &str| -> Value { serde_json::from_str(&node.get(path).unwrap().1).unwrap() };
     let status = node.status();
@@ -60,7 +60,8 @@ fn nodes_are_shown_by_the_names_that_they_were_given() {
     for (node, name) in cluster.nodes.iter().zip(NAMES) {
         shown(node, name, &NAMES);
     }
-    // Nobody who runs has heard the third one's name since its own start; one isn't told its own again.
+    // Restart only two nodes, so they must have stored the name of the third. The second node is
+    // started without its own name.
     for node in &mut cluster.nodes {
         node.kill();
     }
@@ -72,24 +73,24 @@ fn nodes_are_shown_by_the_names_that_they_were_given() {
     start_as(&mut cluster, 0, Some(NAMES[0]));
     start_as(&mut cluster, 1, None);
     for (node, name) in cluster.nodes.iter().zip(NAMES).take(2) {
-        until("it serves", || node.is_ready().then_some(()));
+        until("the node is ready", || node.is_ready().then_some(()));
         shown(node, name, &NAMES);
     }
-    until("its loss is told by its name", || {
+    until("the unresponsive node is logged by name", || {
         let told = |node: &NodeProcess| node.said().contains("node=db-2");
         cluster.nodes[..2].iter().any(told).then_some(())
     });
     let addr = format!("--addr={}", cluster.nodes[0].http);
     let removed = sqlrep(&["nodes", &addr, "remove", NAMES[2]], "");
     assert_eq!(removed.code, Some(0), "{removed:?}");
-    until("it is gone", || {
+    until("the node is removed", || {
         let (_, nodes) = cluster.nodes[1].get("/nodes?ver=2")?;
         (!nodes.contains(NAMES[2])).then_some(())
     });
     shown(&cluster.nodes[1], NAMES[1], &NAMES[..2]);
 }
 
-/// Earlier releases know of no names: a name was a number to them.
+/// Earlier releases don't store names; they convert a name to a numeric ID.
 #[test]
 fn a_node_that_had_a_number_makes_its_name_known() {
     let mut cluster = Cluster::of(1);
@@ -99,7 +100,7 @@ fn a_node_that_had_a_number_makes_its_name_known() {
         start_as(&mut cluster, 0, Some(given));
         cluster.ready();
         shown(&cluster.nodes[0], given, &[given]);
-        until("it has told the members", || {
+        until("the node has announced its name to the cluster", || {
             let node = &cluster.nodes[0];
             let told = node.said().matches("this node is a cluster member").count();
             (told == node.lives()).then_some(())

@@ -1,4 +1,5 @@
-//! Requests that would never end or never fit: refused on every node alike, and again by every node that replays them.
+//! Requests that would run forever or exceed a size limit. They fail identically on every node, and
+//! again when a node replays them.
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
@@ -8,24 +9,24 @@ use crate::waiting::LIMIT;
 use serde_json::json;
 use std::time::Duration;
 
-/// Less than the default of 500 million, so that each of them is met often enough.
+/// Lower than the default of 500 million steps, so that the test can repeat each request.
 const BUDGET: &str = "--setting=steps_max=20000000";
 
 const ENDLESS: &str =
     "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) INSERT INTO t SELECT x FROM c";
 
-/// Of a table with a hundred rows: ten thousand million.
+/// Produces ten billion rows from a table of 100 rows.
 const JOIN: &str = "INSERT INTO t SELECT a.x + b.x + c.x + d.x + e.x FROM t a, t b, t c, t d, t e";
 
 const LARGE: &str = "INSERT INTO t VALUES (hex(zeroblob(200000000)))";
 
-/// The newest entry that any node has applied.
+/// Returns the highest index that any node has applied.
 fn applied(cluster: &Cluster) -> u64 {
     let of = |node: &NodeProcess| node.status()["store"]["db_applied_index"].as_u64().unwrap();
     cluster.nodes.iter().map(of).max().unwrap()
 }
 
-/// Which entries a node applied again in its last life, first and last.
+/// Returns the first and last index that a node replayed at its latest start.
 fn replayed(node: &NodeProcess) -> (u64, u64) {
     let said = node.said();
     let line = said
@@ -39,7 +40,7 @@ fn replayed(node: &NodeProcess) -> (u64, u64) {
     (number("from="), number("from=") + number("applied=") - 1)
 }
 
-/// Creates what poison works on.
+/// Creates the tables that the poison requests use.
 fn prepare(cluster: &Cluster) {
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -47,10 +48,10 @@ fn prepare(cluster: &Cluster) {
     cluster.nodes[0].must(&format!("{hundred} INSERT INTO t SELECT x FROM c"));
 }
 
-/// Kills all nodes and starts them; each has to meet the newest entry again.
+/// Kills and restarts all nodes, and asserts that each replays the newest entry.
 fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
     if mode() == "page" {
-        // What was refused isn't in the log there, and what came before it may be checkpointed by now.
+        // In page mode, a failed request isn't logged, and earlier entries may be checkpointed.
         let table = format!("CREATE TABLE behind_{} (x)", applied(cluster));
         cluster.nodes[0].must(&table);
     }
@@ -62,12 +63,17 @@ fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
     for node in &cluster.nodes {
         let (first, last) = replayed(node);
         let met = (first..=last).contains(&index);
-        assert!(met, "node {}: {first} to {last}, not {index}", node.id);
+        assert!(
+            met,
+            "node {} replayed {first} to {last}, but not {index}",
+            node.id
+        );
     }
 }
 
-/// Rule 37: with the settings that a cluster has by itself an endless request ends too, live and in the replay of all nodes, and
-/// the cluster takes writes. It takes each node half a minute, twice; the cross join takes as long and isn't repeated here.
+/// Rule 37: an endless request also terminates with the default settings, both when it is first
+/// applied and when all nodes replay it, and the cluster stays writable. Each run takes half a
+/// minute per node. The cross join takes just as long, so it is omitted here.
 fn poison_ends_with_the_default_settings_too() {
     const PATIENCE: Duration = Duration::from_secs(300);
     let flags = ["--sync-floor=50ms", "--log-level=warn,sqlrep_core=info"];
@@ -85,8 +91,9 @@ fn poison_ends_with_the_default_settings_too() {
     cluster.check(&[0].into(), &[].into());
 }
 
-/// Rule 37: after each one the cluster takes writes; killed right behind it, every node meets it again in its log, and the
-/// cluster takes writes. The disk is slow, so that no checkpoint takes the entry out of the replay.
+/// Rule 37: the cluster stays writable after each poison request, and also after all nodes are
+/// killed immediately afterwards and replay it. A slow disk prevents a checkpoint from removing the
+/// entry from the replay.
 fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
     let flags = [
         BUDGET,
@@ -115,7 +122,8 @@ fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
     cluster.check(&[0, 1, 2, 10, 11, 12].into(), &[].into());
 }
 
-/// What a client sends as an EXPLAIN of a savepoint's end, or of anything else, describes it: through every node, in both modes.
+/// `EXPLAIN` of a savepoint, transaction or `VACUUM` statement only describes the statement, on
+/// every node and in both modes.
 fn an_explain_never_ends_a_node() {
     let mut cluster = Cluster::of(3);
     cluster.start_all();

@@ -1,4 +1,4 @@
-//! The programs around a node: the shell, the status, and a cluster to try things with.
+//! The commands `sqlrep shell`, `sqlrep status` and `sqlrep cluster`.
 
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-/// One `sqlrep cluster` at a time: each takes the first ports that are free.
+/// Serializes the runs of `sqlrep cluster`, because each takes the first free ports.
 static PORTS: Mutex<()> = Mutex::new(());
 
 fn shell(node: &NodeProcess, arguments: &[&str], input: &str) -> Run {
@@ -51,7 +51,7 @@ fn the_shell_runs_a_command_or_a_pipe_in_every_format() {
     assert_eq!(failed.code, Some(1));
     assert!(failed.err.contains("syntax error"), "{}", failed.err);
     let count = node.rows("SELECT count(*) FROM t", "strong").unwrap();
-    assert_eq!(count, json!([[3]]), "a script ends at its first error");
+    assert_eq!(count, json!([[3]]), "a script must stop at its first error");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn status_tells_who_leads_and_who_is_there() {
     assert_eq!(whole["nodes"]["nodes"].as_array().unwrap().len(), 3);
 }
 
-/// `sqlrep cluster`, and the first address that it prints in its curl line.
+/// A running `sqlrep cluster` process, with its standard output redirected to a file.
 struct Tried {
     child: Child,
     folder: PathBuf,
@@ -143,46 +143,48 @@ impl Tried {
         }
     }
 
-    /// What it prints once it is there.
+    /// Waits until the cluster has started, and returns the output.
     fn printed(&mut self) -> String {
-        until("the cluster prints how to use it", || {
-            assert_eq!(self.child.try_wait().unwrap(), None, "it ended");
+        until("the cluster prints its usage instructions", || {
+            assert_eq!(self.child.try_wait().unwrap(), None, "the cluster exited");
             let text = std::fs::read_to_string(&self.printed).unwrap();
             text.contains("Ctrl-C").then_some(text)
         })
     }
 
-    /// Ctrl-C.
+    /// Sends SIGINT, like Ctrl-C, and asserts that the command and all its nodes exit.
     fn interrupt(mut self, addresses: &[String]) {
         let pid = |address: &String| Client::new(address).status()["os"]["pid"].as_i64();
         let nodes: Vec<i64> = addresses.iter().map(|one| pid(one).unwrap()).collect();
         signal(&self.child, Signal::INT);
-        let ended = until("the cluster ends", || self.child.try_wait().unwrap());
+        let ended = until("the cluster exits", || self.child.try_wait().unwrap());
         assert_eq!(ended.code(), Some(0));
         std::fs::remove_file(&self.printed).unwrap();
         for node in nodes {
             let pid = Pid::from_raw(i32::try_from(node).unwrap()).unwrap();
-            assert!(test_kill_process(pid).is_err(), "process {node} is left");
+            assert!(
+                test_kill_process(pid).is_err(),
+                "process {node} is still running"
+            );
         }
     }
 }
 
 impl Drop for Tried {
     fn drop(&mut self) {
-        // It has ended by itself if all went well; the nodes go with it either way.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// The address in the curl line.
+/// Returns a client for the address in the printed curl command.
 fn curl(printed: &str) -> Client {
     let line = printed.lines().find(|line| line.contains("curl")).unwrap();
     let address = line.split("http://").nth(1).unwrap();
     Client::new(address.split('/').next().unwrap())
 }
 
-/// The clients' addresses of all nodes.
+/// Returns the printed HTTP addresses of all nodes.
 fn addresses(printed: &str) -> Vec<String> {
     let of = |line: &str| {
         Some(
@@ -221,9 +223,13 @@ fn a_cluster_to_try_works_as_it_prints_and_leaves_nothing_behind() {
             json!([[1]])
         );
         let there = |folder: &Path| std::fs::read_dir(folder).unwrap().count();
-        assert_eq!(there(&tried.folder), 2, "its data, and what it printed");
+        assert_eq!(
+            there(&tried.folder),
+            2,
+            "expected the data and the output file"
+        );
         tried.interrupt(&all);
-        assert_eq!(there(folder.path()), 0, "nothing is left");
+        assert_eq!(there(folder.path()), 0, "the cluster left files behind");
     }
 }
 

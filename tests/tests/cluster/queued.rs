@@ -1,4 +1,4 @@
-//! Queued writes: done once, whatever happens to the leader, and done before a node stops in order.
+//! Queued writes are executed exactly once despite failover, and are flushed on graceful shutdown.
 
 use crate::cluster::Cluster;
 use crate::waiting::until;
@@ -31,13 +31,13 @@ fn queued_writes_are_done_once_and_in_order() {
     for x in 300..400 {
         assert_eq!(insert(one, x, "&noleader").0, 200);
     }
-    // What was acknowledged with `wait` is committed, and all before it.
+    // An acknowledgment with `wait` means that this write and all earlier writes are committed.
     assert_eq!(insert(one, 400, "&noleader&wait&timeout=300s").0, 200);
     cluster.nodes[one].kill();
     cluster.start_all();
     let rows = cluster.agree("SELECT count(*), count(DISTINCT x), sum(x <> id - 1) FROM t");
     assert_eq!(rows, json!([[401, 401, 0]]));
-    // An orderly stop writes what is there.
+    // A graceful shutdown flushes the queue.
     for x in 401..600 {
         let body = json!([["INSERT INTO t (x) VALUES (?)", x]]);
         let (status, _) = cluster.nodes[other].post(QUEUE, &body).unwrap();
@@ -59,12 +59,12 @@ fn an_error_of_a_queued_write_is_seen_by_its_operator() {
         )
         .unwrap();
     assert_eq!(status, 200);
-    until("it is in the log", || {
+    until("the error is logged", || {
         node.said().contains("no such table: nowhere").then_some(())
     });
     let (_, metrics) = node.get("/metrics").unwrap();
     assert!(metrics.contains("\nsqlrep_queue_failures_total 1\n"));
-    // What rqlite's operators ask for beside.
+    // Other endpoints that rqlite's operators use.
     node.must("CREATE TABLE t (x)");
     assert_eq!(node.send("/snapshot", "").unwrap().status, 200);
     assert_eq!(node.send("/snapshot", "").unwrap().status, 204);
@@ -93,7 +93,7 @@ fn an_error_of_a_queued_write_is_seen_by_its_operator() {
 
 #[test]
 fn a_node_that_leaves_writes_what_is_queued_first() {
-    // The last batch isn't full, and would wait for more.
+    // The last batch isn't full, so it would normally wait for more writes.
     let flags = ["--leave-on-stop", "--write-queue-timeout=60s"];
     let mut cluster = Cluster::with(3, &flags);
     cluster.start_all();
@@ -106,7 +106,7 @@ fn a_node_that_leaves_writes_what_is_queued_first() {
     }
     assert!(cluster.nodes[leaves].stop().success());
     let others = (leaves + 1) % 3;
-    let rows = until("the others answer", || {
+    let rows = until("the remaining nodes respond", || {
         let rows = cluster.nodes[others].rows("SELECT count(*) FROM t", "linearizable");
         rows.ok()
     });

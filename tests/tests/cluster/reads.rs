@@ -1,4 +1,4 @@
-//! What each read level promises, on each node.
+//! The guarantees of each read level, on each node.
 
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
@@ -30,7 +30,9 @@ fn at_least_an_index_is_waited_for() {
         let body = json!(["INSERT INTO t VALUES (1)"]);
         let written = cluster.nodes[0].post("/db/execute?raft_index", &body);
         let (_, answer) = written.unwrap();
-        let index = answer["raft_index"].as_u64().expect("asked for");
+        let index = answer["raft_index"]
+            .as_u64()
+            .expect("the response has no raft_index");
         for node in &cluster.nodes {
             let path = format!("/db/query?level=none&min_index={index}");
             let query = json!(["SELECT count(*) FROM t"]);
@@ -63,19 +65,20 @@ fn a_lone_survivor_serves_level_none_and_refuses_the_rest() {
     );
 }
 
-/// A query that only the leader may run takes its limits along: the leader ends it, and its reader is free again. Where the
-/// leader doesn't answer at all, the node that asked it does.
+/// A forwarded query keeps its timeouts: the leader cancels the query and frees its reader. If the
+/// leader doesn't respond at all, the forwarding node enforces the timeout.
 fn a_forwarded_query_keeps_its_limits() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
     cluster.agree("SELECT count(*) FROM t");
     let leader = cluster.leader();
     let (leader, via) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
-    // Without limits of its own a query runs for a minute.
+    // Without its own timeouts, the query would run for a minute.
     let soon = via.within(Duration::from_secs(30));
     let ask = |sql| {
         let path = "/db/query?level=weak&timeout=1s&db_timeout=1s";
-        soon.post(path, &json!([sql])).expect("answered in time")
+        soon.post(path, &json!([sql]))
+            .expect("the request timed out")
     };
     let endless =
         "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT count(*) FROM c";
@@ -89,14 +92,15 @@ fn a_forwarded_query_keeps_its_limits() {
     });
     leader.pause();
     let (status, answer) = ask("SELECT 7 AS x");
-    // Another one may lead by now.
+    // A new leader may have been elected by now.
     let told = status == 503 || answer["results"][0]["values"] == json!([[7]]);
     assert!(told || !answer["error"].is_null(), "{status} {answer}");
     leader.resume();
     cluster.ready();
 }
 
-/// Asks for `x` at level weak and leaves the answer to be read later: the system takes the request in for a frozen process.
+/// Sends a weak read of `x` without reading the response. The kernel accepts the request even while
+/// the node is paused.
 fn asked(http: &str) -> TcpStream {
     let body = json!(["SELECT x FROM t"]).to_string();
     let mut stream = TcpStream::connect(http).unwrap();
@@ -107,8 +111,8 @@ fn asked(http: &str) -> TcpStream {
     stream
 }
 
-/// Rule 42: a leader that was frozen finds its figures as they were. What it was asked after another one had taken over, it
-/// doesn't answer from them.
+/// Rule 42: a leader that resumes after a pause still has its old state. It must not use that state
+/// for reads that were sent after a new leader took over.
 fn a_leader_that_was_frozen_shows_nothing_old() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -120,7 +124,7 @@ fn a_leader_that_was_frozen_shows_nothing_old() {
         assert_eq!(before, json!([[round - 1]]));
         frozen.pause();
         let write = format!("UPDATE t SET x = {round}");
-        until("another one leads", || {
+        until("a new leader accepts the write", || {
             let (_, answer) = other.post("/db/execute", &json!([write])).ok()?;
             (answer["results"][0]["rows_affected"] == json!(1)).then_some(())
         });

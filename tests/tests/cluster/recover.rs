@@ -1,4 +1,5 @@
-//! `sqlrep recover`: an entry during which every process ends is named and passed over, on all nodes alike.
+//! `sqlrep recover` identifies a log entry that crashes the node at every start, and skips it
+//! identically on all nodes.
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
@@ -7,7 +8,7 @@ use crate::waiting::until;
 use serde_json::json;
 use std::time::Duration;
 
-/// Takes its time on every node.
+/// A write that takes a long time to apply on every node.
 const LONG: &str = "INSERT INTO t WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 20000000) SELECT max(i) FROM n";
 
 #[test]
@@ -16,13 +17,13 @@ fn an_entry_that_ends_every_start_is_passed_over() {
     select("statement");
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t(a)");
-    // A busy node may not answer at once.
+    // A busy node may not respond immediately.
     let committed = |cluster: &Cluster, at: usize| {
         let (_, status) = cluster.nodes[at].get("/status")?;
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
         status["store"]["raft"]["commit_index"].as_u64()
     };
-    let before = until("the node answers", || committed(&cluster, 0));
+    let before = until("the node responds", || committed(&cluster, 0));
     let hasty = cluster.nodes[0].client.within(Duration::from_millis(300));
     assert!(hasty.post("/db/execute", &json!([LONG])).is_err());
     for at in 0..3 {
@@ -43,14 +44,14 @@ fn an_entry_that_ends_every_start_is_passed_over() {
             .out
             .starts_with("no start")
     );
-    // The next start ends there too, as it would by itself if it were the entry's doing.
+    // Kill the nodes at the same entry again, as if the entry itself crashed them.
     let founding = cluster.founding();
     for node in &mut cluster.nodes {
         node.spawn(&founding);
     }
     for node in &cluster.nodes {
         let applying = node.directory.join("applying");
-        until("the entry is applied again", || {
+        until("the entry is being replayed", || {
             let noted = std::fs::read_to_string(&applying).ok()?;
             let index: u64 = noted.lines().nth(1)?.strip_prefix("index ")?.parse().ok()?;
             (index > before).then_some(())
@@ -87,5 +88,5 @@ fn an_entry_that_ends_every_start_is_passed_over() {
             .contains("was skipped at the operator's request")
     );
     let again = sqlrep(&["recover", &folders[0]], "");
-    assert_eq!(again.code, Some(3), "it runs: {again:?}");
+    assert_eq!(again.code, Some(3), "the node is running: {again:?}");
 }

@@ -1,4 +1,5 @@
-//! What an earlier release wrote opens whole: `tests/released` has the data directories of a cluster of each, and what it answered.
+//! Data written by earlier releases opens without loss. For each release, `tests/released` has the
+//! data directories of a cluster and its query results.
 
 use crate::backups::{restored, safe};
 use crate::cluster::Cluster;
@@ -33,7 +34,7 @@ impl Stored {
         Self { directory, results }
     }
 
-    /// Starts a cluster on the directories n1, n2 and n3, and checks all that they held.
+    /// Starts a cluster on the directories n1, n2 and n3, and verifies their contents.
     fn start(&self, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::with(3, flags);
         for node in &mut cluster.nodes {
@@ -45,7 +46,7 @@ impl Stored {
         }
         cluster.start_all();
         self.check(&cluster);
-        // A write was done under this key: another one isn't.
+        // The earlier release used this idempotency key, so a different write with it is rejected.
         let other = json!(["CREATE TABLE once (a)"]).to_string();
         let answer = cluster.nodes[1].once("once-77", &other).unwrap();
         assert_eq!(answer.status, 422, "{}", answer.text);

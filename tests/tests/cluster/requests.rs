@@ -1,4 +1,4 @@
-//! Requests as large as people's, and the limits of a cluster that change while it serves.
+//! Large requests, and changing the limits of a running cluster.
 
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// What clusters of the first release have.
+/// The limits of clusters that were created by the first release.
 const FORMER: [&str; 5] = [
     "--request-limit=8388608",
     "--setting=statements_max=1024",
@@ -24,7 +24,7 @@ fn inserts(count: usize) -> String {
     format!("[{}]", (0..count).map(one).collect::<Vec<_>>().join(","))
 }
 
-/// Sends a transaction that has to be done.
+/// Sends a transaction and asserts that it is committed.
 fn done(node: &Client, body: &str) -> Value {
     // On a busy machine, an unoptimized node needs more than the default timeout.
     let answer = node
@@ -67,9 +67,12 @@ fn check_large_requests(statements: usize, row_bytes: usize) {
     let lengths = cluster.agree("SELECT length(v) FROM t WHERE id >= 200000");
     assert_eq!(lengths, json!([[row_bytes], [row_bytes]]));
     let read = cluster.nodes[far].rows("SELECT v FROM t WHERE id = 200001", "weak");
-    assert!(read.unwrap()[0][0] == text, "it is another text");
+    assert!(
+        read.unwrap()[0][0] == text,
+        "the text read differs from the text written"
+    );
     cluster.agree_on_bytes();
-    // A log that holds it is read again, too.
+    // A log that contains these requests can also be replayed.
     for node in &mut cluster.nodes {
         node.kill();
     }
@@ -113,7 +116,7 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
         "{told:?}"
     );
     for (at, node) in cluster.nodes.iter().enumerate() {
-        until("the node has heard of it", || {
+        until("the node shows the new settings", || {
             let shown = settings(&cluster, at, &[]).out;
             raised.iter().all(|line| shown.contains(line)).then_some(())
         });
@@ -142,7 +145,8 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
         assert!(told.err.contains(says), "{value}: {told:?}");
     }
 
-    // They stay, though every node is still started with the former ones, and one comes back without its data.
+    // The new limits persist, although every node restarts with the old flags and one node has lost
+    // its data.
     for node in &mut cluster.nodes {
         node.kill();
     }

@@ -1,4 +1,4 @@
-//! Nodes that are started by rqlited's command line, as its documentation does it.
+//! Nodes started with rqlited's command line, as rqlite's documentation shows it.
 
 use crate::cluster::Cluster;
 use crate::command::{program, run};
@@ -10,7 +10,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-/// rqlited's line for a founding node.
+/// Returns rqlited's command line for an initial member.
 fn line(cluster: &Cluster, at: usize, join: &str) -> Command {
     let node = &cluster.nodes[at];
     let mut command = program();
@@ -36,14 +36,14 @@ fn a_cluster_is_started_by_rqliteds_command_line() {
     cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, up REFERENCES t)");
     let orphan = cluster.nodes[1].send("/db/execute", r#"["INSERT INTO t VALUES (1, 2)"]"#);
     assert!(orphan.unwrap().text.contains("FOREIGN KEY"));
-    // A node is called by its name, also when its disk was replaced.
+    // A node keeps its name after its disk is replaced.
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(&cluster.nodes[2].directory).unwrap();
     let again = line(&cluster, 2, join);
     cluster.nodes[2].spawn_as(again);
     cluster.ready();
     cluster.nodes[2].kill();
-    until("it is removed", || {
+    until("the node is removed", || {
         let removed = cluster.nodes[0].delete("/remove", &json!({ "id": "node3" }));
         (removed.ok()?.status == 200).then_some(())
     });
@@ -51,7 +51,7 @@ fn a_cluster_is_started_by_rqliteds_command_line() {
     assert_eq!(nodes.matches("\"id\"").count(), 2, "{nodes}");
 }
 
-/// The files that rqlite's users have for this, as they are.
+/// Uses rqlite's configuration files for automatic backup and restore, unchanged.
 #[test]
 fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
     let mut cluster = Cluster::of(2);
@@ -79,7 +79,9 @@ fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
     };
     let first = line(&cluster, 0, "-auto-backup", &backup);
     cluster.nodes[0].spawn_as(first);
-    until("it serves", || cluster.nodes[0].is_ready().then_some(()));
+    until("the node is ready", || {
+        cluster.nodes[0].is_ready().then_some(())
+    });
     cluster.nodes[0].must("CREATE TABLE t (x)");
     cluster.nodes[0].must("INSERT INTO t VALUES ('kept')");
     let kept = json!([["kept"]]);
@@ -87,7 +89,9 @@ fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
         let second = line(&cluster, 1, "-auto-restore", &restore);
         std::fs::metadata(folder.path().join("app.gz")).ok()?;
         cluster.nodes[1].spawn_as(second);
-        until("it serves", || cluster.nodes[1].is_ready().then_some(()));
+        until("the node is ready", || {
+            cluster.nodes[1].is_ready().then_some(())
+        });
         let answer = cluster.nodes[1]
             .send("/db/query", r#"["SELECT x FROM t"]"#)
             .unwrap();
@@ -115,7 +119,8 @@ fn what_rqlited_has_and_sqlrep_hasnt_is_refused_by_name() {
     }
 }
 
-/// What is sent stands there in the clear; `crates/otlp` has a collector that reads it.
+/// The export is unencrypted, so this test searches the raw bytes. `crates/otlp` has a collector
+/// that decodes them.
 #[test]
 fn an_opentelemetry_collector_gets_the_metrics() {
     let mut cluster = Cluster::of(1);

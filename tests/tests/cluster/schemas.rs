@@ -1,11 +1,11 @@
-//! A table is there for every node's clients as soon as its CREATE is answered, whichever node answered it.
+//! A table is usable through every node as soon as any node has acknowledged its `CREATE`.
 
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
 use serde_json::json;
 
-/// A row is written through another node than its table was made through, which may know an older schema. A longer run:
-/// `SQLREP_TEST_TABLES=5000`.
+/// Each table is created through one node and written through another, which may still have an
+/// older schema. Set `SQLREP_TEST_TABLES=5000` for a longer run.
 fn the_first_write_to_a_table_may_go_through_any_node() {
     let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
     let default = if is_full { 300 } else { 90 };

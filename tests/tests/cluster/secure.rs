@@ -1,4 +1,4 @@
-//! Certificates and users: who may talk to a node, and how a cluster that runs gets them.
+//! TLS, authentication and permissions, and enabling or rotating them on a running cluster.
 
 use crate::cluster::Cluster;
 use crate::command::{Run, program, run};
@@ -12,7 +12,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A certificate that signs itself, and its key, as one that all nodes have.
+/// Writes a self-signed certificate and its key, which all nodes share.
 fn certificate(folder: &Path) -> [PathBuf; 2] {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -30,7 +30,7 @@ fn flags(port: &str, [certificate, key]: &[PathBuf; 2]) -> Vec<String> {
     ]
 }
 
-/// Nodes get certificates one after the other, while clients write.
+/// The nodes are restarted with certificates one at a time, while clients write.
 #[test]
 fn a_cluster_that_serves_is_switched_over_to_tls() {
     let folder = tempfile::tempdir().unwrap();
@@ -45,20 +45,20 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
             assert!(cluster.nodes[at].stop().success());
             let all = [founding.clone(), more.clone()].concat();
             cluster.nodes[at].spawn(&all);
-            until("it serves again", || {
+            until("the node is ready again", || {
                 cluster.nodes[at].is_ready().then_some(())
             });
             let tls = &cluster.nodes[at].status()["sqlrep"]["tls"];
             assert_eq!(tls, &json!({ "http": "off", "nodes": shown }));
         }
         let before = load.acknowledged();
-        until("writes go on", || {
+        until("more writes are acknowledged", || {
             (load.acknowledged() > before + 100).then_some(())
         });
     }
     let (done, refused) = load.end();
     cluster.check(&done, &refused);
-    // Nobody else is a node now: neither who has no certificate, nor who has another one.
+    // A node without a certificate, or with a different certificate, can no longer join.
     let other = tempfile::tempdir().unwrap();
     let stranger = flags("node", &certificate(other.path()));
     let join = cluster.joining();
@@ -67,7 +67,7 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
     assert!(ended.err.contains("expects TLS"), "{ended:?}");
     plain.spawn(&[join, stranger].concat());
     let at = cluster.leader();
-    until("it is told of", || {
+    until("the failed handshake is logged", || {
         let said = cluster.nodes[at].said();
         said.contains("TLS handshake failed").then_some(())
     });
@@ -76,8 +76,7 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
     assert_eq!(nodes.matches("\"id\"").count(), 3, "{nodes}");
 }
 
-/// One HTTPS port for clients, with users.
-/// Those of the file of users, hashed by the program's command.
+/// Writes a users file, with passwords hashed by `sqlrep password`.
 fn book(path: &Path, all: &[(&str, &str, &str)]) {
     let user = |(name, password, perms): &(&str, &str, &str)| {
         let mut command = program();
@@ -93,7 +92,7 @@ fn book(path: &Path, all: &[(&str, &str, &str)]) {
     std::fs::write(path, text).unwrap();
 }
 
-/// Nodes without certificates: the leader asks for rqlite's permissions.
+/// Without node certificates, the leader requires rqlite's join permissions.
 #[test]
 fn who_joins_names_a_user_that_may() {
     let folder = tempfile::tempdir().unwrap();
@@ -137,7 +136,7 @@ fn who_joins_names_a_user_that_may() {
     let as_replica = ["--join-as=rob", "--non-voter"].map(str::to_owned);
     replica.spawn(&[&all[..], &as_replica].concat());
     for node in [&newcomer, &replica] {
-        until("it has joined", || node.is_ready().then_some(()));
+        until("the node has joined", || node.is_ready().then_some(()));
     }
 }
 
@@ -171,7 +170,7 @@ impl Guarded {
             node.spawn(&all);
         }
         for at in 0..3 {
-            until("it serves with TLS", || {
+            until("the node serves HTTPS", || {
                 (this.curl(at, "/readyz", &[]) == "200").then_some(())
             });
         }
@@ -186,7 +185,7 @@ impl Guarded {
         book(&self.book(), all);
     }
 
-    /// What status `curl` gets.
+    /// Requests `path` with `curl` and returns the HTTP status.
     fn curl(&self, at: usize, path: &str, more: &[&str]) -> String {
         let mut command = Command::new("curl");
         let http = &self.cluster.nodes[at].http;
@@ -198,7 +197,7 @@ impl Guarded {
         run(command, "").out
     }
 
-    /// Runs SQL by the program's own shell.
+    /// Runs SQL with `sqlrep shell`.
     fn shell(&self, at: usize, user: &str, password: &str, sql: &str) -> Run {
         let mut command = program();
         command
@@ -210,7 +209,7 @@ impl Guarded {
     }
 }
 
-/// A file with a secret does for certificates; who has another one is nobody.
+/// A shared secret replaces certificates. A node with a different secret can't join.
 #[test]
 fn a_secret_keeps_strangers_out_of_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
@@ -232,7 +231,7 @@ fn a_secret_keeps_strangers_out_of_a_cluster() {
     let mut join = cluster.joining();
     join.retain(|flag| *flag != ours);
     stranger.spawn(&[join, vec![theirs]].concat());
-    until("it is told of", || {
+    until("the failed handshake is logged", || {
         let told = |node: &NodeProcess| node.said().contains("TLS handshake failed");
         cluster.nodes.iter().any(told).then_some(())
     });
@@ -241,7 +240,8 @@ fn a_secret_keeps_strangers_out_of_a_cluster() {
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
 }
 
-/// Each node has a file of its own, as on machines of their own. The fourth is started again after each step: its links are new ones.
+/// Each node has its own secret file, as on separate machines. The fourth node is restarted at each
+/// step, so that it has to open new connections.
 #[test]
 fn a_cluster_gets_another_secret_while_it_serves() {
     let folder = tempfile::tempdir().unwrap();
@@ -274,7 +274,7 @@ fn a_cluster_gets_another_secret_while_it_serves() {
             std::fs::rename(&aside, path(at)).unwrap();
             cluster.nodes[3].spawn(&[&joining[..], &flags].concat());
             let before = load.acknowledged();
-            until("all serve", || {
+            until("all nodes are ready and writes continue", || {
                 let is_ready = cluster.nodes.iter().all(|node| node.is_ready());
                 (is_ready && load.acknowledged() > before + 100).then_some(())
             });
@@ -302,7 +302,7 @@ fn clients_come_over_tls_and_do_what_their_users_may() {
     assert_eq!(guarded.curl(0, query, &["-u", "eve:other"]), "200");
     assert_eq!(guarded.curl(0, query, &[]), "401");
     assert_eq!(guarded.curl(0, "/status", &["-u", "eve:other"]), "401");
-    // Without TLS a client hears what is wrong.
+    // A client without TLS gets an error that explains the problem.
     let plain = guarded.cluster.nodes[0].get("/readyz").unwrap();
     assert_eq!(plain.0, 400);
     assert!(plain.1.contains("HTTPS server"), "{plain:?}");
@@ -332,7 +332,7 @@ fn certificates_and_passwords_change_under_load() {
     });
     let more = || {
         let before = served.load(Ordering::SeqCst);
-        until("requests go on", || {
+        until("more requests are served", || {
             (served.load(Ordering::SeqCst) > before + 20).then_some(())
         });
     };
@@ -344,8 +344,8 @@ fn certificates_and_passwords_change_under_load() {
     ]);
     more();
     for at in 0..3 {
-        // Who trusts the new certificate alone is served, and the new user too.
-        until("the new files are in force", || {
+        // The new user is served, with a client that trusts only the new certificate.
+        until("the new files take effect", || {
             let status = guarded.curl(at, "/db/query?q=SELECT%201", &["-u", "bob:new"]);
             pause();
             (status == "200").then_some(())

@@ -1,4 +1,4 @@
-//! Interactive transactions of whole binaries, over HTTP.
+//! Interactive transactions (sessions) over HTTP, against real nodes.
 
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
@@ -19,7 +19,7 @@ fn run(client: &Client, session: &str, statements: &Value) -> Result<(u16, Value
     client.post(&format!("/v1/sessions/{session}/statements"), statements)
 }
 
-/// What a client may believe of its COMMIT.
+/// Commits a session and classifies the response.
 fn commit(client: &Client, session: &str) -> Outcome {
     match client.post(&format!("/v1/sessions/{session}/commit"), &json!([])) {
         Err(error) => Outcome::Unknown(error),
@@ -33,7 +33,8 @@ fn commit(client: &Client, session: &str) -> Outcome {
     }
 }
 
-/// Rule 41: one session through every node; a conflict is 409 and leaves nothing; a server-side end is 410 everywhere.
+/// Rule 41: a session can be used through every node. A conflict returns 409 and has no effect. A
+/// session that the server has ended returns 410 on every node.
 fn a_session_is_used_through_every_node() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
@@ -58,9 +59,9 @@ fn a_session_is_used_through_every_node() {
     cluster.nodes[2].must("INSERT INTO ledger VALUES (99, 0)");
     let (status, answer) = run(node, &session, &json!(["DELETE FROM ledger"])).unwrap();
     let end = match mode() {
-        // It drafts on, and is a conflict as a whole.
+        // The optimistic transaction continues, and the conflict is reported at commit.
         "statement" => "commit",
-        // Its version isn't the newest: it becomes no writer.
+        // The snapshot is stale, so the transaction can't start writing.
         _ => "rollback",
     };
     let (early, late) = if end == "commit" {
@@ -84,7 +85,7 @@ fn counted(client: &Client) -> Option<u64> {
     rows[0][0].as_u64()
 }
 
-/// A session with one write in it, from its begin to its end. Without a COMMIT that began, nothing is done.
+/// Runs a session with one write from begin to commit. A failure before the commit has no effect.
 fn whole(client: &Client, id: u64) -> Outcome {
     let limits = json!({ "begin": "immediate", "total_ms": 60_000 });
     let session = match open(client, &limits) {
@@ -98,8 +99,8 @@ fn whole(client: &Client, id: u64) -> Outcome {
     }
 }
 
-/// A session whose write is done, to be committed by a thread of its own. In page mode the whole of it is that thread's: it has the writer
-/// for itself.
+/// Runs a session with one write, and commits it on a new thread. In page mode, the whole session
+/// runs on that thread, because the session holds the write lock.
 fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
     let mut session = None;
     if mode() == "statement" {
@@ -111,7 +112,7 @@ fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
     }
     #[allow(
         clippy::disallowed_methods,
-        reason = "clients of a test are threads of their own"
+        reason = "each test client runs on its own thread"
     )]
     std::thread::spawn(move || match session {
         Some(session) => commit(&client, &session),
@@ -119,8 +120,8 @@ fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
     })
 }
 
-/// Rule 41: the leader dies by kill -9 while sessions commit, theirs and those of other nodes: each is there once or not at all,
-/// as its client was told.
+/// Rule 41: the leader is killed while sessions on all nodes commit. Each transaction is applied
+/// once or not at all, consistent with the outcome that its client received.
 fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
@@ -128,7 +129,9 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
     let mut id = 0;
     for _ in 0..3 {
         let leader = cluster.leader();
-        let before = until("rows are counted", || counted(&cluster.nodes[leader]));
+        let before = until("the leader returns the row count", || {
+            counted(&cluster.nodes[leader])
+        });
         let mut commits = Vec::new();
         for node in cluster.nodes.iter().cycle().take(12) {
             id += 1;
@@ -136,7 +139,7 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
         }
         if mode() == "page" {
             let node = &cluster.nodes[(leader + 1) % 3];
-            until("one of them is done", || {
+            until("a session has committed", || {
                 (counted(node)? > before).then_some(())
             });
         }
@@ -155,7 +158,10 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
         cluster.start_all();
     }
     if mode() == "statement" {
-        assert!(done.len() >= 12, "those of other nodes commit: {done:?}");
+        assert!(
+            done.len() >= 12,
+            "the sessions on followers must commit: {done:?}"
+        );
     }
     assert!(!done.is_empty());
     cluster.check(&done, &refused);

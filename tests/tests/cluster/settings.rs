@@ -1,4 +1,4 @@
-//! What a node is told by flags, environment and file arrives: in what it does, and in what it shows.
+//! Settings from flags, the environment and the configuration file take effect and are reported.
 
 use crate::cluster::Cluster;
 use crate::command::run;
@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The other one.
-
-/// The command that starts it, without the mode.
+/// Returns the command that starts the node, without `--mode`.
 fn without_mode(node: &NodeProcess) -> Command {
     let with = node.command(&[]);
     let with_mode = format!("--mode={}", mode());
@@ -21,7 +19,7 @@ fn without_mode(node: &NodeProcess) -> Command {
     command
 }
 
-/// Writes another mode into the file `identity`, with the checksum that belongs to it.
+/// Changes the mode in the `identity` file and updates its checksum. Returns the original contents.
 fn change_mode(node: &NodeProcess, to: &str) -> Vec<u8> {
     let path = node.directory.join("identity");
     let before = std::fs::read_to_string(&path).unwrap();
@@ -65,7 +63,7 @@ fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
     assert_eq!(cluster.agree("SELECT x FROM t"), json!([[1]]));
 }
 
-/// One setting only in the file, one there and in the environment, one in all three.
+/// One setting is only in the file, one is also in the environment, and one is also a flag.
 fn the_environment_wins_over_the_file_and_a_flag_over_both() {
     let mut cluster = Cluster::of(1);
     let folder = tempfile::tempdir().unwrap();
@@ -90,10 +88,10 @@ fn the_environment_wins_over_the_file_and_a_flag_over_both() {
     assert_eq!(shown("foreign_keys"), "true", "{settings}");
     assert_eq!(shown("steps_max"), "4000000", "{settings}");
     assert_eq!(shown("request_bytes_max"), "1000003", "{settings}");
-    // What nothing names is as it is by default.
+    // A setting that isn't specified has its default value.
     assert_eq!(shown("page_bytes"), "4096", "{settings}");
     assert_eq!(status["store"]["node_id"], "1");
-    // And it holds.
+    // The setting is also enforced.
     cluster.nodes[0].must("CREATE TABLE parent (id INTEGER PRIMARY KEY)");
     cluster.nodes[0].must("CREATE TABLE child (parent REFERENCES parent (id))");
     let refused = cluster.nodes[0].execute("INSERT INTO child VALUES (1)");
@@ -112,7 +110,8 @@ fn advertised(node: &NodeProcess) -> [String; 2] {
     ]
 }
 
-/// The others, and clients that are redirected, learn the advertised addresses; nobody listens under those names.
+/// Other nodes and redirected clients see the advertised addresses, which differ from the listen
+/// addresses.
 fn advertised_addresses_arrive_everywhere() {
     let mut cluster = Cluster::of(1);
     let flags = advertised(&cluster.nodes[0]);

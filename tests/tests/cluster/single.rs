@@ -1,4 +1,4 @@
-//! One node: what an operator tries first.
+//! A cluster with a single node.
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
@@ -103,7 +103,7 @@ fn a_flipped_log_is_named_with_file_and_offset() {
         .collect();
     segments.sort();
     let mut bytes = std::fs::read(&segments[0]).unwrap();
-    // In an entry of the first half: in a batch that later ones prove.
+    // Corrupt an entry in the middle of the log. Later batches prove that it isn't a torn tail.
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[end / 2] ^= 1;
     std::fs::write(&segments[0], bytes).unwrap();
@@ -127,7 +127,7 @@ fn poison_leaves_the_node_writable_also_after_a_kill() {
     cluster.nodes[0].spawn(&[]);
     cluster.ready();
     cluster.nodes[0].must("INSERT INTO t VALUES (1)");
-    until("one row", || {
+    until("the table has one row", || {
         let rows = cluster.nodes[0]
             .rows("SELECT count(*) FROM t", "strong")
             .ok()?;
@@ -150,7 +150,7 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
     assert_eq!(
         comments("# HELP "),
         comments("# TYPE "),
-        "all have a meaning"
+        "every metric needs a HELP and a TYPE line"
     );
     let series = text.lines().filter(|line| !line.starts_with('#'));
     let mut names: Vec<&str> = series
@@ -188,11 +188,14 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
             .unwrap()
     };
     assert!(series("sqlrep_log_sync_seconds_count ") > 0.0, "{text}");
-    // Nothing was checkpointed yet, so that the table's page is a version in memory.
+    // No checkpoint has run yet, so the table's page is still a version in memory.
     assert!(series("sqlrep_store_version_bytes ") >= 4096.0, "{text}");
     assert!(series("sqlrep_proposed_requests_total ") >= 1.0, "{text}");
     let entries = series("sqlrep_log_entries_total ");
-    assert!(entries > 1.0, "membership and table: {text}");
+    assert!(
+        entries > 1.0,
+        "expected entries for the membership and the table: {text}"
+    );
 
     for _ in 0..5 {
         node.must("INSERT INTO t VALUES (1)");
@@ -209,7 +212,8 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
     );
 }
 
-/// Fields of `/status` that follow the database, its file and the log behind it.
+/// Checks the fields of `/status` that report the sizes of the database file and of the log after
+/// it.
 fn status_tells_the_file_and_the_log_behind_it() {
     let mut cluster = alone();
     cluster.nodes[0].must("CREATE TABLE t (x)");
@@ -237,7 +241,7 @@ fn status_tells_the_file_and_the_log_behind_it() {
     cluster.nodes[0].spawn(&[]);
     cluster.ready();
     let last = sqlite(&cluster);
-    // The file is at the newest end that may be checkpointed, which isn't always the newest one.
+    // The file holds the newest state that may be checkpointed, which can lag the applied state.
     assert!(last["size"].as_u64() > Some(0), "{last}");
     assert_eq!(snapshots(&cluster), 1, "{last}");
     let file = std::fs::metadata(last["path"].as_str().unwrap()).unwrap();

@@ -1,5 +1,5 @@
-//! The log is purged behind checkpoints: a node that needs what is gone is sent a snapshot, also when it dies while
-//! it takes it in.
+//! The log is purged after checkpoints. A node that needs purged entries receives a snapshot, even
+//! if it is killed during the transfer.
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
@@ -10,14 +10,16 @@ use crate::waiting::until;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// Too much to arrive between two looks.
+/// Adds enough data that a snapshot can't be transferred between two polls.
 const BALLAST: &str =
     "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 2000)
      INSERT INTO ballast SELECT randomblob(4000) FROM c";
 
 fn number(node: &NodeProcess, name: &str) -> u64 {
     let status = node.status();
-    status["sqlrep"][name].as_u64().expect("it is a number")
+    status["sqlrep"][name]
+        .as_u64()
+        .expect("the status field is not a number")
 }
 
 /// Writes until the leader has purged beyond `index`.
@@ -26,17 +28,18 @@ fn purge_beyond(cluster: &Cluster, leader: usize, index: u64) {
         cluster.nodes[leader].must(BALLAST);
     }
     until("the log is purged", || {
-        // What was certainly not done, because leadership moved, is asked for again.
+        // Ignore the outcome: a write that was rejected because of a leader change is retried.
         cluster.nodes[leader].execute(BALLAST);
         (number(&cluster.nodes[leader], "purged_index") > index).then_some(())
     });
 }
 
-/// Bytes of log that stay, and as many may a slow node hold.
+/// Amount of log that is retained, and also the most that a slow follower may hold back.
 const RETENTION_BYTES: usize = 1 << 20;
 
-/// Rule 17: a follower that stands still with its connections open doesn't keep the leader from purging what it lacks; when it
-/// goes on it gets a snapshot. Here its silence ends the stream to it, or the bound on what it holds, whichever comes first.
+/// Rule 17: a paused follower whose connections stay open doesn't stop the leader from purging the
+/// entries that it lacks, and it receives a snapshot when it resumes. The entries are released when
+/// its replication stream times out or it reaches the retention limit, whichever comes first.
 fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
     let flags = [
         format!("--log-retention-bytes={RETENTION_BYTES}"),
@@ -62,14 +65,17 @@ fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
         json!(all)
     };
     let mut done = BTreeSet::new();
-    until("the leader purges what the follower lacks", || {
-        let id = done.len() as u64;
-        cluster.nodes[leader].must(&format!("INSERT INTO ledger VALUES ({id})"));
-        done.insert(id);
-        let written = cluster.nodes[leader].write("/db/execute", &insert(id));
-        assert_eq!(written, Outcome::Done);
-        (number(&cluster.nodes[leader], "purged_index") > has.unwrap()).then_some(())
-    });
+    until(
+        "the leader purges the entries that the follower lacks",
+        || {
+            let id = done.len() as u64;
+            cluster.nodes[leader].must(&format!("INSERT INTO ledger VALUES ({id})"));
+            done.insert(id);
+            let written = cluster.nodes[leader].write("/db/execute", &insert(id));
+            assert_eq!(written, Outcome::Done);
+            (number(&cluster.nodes[leader], "purged_index") > has.unwrap()).then_some(())
+        },
+    );
     cluster.nodes[still].resume();
     cluster.ready();
     cluster.check(&done, &BTreeSet::new());
@@ -80,7 +86,8 @@ fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
     );
 }
 
-/// Kills a node while a snapshot arrives: it has a second generation, and the first one is the live one.
+/// Kills a node while it receives a snapshot, that is, while it has a second generation next to the
+/// live one.
 fn kill_amid_a_snapshot(node: &mut NodeProcess) {
     until("a snapshot arrives", || {
         (node.generations().len() > 1).then_some(())
@@ -88,8 +95,9 @@ fn kill_amid_a_snapshot(node: &mut NodeProcess) {
     node.kill();
 }
 
-/// Rules 3, 15 and 17: a newcomer and a node that was away get what the log no longer has; kill -9 of the newcomer in the middle of it,
-/// twice, and then of the leader that sends it, costs nothing but the time.
+/// Rules 3, 15 and 17: a new node and a node that was down receive a snapshot of the purged state.
+/// Killing the new node twice during the transfer, and then the leader that sends it, only delays
+/// them.
 fn who_needs_what_is_purged_gets_a_snapshot() {
     let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
     cluster.start_all();

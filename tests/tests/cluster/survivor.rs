@@ -1,4 +1,4 @@
-//! What is left of a cluster goes on, and a cluster that one lost machine would stop says so.
+//! Recovery from quorum loss, and the warning for a cluster that can't tolerate the loss of a node.
 
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
@@ -6,7 +6,7 @@ use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 
-/// Two of three machines are lost for good.
+/// Two of three machines are lost permanently.
 fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE t(a)");
@@ -32,13 +32,13 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
 
     let founding = cluster.founding();
     cluster.nodes[1].spawn(&founding);
-    until("the survivor serves", || {
+    until("the surviving node is ready", || {
         cluster.nodes[1].is_ready().then_some(())
     });
     cluster.nodes[1].must("INSERT INTO t VALUES (2)");
-    // With its old data nobody comes back.
+    // A former member can't rejoin with its old data.
     cluster.nodes[0].spawn(&founding);
-    until("it is refused", || {
+    until("the former member is rejected", || {
         let said = cluster.nodes[0].said();
         said.contains("a node is using a data directory of another cluster")
             .then_some(())
@@ -52,7 +52,7 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[51]]));
     cluster.agree_on_bytes();
 
-    // As rqlite's users do it.
+    // Recover with `peers.json`, as in rqlite.
     for node in &mut cluster.nodes {
         node.kill();
     }
@@ -68,7 +68,7 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     );
     std::fs::write(raft.join("peers.json"), r#"[{"id":"1","address":"a:1"}]"#).unwrap();
     cluster.nodes[0].spawn(&founding);
-    until("the survivor serves", || {
+    until("the surviving node is ready", || {
         cluster.nodes[0].is_ready().then_some(())
     });
     assert!(raft.join("peers.info").exists() && !raft.join("peers.json").exists());
@@ -93,7 +93,9 @@ fn two_voters_are_warned_of() {
     third.spawn(&cluster.joining());
     cluster.nodes.push(third);
     cluster.ready();
-    until("the warning is over", || (!warned(&cluster)).then_some(()));
+    until("the warning is cleared", || {
+        (!warned(&cluster)).then_some(())
+    });
     assert!(cluster.leader() < 3);
 }
 

@@ -1,6 +1,7 @@
-//! The shell as somebody at a terminal meets it: a prompt that edits, remembers, and survives mistakes.
+//! The interactive shell on a terminal: line editing, history and recovery from errors.
 //!
-//! Every result is a number that was never typed, so that what is shown is told from what is echoed.
+//! Every expected result is a number that is never typed, so that output can't be confused with
+//! echoed input.
 
 use crate::cluster::Cluster;
 use crate::command::program;
@@ -15,13 +16,13 @@ const ENTER: &str = "\r";
 const BACKSPACE: &str = "\x7f";
 const LEFT: &str = "\x1b[D";
 const UP: &str = "\x1b[A";
-/// What a terminal puts around text that is pasted.
+/// The escape sequences that a terminal sends before and after pasted text.
 const PASTE: &str = "\x1b[200~";
 const PASTED: &str = "\x1b[201~";
 const PROMPT: &str = "sqlrep> ";
 const MORE: &str = "...> ";
 
-/// A shell on a terminal of its own.
+/// A shell on its own pseudoterminal.
 struct Terminal(PtySession);
 
 impl Terminal {
@@ -50,7 +51,7 @@ impl Terminal {
         self.0.send_control(letter).unwrap();
     }
 
-    /// Waits until it shows `text`; what it has shown before that.
+    /// Waits until the shell prints `text`, and returns the output before it.
     fn shows(&mut self, text: &str) -> String {
         self.0.exp_string(text).unwrap()
     }
@@ -72,7 +73,7 @@ fn the_shell_at_a_terminal_edits_remembers_and_survives_mistakes() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(node, home.path());
     node.must("CREATE TABLE t (x)");
-    // Typed wrongly and corrected: 6 * 8 becomes 6 * 7, a 1 goes in before the semicolon.
+    // Edit the input: change 6 * 8 to 6 * 7, then insert a 1 before the semicolon.
     terminal.answers(&format!("SELECT 6 * 8{BACKSPACE}7;"), "42");
     terminal.answers(&format!("SELECT 700 + 7;{LEFT}1"), "771");
     terminal.keys("SELECT 1000");
@@ -112,7 +113,7 @@ fn the_shell_at_a_terminal_edits_remembers_and_survives_mistakes() {
     terminal.0.exp_eof().unwrap();
     let ended = terminal.0.process().wait().unwrap();
     assert!(matches!(ended, WaitStatus::Exited(_, 0)), "{ended:?}");
-    // The next shell remembers, too.
+    // The history persists across shell sessions.
     let mut terminal = Terminal::start(node, home.path());
     terminal.answers(UP, "5005");
 }

@@ -1,4 +1,5 @@
-//! A cluster of an earlier release is upgraded node by node while it serves, and may go back until the last one runs the new release.
+//! Rolling upgrades from earlier releases while the cluster serves. A node can be downgraded until
+//! the last node runs the new release.
 
 use crate::backups::{restored, safe};
 use crate::client::Outcome;
@@ -13,13 +14,14 @@ use std::process::Command;
 const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
 const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 
-/// Starts nodes with the earlier release's program.
+/// Starts the given nodes with the binary of an earlier release.
 fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
-    let program = std::env::var_os(release).expect("cargo xtask upgrade names it");
+    let program = std::env::var_os(release)
+        .expect("the path of the released binary is not set; run cargo xtask upgrade");
     let founding = cluster.founding();
     for node in &mut cluster.nodes[nodes] {
         let mut command = Command::new(&program);
-        // It starts in no other time zone.
+        // Release 4d6e96b starts only in UTC.
         command
             .args(node.command(&founding).get_args())
             .env("TZ", "UTC");
@@ -34,13 +36,13 @@ fn spawn(cluster: &mut Cluster, at: usize) {
     cluster.ready();
 }
 
-/// One row through each node that runs; leadership may be on its way.
+/// Writes one row through each running node, and retries while leadership is changing.
 fn write(cluster: &mut Cluster, rows: &mut u64) {
     for node in &mut cluster.nodes {
         if !node.is_running() {
             continue;
         }
-        until("a write is done", || {
+        until("a write is acknowledged", || {
             let outcome = node.execute("INSERT INTO t(x) VALUES (sqrt(2) || datetime('now'))");
             (outcome == Outcome::Done).then_some(())
         });
@@ -67,7 +69,7 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
         write(&mut cluster, &mut rows);
         compare(&cluster, rows);
         if at < 2 {
-            // The others couldn't follow.
+            // The nodes that run the earlier release couldn't apply this load.
             let early = cluster.nodes[at].upload("/db/load", &vec![b' '; 2 << 20]);
             let early = early.unwrap();
             assert!(early.text.contains("an earlier release"), "{early:?}");
@@ -79,21 +81,21 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
             spawn(&mut cluster, at);
         }
     }
-    // What only this release knows is allowed once all run it.
+    // Features of this release become available once all nodes run it.
     let list = json!([
         "BEGIN",
         "EXPLAIN RELEASE x",
         "INSERT INTO t(x) VALUES (1)",
         "COMMIT"
     ]);
-    until("the new rules hold", || {
+    until("the new SQL rules apply", || {
         let done = cluster.nodes[1].write("/db/execute", &list) == Outcome::Done;
         done.then_some(())
     });
     compare(&cluster, rows + 1);
 }
 
-/// They were numbers to it, which it goes on to show.
+/// The earlier release converts names to numeric IDs, and continues to show those IDs.
 fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     let names = ["db-0", "db-1", "db-2"];
     let numbers = names.map(|name| NodeId::from_name(name).unwrap().get());
@@ -112,7 +114,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     };
     let show = |cluster: &Cluster, at: usize, mut expected: Vec<String>| {
         expected.sort_unstable();
-        until("it shows the members", || {
+        until("the node lists the expected members", || {
             let (_, nodes) = cluster.nodes[at].get("/nodes")?;
             let nodes: serde_json::Value = serde_json::from_str(&nodes).ok()?;
             let shown: Vec<&String> = nodes.as_object()?.keys().collect();
@@ -130,7 +132,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
         numbers[2].to_string(),
     ];
     show(&cluster, 0, mixed);
-    // What it has stored of them it reads again, and so does one that goes back.
+    // The earlier release can still read the stored membership after a restart or a downgrade.
     for at in [2, 1] {
         cluster.nodes[at].stop();
         spawn_released(FIRST, &mut cluster, at..at + 1);
@@ -147,7 +149,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     compare(&cluster, rows);
 }
 
-/// Makes each node the leader in turn, and writes through every node in each way.
+/// Makes each node the leader in turn, and writes through every node with each kind of request.
 fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
     const INSERT: &str = "INSERT INTO t(x) VALUES (random())";
     for leader in 0..cluster.nodes.len() {
@@ -200,10 +202,10 @@ fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
 }
 
 test_in_both_modes!(
-    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     a_cluster_serves_while_it_is_upgraded_node_by_node,
-    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     nodes_get_their_names_beside_an_earlier_release_that_knows_none,
-    #[ignore = "needs the program of an earlier release: cargo xtask upgrade"]
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded,
 );

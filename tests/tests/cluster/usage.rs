@@ -1,4 +1,5 @@
-//! How the program ends when it is used wrongly: a code that a supervisor can act on, and a message that says what to do.
+//! Usage errors produce an exit code that a supervisor can act on, and a message that says what to
+//! do.
 
 use crate::command::{program, run, sqlrep};
 use crate::process::free_addresses;
@@ -46,7 +47,7 @@ fn the_environment_counts_and_a_flag_wins_over_it() {
     let ended = node(&bad[..1], &[]);
     assert_eq!(ended.code, Some(2));
     assert!(ended.err.contains("nowhere"), "{}", ended.err);
-    // The flag corrects the address; what is left to complain of is the mode.
+    // The flag overrides the invalid address, so only the invalid mode is reported.
     let ended = node(&bad, &["--http-addr=127.0.0.1:1"]);
     assert_eq!(ended.code, Some(2));
     assert!(ended.err.contains("paper"), "{}", ended.err);

@@ -1,42 +1,45 @@
-//! Waiting with a condition and a deadline; nothing sleeps for a fixed time and hopes.
+//! Polling with a deadline. Tests wait for conditions instead of sleeping for a fixed time.
 
 use sqlrep_env::{Clock, Moment, SystemClock};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// A guard against hanging: longer than anything takes on a busy machine.
+/// Default timeout. It only guards against hangs, so it is long enough even for a busy machine.
 pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 
-/// How long to pause between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Interval between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn now() -> Moment {
     static CLOCK: OnceLock<SystemClock> = OnceLock::new();
     CLOCK.get_or_init(SystemClock::start).now()
 }
 
-/// Looks at a condition until it gives a value, and panics with what it was about at the deadline.
-pub(crate) fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    until_within(LIMIT, what, look)
+/// Calls `check` until it returns a value. On timeout, panics with the description `what`.
+pub(crate) fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
+    until_within(LIMIT, what, check)
 }
 
-/// The same for what takes its time on any machine.
+/// Like [`until`], but with an explicit timeout.
 pub(crate) fn until_within<T>(
     limit: Duration,
     what: &str,
-    mut look: impl FnMut() -> Option<T>,
+    mut check: impl FnMut() -> Option<T>,
 ) -> T {
     let deadline = now().after(limit);
     loop {
-        if let Some(value) = look() {
+        if let Some(value) = check() {
             return value;
         }
-        assert!(now() < deadline, "after {limit:?} still not: {what}");
+        assert!(
+            now() < deadline,
+            "timed out after {limit:?} waiting until {what}"
+        );
         pause();
     }
 }
 
-/// Leaves the processor to what is waited for.
+/// Sleeps for one poll interval, which leaves the CPU to the nodes.
 pub(crate) fn pause() {
-    std::thread::park_timeout(LOOK_AGAIN);
+    std::thread::park_timeout(POLL_INTERVAL);
 }

@@ -1,4 +1,5 @@
-//! Whatever is wrong is refused by name, with what to do and with its own status or exit code, and does no harm.
+//! Invalid requests, data directories and joins are rejected without side effects. Each gets a
+//! specific status or exit code, and a message that says what to do.
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
@@ -10,14 +11,15 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::Path;
 
-/// Asserts how a program ended, and part of what it said.
+/// Asserts that a command failed with `code`, printed `says` to standard error, and printed nothing
+/// to standard output.
 pub(crate) fn ends(run: &Run, code: i32, says: &str) {
     assert_eq!(run.code, Some(code), "{}", run.err);
     assert!(run.err.contains(says), "no {says:?} in {}", run.err);
     assert_eq!(run.out, "");
 }
 
-/// Copies a data directory, as an operator would.
+/// Copies a data directory recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -71,7 +73,8 @@ fn a_body_that_is_no_request_is_refused_with_a_status_and_a_text() {
     node.must("CREATE TABLE t (x)");
 }
 
-/// Sends only the head of a request, so that its answer can't get lost among what is still on its way.
+/// Sends only the header of a request, so that the response can't be lost while a body is still
+/// being sent.
 fn by_hand(address: &str, head: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(LIMIT)).unwrap();
@@ -82,7 +85,8 @@ fn by_hand(address: &str, head: &str) -> String {
     answer
 }
 
-/// What is refused where every node executes, and free to be run where one does.
+/// Returns SQL that only statement mode rejects, with its error. Page mode allows it, because only
+/// one node executes it.
 fn only_replayed() -> Option<(&'static str, &'static str)> {
     let differs = (
         "INSERT INTO t VALUES (sqlite_version())",
@@ -91,7 +95,8 @@ fn only_replayed() -> Option<(&'static str, &'static str)> {
     (mode() == "statement").then_some(differs)
 }
 
-/// Rules 35 and 40: SQL that reaches outside, into transactions or beyond a limit is refused in every way to send it.
+/// Rules 35 and 40: SQL that accesses anything outside the database, controls transactions or
+/// exceeds a limit is rejected on every endpoint.
 fn sql_that_cannot_be_is_refused_by_name_and_changes_nothing() {
     let flags = [
         "--setting=transaction_pages_max=16",
@@ -214,7 +219,7 @@ fn what_is_wrong_with_a_data_directory_is_named_with_its_exit_code() {
     );
 }
 
-/// Nobody votes under an id whose data is elsewhere or gone, and nobody takes another's place.
+/// A node can't join with a copied data directory, or with the ID or address of another member.
 fn a_cluster_lets_nobody_in_who_is_not_who_it_says() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
@@ -267,7 +272,7 @@ fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
     let three = format!("{both},{}", cluster.newcomer(3).raft);
     pair.nodes[0].spawn(&[both, "--bootstrap-expect=2".to_owned()]);
     pair.nodes[1].spawn(&[three, "--bootstrap-expect=3".to_owned()]);
-    let first = until("one of them refuses", || {
+    let first = until("one of the nodes exits", || {
         pair.nodes.iter_mut().position(|node| !node.is_running())
     });
     let said = pair.nodes[first].said();
@@ -276,7 +281,7 @@ fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
     assert!(said.contains(other), "{said}");
 }
 
-/// As rqlite does, wherever in the request it stands.
+/// As in rqlite, the position of the pragma in the request doesn't matter.
 fn a_pragma_that_cant_be_honoured_refuses_the_whole_request() {
     let mut cluster = Cluster::of(1);
     cluster.start_all();

@@ -1,17 +1,18 @@
-//! Nodes in three time zones: each starts, and `'localtime'` in SQL is the same on all.
+//! Nodes start in three different time zones, and `'localtime'` in SQL gives the same result on all
+//! of them.
 
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
 use serde_json::json;
 
-/// By rule, so that they need no data on the machine.
+/// POSIX time zone rules, which need no time zone database on the host.
 const ZONES: [&str; 3] = [
     "EST5EDT,M3.2.0,M11.1.0",
     "XXX-5:45",
     "CET-1CEST,M3.5.0,M10.5.0/3",
 ];
 
-/// Rule 35: local time is UTC wherever a node stands, for writes and for reads.
+/// Rule 35: by default, local time is UTC for reads and writes, whatever the host's time zone.
 fn local_time_is_the_same_in_every_time_zone() {
     let mut cluster = Cluster::of(3);
     let founding = cluster.founding();
