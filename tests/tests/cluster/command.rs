@@ -1,74 +1,76 @@
-//! The program, run to its end.
+//! Runs commands to completion and captures their output.
 
-use crate::waiting::until;
+use crate::waiting::LIMIT;
+use sqlrep_launcher::{Process, clean_command};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-/// How a run ended.
+/// Path of the `sqlrep` binary under test.
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_sqlrep");
+
+/// Settings that make the tests faster.
+pub(crate) const TEST_ENVIRONMENT: [(&str, &str); 2] = [
+    // A single node would start 1.5 s later. Tests of that wait pass the flag.
+    ("SQLREP_REJOIN_WAIT", "0s"),
+    // Zero-filling segments of the default size would be a third of the CPU time of these tests.
+    ("SQLREP_LOG_SEGMENT_SIZE", "4MiB"),
+];
+
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Run {
-    /// None: by a signal.
+    /// `None` if a signal terminated the process.
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-/// The program, without the settings that the environment of the tests happens to have.
+/// Returns a command for `sqlrep` that has [`TEST_ENVIRONMENT`] and inherits no other setting.
 pub(crate) fn program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sqlrep"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("SQLREP_") {
-            command.env_remove(name);
-        }
-    }
-    // A single node would start 1.5 s later. Tests of that wait pass the flag.
-    command.env("SQLREP_REJOIN_WAIT", "0s");
-    // Zero-filling segments of the default size would be a third of the CPU time of these tests.
-    command.env("SQLREP_LOG_SEGMENT_SIZE", "4MiB");
+    let mut command = clean_command(BINARY);
+    command.envs(TEST_ENVIRONMENT);
     command
 }
 
-/// Runs the program with `arguments` and `input`.
+/// Runs `sqlrep` with `arguments`, and with `input` as its standard input.
 pub(crate) fn sqlrep(arguments: &[&str], input: &str) -> Run {
     let mut command = program();
     command.args(arguments);
     run(command, input)
 }
 
-/// Runs a command; panics if it doesn't end. Its output goes through files, which no amount of it can block.
+/// Runs a command, and panics if it doesn't exit in time. Output is captured in files, because a
+/// full pipe would block the process.
 pub(crate) fn run(mut command: Command, input: &str) -> Run {
-    let (mut out, mut err) = (file(""), file(""));
-    let copy = |file: &File| Stdio::from(file.try_clone().unwrap());
-    let mut child = command
-        .stdin(file(input))
-        .stdout(copy(&out))
-        .stderr(copy(&err))
-        .spawn()
-        .unwrap();
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        until(&format!("{command:?} ends"), || child.try_wait().unwrap())
-    }));
-    let status = ended.unwrap_or_else(|panic| {
-        child.kill().unwrap();
-        child.wait().unwrap();
-        panic!("{panic:?}, it said: {}", text(&mut err));
-    });
+    let (mut out, mut err) = (temporary_file(""), temporary_file(""));
+    command
+        .stdin(temporary_file(input))
+        .stdout(out.try_clone().unwrap())
+        .stderr(err.try_clone().unwrap());
+    let mut process = Process::spawn(&mut command).unwrap();
+    let Some(status) = process.wait_timeout(LIMIT).unwrap() else {
+        process.kill().unwrap();
+        panic!(
+            "{command:?} timed out; standard error: {}",
+            read_all(&mut err)
+        );
+    };
     Run {
         code: status.code(),
-        out: text(&mut out),
-        err: text(&mut err),
+        out: read_all(&mut out),
+        err: read_all(&mut err),
     }
 }
 
-fn file(text: &str) -> File {
+fn temporary_file(text: &str) -> File {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     file.seek(SeekFrom::Start(0)).unwrap();
     file
 }
 
-fn text(file: &mut File) -> String {
+fn read_all(file: &mut File) -> String {
     let mut text = String::new();
     file.seek(SeekFrom::Start(0)).unwrap();
     file.read_to_string(&mut text).unwrap();

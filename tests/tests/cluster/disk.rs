@@ -9,7 +9,7 @@ use crate::load::noise;
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
-use rustix::process::{Resource, Rlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 use std::process::Command;
 
@@ -63,10 +63,11 @@ fn a_failed_write_ends_the_process_with_code_5_and_loses_nothing() {
         current: Some(LIMIT_BYTES),
         maximum: Some(LIMIT_BYTES),
     };
-    prlimit(Some(node.pid()), Resource::Fsize, limit).unwrap();
+    let pid = Pid::from_raw(node.pid().cast_signed()).unwrap();
+    prlimit(Some(pid), Resource::Fsize, limit).unwrap();
     let outcome = node.execute("INSERT INTO t VALUES (5, 'never acknowledged')");
     assert_ne!(outcome, Outcome::Done);
-    let ended = node.ended();
+    let ended = node.wait_for_exit();
     let said = node.said();
     assert_eq!(ended.code(), Some(5), "{said}");
     assert!(said.contains("the disk failed"), "{said}");
@@ -119,7 +120,7 @@ fn a_failed_read_of_the_log_ends_the_process_with_code_5() {
     cut_log(&cluster.nodes[leader]);
     let founding = cluster.founding();
     cluster.nodes[late].spawn(&founding);
-    let ended = cluster.nodes[leader].ended();
+    let ended = cluster.nodes[leader].wait_for_exit();
     let said = cluster.nodes[leader].said();
     assert_eq!(ended.code(), Some(5), "{said}");
     assert!(said.contains("the disk failed"), "{said}");

@@ -7,7 +7,7 @@ use crate::waiting::until;
 fn each_chore_waits_on_a_timer_of_the_kernel() {
     let mut cluster = Cluster::with(1, &[]);
     cluster.start_all();
-    let open = format!("/proc/{}/fd", cluster.nodes[0].pid().as_raw_nonzero());
+    let open = format!("/proc/{}/fd", cluster.nodes[0].pid());
     let is_timer = |file: &std::fs::DirEntry| {
         // A descriptor may be closed while the directory is being listed.
         std::fs::read_link(file.path()).is_ok_and(|to| to.ends_with("anon_inode:[timerfd]"))

@@ -46,7 +46,7 @@ fn a_node_does_its_work_within_the_memory_it_is_given() {
     assert_eq!(answer.status, 413, "{answer:?}");
     load.end();
     for node in &cluster.nodes {
-        let process = node.pid().as_raw_nonzero().get().unsigned_abs();
+        let process = node.pid();
         let bytes = most_resident_of(process).unwrap();
         println!("peak memory: {} MiB", bytes / MIB);
         assert!(bytes < 256 * MIB, "{} MiB", bytes / MIB);
@@ -82,7 +82,7 @@ fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     let message = error(0, "/db/execute", &insert).unwrap();
     assert!(message.contains("write_memory_bytes_max"), "{message}");
     assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
-    let process = small.pid().as_raw_nonzero().get().unsigned_abs();
+    let process = small.pid();
     assert!(most_resident_of(process).unwrap() < 256 * MIB);
 
     let raised = "write_memory_bytes_max=268435456";

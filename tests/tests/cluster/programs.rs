@@ -3,12 +3,13 @@
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::command::{Run, program, sqlrep};
-use crate::process::{NodeProcess, signal};
+use crate::process::NodeProcess;
 use crate::waiting::until;
-use rustix::process::{Pid, Signal, test_kill_process};
+use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
+use sqlrep_launcher::{Process, Signal};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 
 /// Serializes the runs of `sqlrep cluster`, because each takes the first free ports.
@@ -120,7 +121,7 @@ fn status_tells_who_leads_and_who_is_there() {
 
 /// A running `sqlrep cluster` process, with its standard output redirected to a file.
 struct Tried {
-    child: Child,
+    process: Process,
     folder: PathBuf,
     printed: PathBuf,
 }
@@ -129,15 +130,15 @@ impl Tried {
     fn start(folder: &Path, arguments: &[&str]) -> Self {
         let printed = folder.join("printed");
         let out = std::fs::File::create(&printed).unwrap();
-        let child = program()
+        let mut command = program();
+        command
             .arg("cluster")
             .args(arguments)
             .env("TMPDIR", folder)
             .stdin(Stdio::null())
-            .stdout(out)
-            .spawn();
+            .stdout(out);
         Self {
-            child: child.unwrap(),
+            process: Process::spawn(&mut command).unwrap(),
             folder: folder.to_owned(),
             printed,
         }
@@ -146,7 +147,7 @@ impl Tried {
     /// Waits until the cluster has started, and returns the output.
     fn printed(&mut self) -> String {
         until("the cluster prints its usage instructions", || {
-            assert_eq!(self.child.try_wait().unwrap(), None, "the cluster exited");
+            assert_eq!(self.process.try_wait().unwrap(), None, "the cluster exited");
             let text = std::fs::read_to_string(&self.printed).unwrap();
             text.contains("Ctrl-C").then_some(text)
         })
@@ -156,8 +157,8 @@ impl Tried {
     fn interrupt(mut self, addresses: &[String]) {
         let pid = |address: &String| Client::new(address).status()["os"]["pid"].as_i64();
         let nodes: Vec<i64> = addresses.iter().map(|one| pid(one).unwrap()).collect();
-        signal(&self.child, Signal::INT);
-        let ended = until("the cluster exits", || self.child.try_wait().unwrap());
+        self.process.signal(Signal::INT).unwrap();
+        let ended = until("the cluster exits", || self.process.try_wait().unwrap());
         assert_eq!(ended.code(), Some(0));
         std::fs::remove_file(&self.printed).unwrap();
         for node in nodes {
@@ -167,13 +168,6 @@ impl Tried {
                 "process {node} is still running"
             );
         }
-    }
-}
-
-impl Drop for Tried {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 

@@ -8,7 +8,6 @@ use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 use sqlrep_core::NodeId;
-use std::process::Command;
 
 /// Environment variables with the path of each release's binary; `cargo xtask upgrade` sets them.
 const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
@@ -20,11 +19,10 @@ fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<u
         .expect("the path of the released binary is not set; run cargo xtask upgrade");
     let founding = cluster.founding();
     for node in &mut cluster.nodes[nodes] {
-        let mut command = Command::new(&program);
+        let command_line = node.command_line(Some(&node.id.to_string()), &founding);
+        let mut command = command_line.build(&program);
         // Release 4d6e96b starts only in UTC.
-        command
-            .args(node.command(&founding).get_args())
-            .env("TZ", "UTC");
+        command.env("TZ", "UTC");
         node.spawn_as(command);
     }
     cluster.ready();
@@ -56,6 +54,28 @@ fn compare(cluster: &Cluster, rows: u64) {
     cluster.agree_on_bytes();
 }
 
+/// Stops a node, writes through the others, and restarts the node with the current release.
+fn upgrade(cluster: &mut Cluster, at: usize, rows: &mut u64) {
+    cluster.nodes[at].stop();
+    write(cluster, rows);
+    spawn(cluster, at);
+}
+
+/// Restarts a node with an earlier release, and writes through all nodes.
+fn downgrade(release: &str, cluster: &mut Cluster, at: usize, rows: &mut u64) {
+    cluster.nodes[at].stop();
+    spawn_released(release, cluster, at..at + 1);
+    write(cluster, rows);
+}
+
+/// Downgrades a node, verifies the data, and restarts the node with the current release.
+fn downgrade_and_upgrade(release: &str, cluster: &mut Cluster, at: usize, rows: &mut u64) {
+    downgrade(release, cluster, at, rows);
+    compare(cluster, *rows);
+    cluster.nodes[at].stop();
+    spawn(cluster, at);
+}
+
 fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
     let mut cluster = Cluster::of(3);
     spawn_released(FIRST, &mut cluster, 0..3);
@@ -63,9 +83,7 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
     cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
     for at in 0..3 {
-        cluster.nodes[at].stop();
-        write(&mut cluster, &mut rows);
-        spawn(&mut cluster, at);
+        upgrade(&mut cluster, at, &mut rows);
         write(&mut cluster, &mut rows);
         compare(&cluster, rows);
         if at < 2 {
@@ -73,12 +91,7 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
             let early = cluster.nodes[at].upload("/db/load", &vec![b' '; 2 << 20]);
             let early = early.unwrap();
             assert!(early.text.contains("an earlier release"), "{early:?}");
-            cluster.nodes[at].stop();
-            spawn_released(FIRST, &mut cluster, at..at + 1);
-            write(&mut cluster, &mut rows);
-            compare(&cluster, rows);
-            cluster.nodes[at].stop();
-            spawn(&mut cluster, at);
+            downgrade_and_upgrade(FIRST, &mut cluster, at, &mut rows);
         }
     }
     // Features of this release become available once all nodes run it.
@@ -134,9 +147,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     show(&cluster, 0, mixed);
     // The earlier release can still read the stored membership after a restart or a downgrade.
     for at in [2, 1] {
-        cluster.nodes[at].stop();
-        spawn_released(FIRST, &mut cluster, at..at + 1);
-        write(&mut cluster, &mut rows);
+        downgrade(FIRST, &mut cluster, at, &mut rows);
         show(&cluster, at, as_numbers());
     }
     for at in [1, 2] {
@@ -182,21 +193,14 @@ fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
     cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
     for at in 0..3 {
-        cluster.nodes[at].stop();
-        write(&mut cluster, &mut rows);
-        spawn(&mut cluster, at);
+        upgrade(&mut cluster, at, &mut rows);
         write_under_each_leader(&mut cluster, &mut rows);
         let (_directory, file) = restored(backup.path(), &[]);
         let database = rusqlite::Connection::open(file).unwrap();
         let count = database.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
         assert_eq!(u64::from(count.unwrap()), rows);
         if at < 2 {
-            cluster.nodes[at].stop();
-            spawn_released(SECOND, &mut cluster, at..at + 1);
-            write(&mut cluster, &mut rows);
-            compare(&cluster, rows);
-            cluster.nodes[at].stop();
-            spawn(&mut cluster, at);
+            downgrade_and_upgrade(SECOND, &mut cluster, at, &mut rows);
         }
     }
 }

@@ -276,7 +276,7 @@ fn a_client_port_to_join_is_named_and_other_numbers_of_nodes_are_refused() {
         pair.nodes.iter_mut().position(|node| !node.is_running())
     });
     let said = pair.nodes[first].said();
-    assert_eq!(pair.nodes[first].ended().code(), Some(3), "{said}");
+    assert_eq!(pair.nodes[first].wait_for_exit().code(), Some(3), "{said}");
     let other = ["expects 3 nodes", "expects 2 nodes"][first];
     assert!(said.contains(other), "{said}");
 }
