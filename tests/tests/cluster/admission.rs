@@ -2,7 +2,7 @@
 //! are rejected immediately and never executed, the other requests are served, and heartbeats
 //! continue.
 
-use crate::client::{Answer, Client};
+use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::process::NodeProcess;
 use crate::waiting::{LIMIT, until};
@@ -20,7 +20,7 @@ const ENDLESS: &str =
 
 /// Uses long timeouts, so that a disk stall of 300 ms doesn't trigger an election. In these tests,
 /// only starved heartbeats should cause an election.
-const PATIENT: &str = "--profile=wide";
+const WIDE_PROFILE: &str = "--profile=wide";
 
 /// Returns the value of a gauge from `/metrics`.
 fn gauge(node: &Client, name: &str) -> f64 {
@@ -32,7 +32,7 @@ fn gauge(node: &Client, name: &str) -> f64 {
     line.unwrap_or_else(|| panic!("no gauge {name}"))
 }
 
-fn until_gauge(node: &Client, name: &str, value: f64) {
+fn wait_for_gauge(node: &Client, name: &str, value: f64) {
     until(&format!("{name} of {} is {value}", node.http), || {
         (gauge(node, name) == value).then_some(())
     });
@@ -44,7 +44,7 @@ fn terms(cluster: &Cluster) -> Vec<serde_json::Value> {
 }
 
 /// Waits until no node has a queued or running request.
-fn holds_nothing(cluster: &Cluster) {
+fn wait_until_idle(cluster: &Cluster) {
     for node in &cluster.nodes {
         for name in [
             "proposer_waiting_requests",
@@ -52,44 +52,48 @@ fn holds_nothing(cluster: &Cluster) {
             "readers_waiting_requests",
             "readers_busy",
         ] {
-            until_gauge(node, name, 0.0);
+            wait_for_gauge(node, name, 0.0);
         }
     }
 }
 
-fn insert(client: &Client, id: u64) -> Answer {
+fn insert(client: &Client, id: u64) -> Response {
     let body = json!([["INSERT INTO ledger (id) VALUES (?)", id]]).to_string();
     client.send("/db/execute", &body).unwrap()
 }
 
 /// Returns whether a write was committed. If it wasn't, asserts that it was rejected because the
 /// queue was full.
-fn is_done(answer: &Answer) -> bool {
-    if answer.status == 200 {
-        assert_eq!(answer.header("x-sqlrep-outcome"), "committed", "{answer:?}");
+fn is_committed(response: &Response) -> bool {
+    if response.status == 200 {
+        assert_eq!(
+            response.header("x-sqlrep-outcome"),
+            "committed",
+            "{response:?}"
+        );
         return true;
     }
-    assert_eq!(answer.status, 429, "{answer:?}");
-    assert_eq!(answer.header("x-sqlrep-outcome"), "refused");
-    assert!(answer.header("retry-after").parse::<u32>().unwrap() > 0);
+    assert_eq!(response.status, 429, "{response:?}");
+    assert_eq!(response.header("x-sqlrep-outcome"), "refused");
+    assert!(response.header("retry-after").parse::<u32>().unwrap() > 0);
     false
 }
 
 /// With 300 concurrent clients and a queue of four, every client gets a response. Reads on all
 /// nodes and heartbeats continue.
 #[test]
-fn a_write_storm_is_refused_where_it_does_not_fit_and_reads_live() {
-    let mut cluster = Cluster::with(3, &["--queue=4", PATIENT]);
+fn excess_writes_are_rejected_while_reads_continue() {
+    let mut cluster = Cluster::with_flags(3, &["--queue=4", WIDE_PROFILE]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let before = terms(&cluster);
-    let (done, refused) = (Mutex::new(BTreeSet::new()), Mutex::new(BTreeSet::new()));
-    let (over, reads) = (AtomicBool::new(false), Mutex::new(0));
+    let (done, rejected) = (Mutex::new(BTreeSet::new()), Mutex::new(BTreeSet::new()));
+    let (stop, reads) = (AtomicBool::new(false), Mutex::new(0));
     std::thread::scope(|scope| {
         for node in &cluster.nodes {
-            let (over, reads) = (&over, &reads);
+            let (stop, reads) = (&stop, &reads);
             scope.spawn(move || {
-                while !over.load(Ordering::Acquire) {
+                while !stop.load(Ordering::Acquire) {
                     for level in ["none", "linearizable"] {
                         node.rows("SELECT count(*) FROM ledger", level).unwrap();
                         *reads.lock().unwrap() += 1;
@@ -100,34 +104,34 @@ fn a_write_storm_is_refused_where_it_does_not_fit_and_reads_live() {
         let clients: Vec<_> = (0..300)
             .map(|number| {
                 let client = cluster.nodes[number % 3].client.clone();
-                let (done, refused) = (&done, &refused);
+                let (done, rejected) = (&done, &rejected);
                 scope.spawn(move || {
                     for turn in 0..3 {
                         let id = u64::try_from(number * 3 + turn).unwrap();
-                        let told = is_done(&insert(&client, id));
-                        let ids = if told { done } else { refused };
+                        let is_committed = is_committed(&insert(&client, id));
+                        let ids = if is_committed { done } else { rejected };
                         ids.lock().unwrap().insert(id);
                     }
                 })
             })
             .collect();
-        let ended: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
+        let exited: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
         // Stop the readers first, so that they don't keep running if a client has panicked.
-        over.store(true, Ordering::Release);
-        ended.into_iter().for_each(|client| client.unwrap());
+        stop.store(true, Ordering::Release);
+        exited.into_iter().for_each(|client| client.unwrap());
     });
-    let (done, refused) = (done.into_inner().unwrap(), refused.into_inner().unwrap());
-    assert_eq!(done.len() + refused.len(), 900);
-    assert!(done.len() > 20 && refused.len() > 20, "{}", done.len());
+    let (done, rejected) = (done.into_inner().unwrap(), rejected.into_inner().unwrap());
+    assert_eq!(done.len() + rejected.len(), 900);
+    assert!(done.len() > 20 && rejected.len() > 20, "{}", done.len());
     // Expect at least one read per level and node.
     assert!(reads.into_inner().unwrap() >= 6, "too few reads completed");
     assert_eq!(terms(&cluster), before, "unexpected election");
-    cluster.check(&done, &refused);
-    holds_nothing(&cluster);
+    cluster.check_ledger(&done, &rejected);
+    wait_until_idle(&cluster);
 }
 
 /// Raises the open file limit of this process and its children to at least `wanted`.
-fn open_files(wanted: u64) {
+fn raise_open_file_limit(wanted: u64) {
     let limits = getrlimit(Resource::Nofile);
     if limits.current.is_some_and(|current| current < wanted) {
         let raised = Rlimit {
@@ -139,88 +143,88 @@ fn open_files(wanted: u64) {
     }
 }
 
-fn connect(node: &Client, said: &str) -> TcpStream {
+fn connect(node: &Client, data: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&node.http).unwrap();
     stream.set_read_timeout(Some(LIMIT)).unwrap();
-    stream.write_all(said.as_bytes()).unwrap();
+    stream.write_all(data.as_bytes()).unwrap();
     stream
 }
 
 /// Returns whether the server has sent any data.
-fn has_said(stream: &TcpStream) -> bool {
+fn has_data(stream: &TcpStream) -> bool {
     stream.set_nonblocking(true).unwrap();
-    let said = stream.peek(&mut [0]);
+    let data = stream.peek(&mut [0]);
     stream.set_nonblocking(false).unwrap();
-    said.is_ok_and(|bytes| bytes > 0)
+    data.is_ok_and(|bytes| bytes > 0)
 }
 
 /// Reads until the server closes or resets the connection.
-fn rest(mut stream: TcpStream) -> String {
+fn read_until_closed(mut stream: TcpStream) -> String {
     let mut text = Vec::new();
-    let ended = stream.read_to_end(&mut text);
+    let exited = stream.read_to_end(&mut text);
     let text = String::from_utf8(text).unwrap();
-    assert!(ended.is_ok() || !text.is_empty(), "{ended:?}");
+    assert!(exited.is_ok() || !text.is_empty(), "{exited:?}");
     text
 }
 
 /// With 1,000 idle connections and incomplete headers and bodies, other clients are still served.
 /// Slow bodies time out, and a connection above the limit gets an error that states the reason.
 #[test]
-fn idle_and_trickling_clients_leave_a_node_to_the_others() {
-    open_files(4096);
-    let mut cluster = Cluster::with(3, &["--connections=1200", PATIENT]);
+fn idle_and_slow_clients_do_not_block_others() {
+    raise_open_file_limit(4096);
+    let mut cluster = Cluster::with_flags(3, &["--connections=1200", WIDE_PROFILE]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let before = terms(&cluster);
     let node = &cluster.nodes[0];
     let idle: Vec<_> = (0..1000).map(|_| connect(node, "")).collect();
-    let head = "POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Le";
-    let heads: Vec<_> = (0..50).map(|_| connect(node, head)).collect();
+    let header = "POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Le";
+    let heads: Vec<_> = (0..50).map(|_| connect(node, header)).collect();
     let body = "POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n[";
     let bodies: Vec<_> = (0..50).map(|_| connect(node, body)).collect();
     let mut done = BTreeSet::new();
     for id in 0..50 {
-        assert!(is_done(&insert(node, id)));
+        assert!(is_committed(&insert(node, id)));
         done.insert(id);
         node.rows("SELECT count(*) FROM ledger", "linearizable")
             .unwrap();
     }
     // Exceed the limit, even if some of the earlier connections have timed out.
     let mut more: Vec<_> = (0..200).map(|_| connect(node, "")).collect();
-    let told = until("a connection is rejected", || {
-        more.iter().position(has_said)
+    let index = until("a connection is rejected", || {
+        more.iter().position(has_data)
     });
-    let refused = rest(more.swap_remove(told));
-    assert!(refused.starts_with("HTTP/1.1 503 "), "{refused}");
-    assert!(refused.contains("too many connections"), "{refused}");
-    assert!(refused.contains("Retry-After"), "{refused}");
+    let rejected = read_until_closed(more.swap_remove(index));
+    assert!(rejected.starts_with("HTTP/1.1 503 "), "{rejected}");
+    assert!(rejected.contains("too many connections"), "{rejected}");
+    assert!(rejected.contains("Retry-After"), "{rejected}");
     for stream in bodies {
-        let told = rest(stream);
-        assert!(told.starts_with("HTTP/1.1 408 "), "{told}");
+        let reply = read_until_closed(stream);
+        assert!(reply.starts_with("HTTP/1.1 408 "), "{reply}");
     }
     drop((idle, heads, more));
     until("the node accepts connections again", || {
         node.is_ready().then_some(())
     });
     assert_eq!(terms(&cluster), before, "unexpected election");
-    cluster.check(&done, &BTreeSet::new());
+    cluster.check_ledger(&done, &BTreeSet::new());
 }
 
-fn write_and_wait(node: &Client, id: u64) -> TcpStream {
+fn start_write(node: &Client, id: u64) -> TcpStream {
     let body = format!("[\"INSERT INTO ledger VALUES ({id})\"]");
     let length = body.len();
-    let head = "POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Type: application/json";
+    let header = "POST /db/execute HTTP/1.1\r\nHost: a\r\nContent-Type: application/json";
     connect(
         node,
-        &format!("{head}\r\nContent-Length: {length}\r\n\r\n{body}"),
+        &format!("{header}\r\nContent-Length: {length}\r\n\r\n{body}"),
     )
 }
 
 /// A queued write whose client disconnects is removed from the queue and never executed.
 #[test]
-fn writes_of_clients_that_went_away_are_withdrawn() {
+fn queued_writes_of_disconnected_clients_are_canceled() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let leader = cluster.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     for follower in followers {
@@ -229,71 +233,74 @@ fn writes_of_clients_that_went_away_are_withdrawn() {
     let node = &cluster.nodes[leader];
     let mut in_flight = Vec::new();
     for id in 0..3_u32 {
-        in_flight.push(write_and_wait(node, u64::from(id)));
-        until_gauge(node, "proposer_in_flight_entries", f64::from(id + 1));
+        in_flight.push(start_write(node, u64::from(id)));
+        wait_for_gauge(node, "proposer_in_flight_entries", f64::from(id + 1));
     }
-    let refused: BTreeSet<u64> = (100..140).collect();
-    let waiting: Vec<_> = refused.iter().map(|id| write_and_wait(node, *id)).collect();
-    until_gauge(node, "proposer_waiting_requests", 40.0);
+    let rejected: BTreeSet<u64> = (100..140).collect();
+    let waiting: Vec<_> = rejected.iter().map(|id| start_write(node, *id)).collect();
+    wait_for_gauge(node, "proposer_waiting_requests", 40.0);
     drop(waiting);
-    until_gauge(node, "proposer_waiting_requests", 0.0);
+    wait_for_gauge(node, "proposer_waiting_requests", 0.0);
     for follower in followers {
         cluster.nodes[follower].resume();
     }
-    cluster.ready();
-    cluster.check(&BTreeSet::new(), &refused);
+    cluster.wait_until_ready();
+    cluster.check_ledger(&BTreeSet::new(), &rejected);
     drop(in_flight);
-    holds_nothing(&cluster);
+    wait_until_idle(&cluster);
 }
 
 /// An endless query is canceled when its client disconnects, whether the client is connected to the
 /// leader or to a follower that forwarded the query.
 #[test]
-fn queries_of_clients_that_went_away_are_stopped() {
-    let mut cluster = Cluster::with(3, &["--readers=1"]);
+fn queries_of_disconnected_clients_are_canceled() {
+    let mut cluster = Cluster::with_flags(3, &["--readers=1"]);
     cluster.start_all();
     let leader = cluster.leader();
     let query = ENDLESS.replace(' ', "%20").replace('+', "%2B");
-    for asked in [leader, (leader + 1) % 3] {
+    for entry_node in [leader, (leader + 1) % 3] {
         let get = format!("GET /db/query?level=weak&q={query} HTTP/1.1\r\nHost: a\r\n\r\n");
-        let gone = connect(&cluster.nodes[asked], &get);
-        until_gauge(&cluster.nodes[leader], "readers_busy", 1.0);
+        let gone = connect(&cluster.nodes[entry_node], &get);
+        wait_for_gauge(&cluster.nodes[leader], "readers_busy", 1.0);
         drop(gone);
-        until_gauge(&cluster.nodes[leader], "readers_busy", 0.0);
+        wait_for_gauge(&cluster.nodes[leader], "readers_busy", 0.0);
     }
     let rows = cluster.nodes[leader].rows("SELECT 1", "weak").unwrap();
     assert_eq!(rows, json!([[1]]));
-    holds_nothing(&cluster);
+    wait_until_idle(&cluster);
 }
 
 /// Read timeout for a response that may never arrive.
-const LOOK: Duration = Duration::from_millis(500);
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The request rate and the number of connections are limited per client address, and the client is
 /// told when to retry.
 #[test]
-fn one_clients_requests_are_bounded() {
-    let mut alone = Cluster::with(1, &["--client-requests=50", "--client-connections=3"]);
-    alone.start_all();
-    let node = &alone.nodes[0];
-    let answers = std::iter::repeat_with(|| node.send("/db/query", "[\"SELECT 1\"]").unwrap());
-    let mut answers = answers.take(10_000);
-    let refused = answers.find(|answer| answer.status != 200).unwrap();
-    assert_eq!((refused.status, refused.header("retry-after")), (429, "1"));
+fn requests_and_connections_are_limited_per_client() {
+    let mut cluster = Cluster::with_flags(1, &["--client-requests=50", "--client-connections=3"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    let responses = std::iter::repeat_with(|| node.send("/db/query", "[\"SELECT 1\"]").unwrap());
+    let mut responses = responses.take(10_000);
+    let rejected = responses.find(|response| response.status != 200).unwrap();
+    assert_eq!(
+        (rejected.status, rejected.header("retry-after")),
+        (429, "1")
+    );
     until("the rate limit admits a request again", || {
-        let answer = node.send("/db/query", "[\"SELECT 1\"]").unwrap();
-        (answer.status == 200).then_some(())
+        let response = node.send("/db/query", "[\"SELECT 1\"]").unwrap();
+        (response.status == 200).then_some(())
     });
     let open = || TcpStream::connect(&node.http).unwrap();
     until("an excess connection is rejected", || {
         // The node closes idle connections, so each attempt opens new connections.
         let _held: Vec<_> = std::iter::repeat_with(open).take(3).collect();
         // Send nothing, so that a connection reset can't discard the response.
-        let mut told = String::new();
+        let mut reply = String::new();
         let mut one_more = open();
-        one_more.set_read_timeout(Some(LOOK)).unwrap();
-        one_more.read_to_string(&mut told).ok()?;
-        told.contains("503 Service Unavailable").then_some(())
+        one_more.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
+        one_more.read_to_string(&mut reply).ok()?;
+        reply.contains("503 Service Unavailable").then_some(())
     });
     until("the node accepts connections again", || {
         node.is_ready().then_some(())

@@ -8,8 +8,8 @@ use serde_json::Value;
 /// Runs a benchmark, and retries while it exits with code 1 because the machine is too busy for a
 /// stable round.
 fn bench(arguments: &[&str]) -> Run {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = format!("--dir={}", folder.path().display());
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", temp_dir.path().display());
     let short = ["--rounds=3", "--slice-ms=50", &dir];
     let all = [&["bench"], arguments, &short].concat();
     let run = until("a round is stable", || {
@@ -18,7 +18,7 @@ fn bench(arguments: &[&str]) -> Run {
         (!unsteady).then_some(run)
     });
     assert_eq!(run.code, Some(0), "{run:?}");
-    let left = std::fs::read_dir(folder.path()).unwrap();
+    let left = std::fs::read_dir(temp_dir.path()).unwrap();
     assert_eq!(left.count(), 0, "the benchmark left files behind");
     run
 }
@@ -45,8 +45,8 @@ fn targets(run: &Run) -> Vec<String> {
     let judged = rows.iter().filter(|row| row["target"].is_string());
     judged
         .map(|row| {
-            let told = row["met"].is_boolean() || row["unjudged"].is_string();
-            assert!(told, "{row}");
+            let is_evaluated = row["met"].is_boolean() || row["unjudged"].is_string();
+            assert!(is_evaluated, "{row}");
             let text = |name: &str| row[name].as_str().unwrap();
             format!("{} {}", text("name"), text("target"))
         })
@@ -55,7 +55,7 @@ fn targets(run: &Run) -> Vec<String> {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn parts_are_measured_beside_their_baselines() {
+fn components_are_compared_with_their_baselines() {
     let log = bench(&["log", "--json"]);
     let wanted = [
         "log, 1 in flight / raw >= 0.85",
@@ -71,7 +71,7 @@ fn parts_are_measured_beside_their_baselines() {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn writes_over_http_have_each_figure_at_each_floor() {
+fn http_writes_report_all_figures_for_each_sync_floor() {
     let run = bench(&["http", "--only=writes", "--json"]);
     let always = [
         "64 clients: transactions per sync, leader >= 16",
@@ -100,7 +100,7 @@ fn writes_over_http_have_each_figure_at_each_floor() {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn reads_kills_and_restart_have_their_figures() {
+fn reads_kills_and_restart_report_their_figures() {
     let parts = [
         "--only=bulk,reads,kills,restart",
         "--kills=1",
@@ -108,7 +108,7 @@ fn reads_kills_and_restart_have_their_figures() {
         "--database-mb=1",
     ];
     let run = bench(&[&["http"], &parts[..]].concat());
-    for says in [
+    for expected in [
         "one request / plain SQLite",
         "one request, a lone node / plain SQLite",
         "the empty answer is OPTIONS /db/query",
@@ -121,46 +121,46 @@ fn reads_kills_and_restart_have_their_figures() {
         "a follower killed: ready after",
         "a follower killed: log replayed",
     ] {
-        assert!(run.out.contains(says), "{says}: {}", run.out);
+        assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }
 }
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn tls_users_and_another_release_have_their_figures() {
+fn tls_and_users_report_figures_and_releases_prints_a_notice() {
     let beside = format!("--beside={}", env!("CARGO_BIN_EXE_sqlrep"));
     let run = bench(&["http", "--only=secured,releases", &beside]);
-    for says in [
+    for expected in [
         "INSERT: over TLS / in the clear",
         "point SELECT, level weak: as a user / without users",
         "no longer measure anything",
     ] {
-        assert!(run.out.contains(says), "{says}: {}", run.out);
+        assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }
 }
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn sizes_tells_the_memory_of_its_nodes_once_a_replica_has_come_and_gone() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = format!("--dir={}", folder.path().display());
+fn sizes_reports_node_memory_after_a_replica_joins_and_leaves() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", temp_dir.path().display());
     let run = sqlrep(&["bench", "sizes", "--mib=4", "--rounds=1", &dir], "");
     assert_eq!(run.code, Some(0), "{run:?}");
-    for says in [
+    for expected in [
         "a new read replica has",
         "memory of node 3, at most",
         "the leader killed: ready after",
         "rolling restart: longest gap",
     ] {
-        assert!(run.out.contains(says), "{says}: {}", run.out);
+        assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }
 }
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn growth_has_a_figure_for_each_stop_and_a_page() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("page.html");
+fn growth_reports_each_size_and_writes_html() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("page.html");
     let html = format!("--html={}", file.display());
     let run = bench(&["growth", "--rows=20000", "--json", &html]);
     let reports: Value = serde_json::from_str(&run.out).unwrap();
@@ -202,9 +202,9 @@ fn subjects(comparison: &Value) -> Vec<(String, u64)> {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn modes_are_compared_in_both_places_with_json_and_a_page() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("page.html");
+fn modes_are_compared_in_both_deployments_as_json_and_html() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("page.html");
     let html = format!("--html={}", file.display());
     let short = ["modes", "--work=insert,mixed", "--clients=1,64", "--json"];
     let run = bench(&[&short[..], &[&html]].concat());
@@ -222,7 +222,7 @@ fn modes_are_compared_in_both_places_with_json_and_a_page() {
     ];
     assert_eq!(parts, wanted);
     for one in all.iter().filter(|one| one["rounds"] != 0) {
-        compared(one);
+        check_comparison(one);
     }
     let page = std::fs::read_to_string(&file).unwrap();
     assert!(page.starts_with("<!doctype html>"), "{page}");
@@ -230,17 +230,17 @@ fn modes_are_compared_in_both_places_with_json_and_a_page() {
     let loads = [
         "http://", "https://", "src=", "@import", "url(", "<script", "<link",
     ];
-    for elsewhere in loads {
-        assert!(!page.contains(elsewhere), "{elsewhere} in {page}");
+    for external in loads {
+        assert!(!page.contains(external), "{external} in {page}");
     }
 }
 
 /// Asserts that a comparison has figures for both modes and both baselines, and the expected
 /// targets. A short run of the mixed workload may contain no write.
-fn compared(one: &Value) {
+fn check_comparison(one: &Value) {
     let both = |clients| [("statement mode", clients), ("page mode", clients)];
-    let beside = [("raw write and sync", 1), ("plain SQLite, WAL, FULL", 1)];
-    let wanted: Vec<(String, u64)> = [beside, both(1), both(64)]
+    let baselines = [("raw write and sync", 1), ("plain SQLite, WAL, FULL", 1)];
+    let wanted: Vec<(String, u64)> = [baselines, both(1), both(64)]
         .concat()
         .into_iter()
         .map(|(subject, clients)| (subject.to_owned(), clients))
@@ -284,17 +284,17 @@ fn compared(one: &Value) {
 /// nodes. The sync floor keeps the raw disk probes stable.
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn a_delay_between_nodes_is_in_every_answer() {
+fn network_delay_is_included_in_latency() {
     let slow = ["--delay=5ms", "--sync-floor=5ms", "--place=http"];
     let run = bench(&[&["modes", "--work=update", "--clients=1"], &slow[..]].concat());
-    for says in [
+    for expected in [
         "5ms more between nodes",
         "statement mode",
         "page mode",
         "wire B",
         "page / statement: requests/s, 1 client",
     ] {
-        assert!(run.out.contains(says), "{says}: {}", run.out);
+        assert!(run.out.contains(expected), "{expected}: {}", run.out);
     }
     let modes = run
         .out
@@ -311,13 +311,13 @@ fn a_delay_between_nodes_is_in_every_answer() {
 }
 
 #[test]
-fn existing_parts_run_in_page_mode_too() {
+fn embedded_benchmark_runs_in_page_mode() {
     let run = bench(&["embedded", "--mode=page", "--only=node"]);
     assert!(run.out.contains("page mode"), "{run:?}");
 }
 
 #[test]
-fn a_part_that_is_none_is_refused() {
+fn invalid_arguments_are_rejected() {
     for arguments in [
         &["bench"][..],
         &["bench", "raft"],

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// Returns the contents and modification time of everything under `directory`.
-fn tree(folder: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, SystemTime)> {
+fn tree(directory: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, SystemTime)> {
     let mut all = BTreeMap::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let metadata = path.metadata().unwrap();
         if metadata.is_dir() {
@@ -39,7 +39,7 @@ fn check(directory: &Path) -> Run {
     run
 }
 
-fn is_sound(directory: &Path) -> String {
+fn assert_sound(directory: &Path) -> String {
     let run = check(directory);
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.out.ends_with("sound\n"), "{}", run.out);
@@ -52,26 +52,29 @@ fn line<'a>(run: &'a Run, part: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no {part}: {run:?}"))
 }
 
-fn is_damaged(directory: &Path, part: &str, says: &str) -> Run {
+fn assert_damaged(directory: &Path, part: &str, expected: &str) -> Run {
     let run = check(directory);
     assert_eq!(run.code, Some(6), "{run:?}");
-    let said = line(&run, part);
-    assert!(said.contains("damaged") && said.contains(says), "{run:?}");
+    let part_line = line(&run, part);
+    assert!(
+        part_line.contains("damaged") && part_line.contains(expected),
+        "{run:?}"
+    );
     run
 }
 
-fn flip(path: &Path, offset: u64) {
+fn flip_bit(path: &Path, offset: u64) {
     let file = fs::File::options().read(true).write(true).open(path);
     let (file, mut byte) = (file.unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 0x20], offset).unwrap();
 }
 
-fn filled(node: &NodeProcess) {
-    node.must("CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)");
-    node.must("CREATE INDEX t_by_name ON t (name)");
+fn populate(node: &NodeProcess) {
+    node.execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)");
+    node.execute_ok("CREATE INDEX t_by_name ON t (name)");
     for id in 0..60 {
-        node.must(&format!(
+        node.execute_ok(&format!(
             "INSERT INTO t VALUES ({id}, 'name ' || {id} || hex(randomblob(150)))"
         ));
     }
@@ -79,7 +82,7 @@ fn filled(node: &NodeProcess) {
     // every 64 entries contain a reset point. Without these extra entries, the base file could lack
     // most of the rows on a fast machine.
     for _ in 0..64 {
-        node.must("UPDATE t SET id = id WHERE id = 0");
+        node.execute_ok("UPDATE t SET id = id WHERE id = 0");
     }
 }
 
@@ -91,9 +94,9 @@ struct Copies {
 
 impl Copies {
     fn begin() -> Self {
-        let mut cluster = Cluster::of(1);
+        let mut cluster = Cluster::new(1);
         cluster.start_all();
-        filled(&cluster.nodes[0]);
+        populate(&cluster.nodes[0]);
         assert!(cluster.nodes[0].stop().success());
         Self { cluster, made: 0 }
     }
@@ -107,7 +110,7 @@ impl Copies {
         let path = self
             .original()
             .with_extension(format!("copy-{}", self.made));
-        crate::wrong::copy(self.original(), &path);
+        crate::invalid_input::copy_directory(self.original(), &path);
         path
     }
 }
@@ -121,12 +124,12 @@ fn pages_of(directory: &Path, name: &str) -> Vec<u64> {
     pages.map(|page| page.unwrap().into()).collect()
 }
 
-fn a_stopped_node_is_sound_and_a_killed_one_too() {
+fn stopped_and_killed_nodes_pass_the_check() {
     let mut copies = Copies::begin();
-    let out = is_sound(copies.original());
+    let out = assert_sound(copies.original());
     for part in ["identity", "vote", "log", "database", "pages", "integrity"] {
-        let said = out.lines().find(|line| line.starts_with(part)).unwrap();
-        assert!(said.contains(" ok "), "{out}");
+        let part_line = out.lines().find(|line| line.starts_with(part)).unwrap();
+        assert!(part_line.contains(" ok "), "{out}");
     }
     let node = &mut copies.cluster.nodes[0];
     node.spawn(&[]);
@@ -135,9 +138,9 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     let running = sqlrep(&["check", &path], "");
     assert_eq!(running.code, Some(3), "{running:?}");
     assert!(running.err.contains("another process uses"), "{running:?}");
-    node.must("UPDATE t SET name = name || 'x'");
+    node.execute_ok("UPDATE t SET name = name || 'x'");
     node.kill();
-    let out = is_sound(copies.original());
+    let out = assert_sound(copies.original());
     assert!(!out.contains(" 0 log entries will be replayed"), "{out}");
 
     // Simulate a torn tail: part of a write that the crash interrupted.
@@ -148,10 +151,10 @@ fn a_stopped_node_is_sound_and_a_killed_one_too() {
     let file = fs::File::options().write(true).open(&segment).unwrap();
     file.write_all_at(&[7; 40], end + 3).unwrap();
     drop(file);
-    assert!(is_sound(&torn).contains("a torn tail of"));
+    assert!(assert_sound(&torn).contains("a torn tail of"));
 }
 
-fn a_damaged_page_is_named_with_its_table_or_index() {
+fn corrupt_page_is_reported_with_its_table_or_index() {
     let mut copies = Copies::begin();
     let (table, index) = (
         pages_of(copies.original(), "t"),
@@ -162,34 +165,34 @@ fn a_damaged_page_is_named_with_its_table_or_index() {
     let main = at.join("db/1/main.db");
     let (one, other) = (table[1], index[1]);
     for page in [one, other, 1] {
-        flip(&main, (page - 1) * 4096 + 4000);
+        flip_bit(&main, (page - 1) * 4096 + 4000);
     }
-    let run = is_damaged(&at, &format!("page {one} "), "table t");
-    let said = line(&run, &format!("page {other} "));
-    assert!(said.ends_with("index t_by_name of table t"), "{run:?}");
+    let run = assert_damaged(&at, &format!("page {one} "), "table t");
+    let part_line = line(&run, &format!("page {other} "));
+    assert!(part_line.ends_with("index t_by_name of table t"), "{run:?}");
     assert!(line(&run, "page 1 ").ends_with("the schema"), "{run:?}");
 
-    let told = sqlrep(&["check", "--json", at.to_str().unwrap()], "");
-    assert_eq!(told.code, Some(6));
-    let told: Value = serde_json::from_str(&told.out).unwrap();
-    assert_eq!(told["verdict"], "damaged");
-    let parts = told["parts"].as_array().unwrap();
+    let report = sqlrep(&["check", "--json", at.to_str().unwrap()], "");
+    assert_eq!(report.code, Some(6));
+    let report: Value = serde_json::from_str(&report.out).unwrap();
+    assert_eq!(report["verdict"], "damaged");
+    let parts = report["parts"].as_array().unwrap();
     let page = parts.iter().find(|part| part["page"] == other).unwrap();
     assert_eq!(page["verdict"], "damaged");
     assert_eq!(page["text"], "index t_by_name of table t");
 }
 
-fn damage_beside_the_pages_is_named_and_ends_no_check() {
+fn corrupt_or_missing_files_are_reported_without_aborting() {
     let mut copies = Copies::begin();
     let segment = "log/0000000000000001.seg";
     let at = copies.next();
-    flip(&at.join(segment), 700);
+    flip_bit(&at.join(segment), 700);
     let page = pages_of(&at, "t")[0];
-    flip(&at.join("db/1/main.db"), page * 4096 - 10);
-    let run = is_damaged(&at, "log ", segment);
-    let said = line(&run, &format!("page {page} "));
+    flip_bit(&at.join("db/1/main.db"), page * 4096 - 10);
+    let run = assert_damaged(&at, "log ", segment);
+    let part_line = line(&run, &format!("page {page} "));
     assert!(
-        said.ends_with("table t"),
+        part_line.ends_with("table t"),
         "the corrupt log must not hide the corrupt page"
     );
 
@@ -211,13 +214,13 @@ fn damage_beside_the_pages_is_named_and_ends_no_check() {
     }
     let at = copies.next();
     fs::write(at.join("db/1/distrusted"), "page 7 differs").unwrap();
-    is_damaged(&at, "distrusted", "page 7 differs");
+    assert_damaged(&at, "distrusted", "page 7 differs");
 }
 
-fn a_directory_that_is_none_of_ours_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("notes.txt"), "mine").unwrap();
-    let run = check(folder.path());
+fn foreign_directory_is_rejected() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    fs::write(temp_dir.path().join("notes.txt"), "mine").unwrap();
+    let run = check(temp_dir.path());
     assert_eq!((run.code, run.out.as_str()), (Some(3), ""), "{run:?}");
     assert!(
         run.err.contains("is not a sqlrep data directory"),
@@ -236,9 +239,9 @@ fn compare(node: &NodeProcess, more: &[&str]) -> Run {
     sqlrep(&[&["check", "--cluster", &address], more].concat(), "")
 }
 
-fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
+fn cluster_check_passes_under_writes_and_is_inconclusive_with_a_node_down() {
     let mut cluster = Cluster::start(3);
-    filled(&cluster.nodes[0]);
+    populate(&cluster.nodes[0]);
     let run = compare(&cluster.nodes[1], &[]);
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.out.contains("all replicas are equal"), "{run:?}");
@@ -250,7 +253,7 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
         let writer = scope.spawn(|| {
             let mut written = 0;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
-                client.must("UPDATE t SET name = name || 'y' WHERE id = 7");
+                client.execute_ok("UPDATE t SET name = name || 'y' WHERE id = 7");
                 written += 1;
             }
             written
@@ -263,8 +266,8 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
         for run in &runs {
             assert_eq!(run.code, Some(0), "{run:?}");
-            let told: Value = serde_json::from_str(&run.out).unwrap();
-            assert_eq!(told["nodes"].as_array().unwrap().len(), 3, "{told}");
+            let report: Value = serde_json::from_str(&run.out).unwrap();
+            assert_eq!(report["nodes"].as_array().unwrap().len(), 3, "{report}");
         }
         writer.join().unwrap()
     });
@@ -279,9 +282,9 @@ fn a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down() {
 }
 
 test_in_both_modes!(
-    a_stopped_node_is_sound_and_a_killed_one_too,
-    a_damaged_page_is_named_with_its_table_or_index,
-    damage_beside_the_pages_is_named_and_ends_no_check,
-    a_directory_that_is_none_of_ours_is_refused,
-    a_cluster_is_equal_also_under_writes_and_not_known_with_a_node_down,
+    stopped_and_killed_nodes_pass_the_check,
+    corrupt_page_is_reported_with_its_table_or_index,
+    corrupt_or_missing_files_are_reported_without_aborting,
+    foreign_directory_is_rejected,
+    cluster_check_passes_under_writes_and_is_inconclusive_with_a_node_down,
 );

@@ -4,31 +4,31 @@ use crate::waiting::{LIMIT, until};
 use serde_json::{Value, json};
 use std::time::Duration;
 use ureq::Agent;
-use ureq::http::{HeaderMap, Response};
+use ureq::http::{self, HeaderMap};
 
 /// Timeout for a request that polls the state of a node.
-const LOOK_MAX: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The outcome of a write, as the client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The write was acknowledged.
-    Done,
+    Committed,
     /// The write definitely had no effect.
-    Refused(String),
+    Rejected(String),
     /// The write may or may not have been committed.
     Unknown(String),
 }
 
 /// An HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl Response {
     /// Parses the body as JSON. A body that isn't JSON is returned as a JSON string.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_else(|_| Value::String(self.text.clone()))
@@ -59,7 +59,7 @@ impl Client {
     }
 
     /// Returns a client of the same node with another request timeout.
-    pub(crate) fn within(&self, limit: Duration) -> Self {
+    pub(crate) fn with_timeout(&self, limit: Duration) -> Self {
         Self {
             http: self.http.clone(),
             limit,
@@ -71,15 +71,15 @@ impl Client {
     }
 
     pub(crate) fn get(&self, path: &str) -> Option<(u16, String)> {
-        let sent = agent(LOOK_MAX).get(self.url(path)).call();
-        let answer = answer(sent).ok()?;
-        Some((answer.status, answer.text))
+        let sent = agent(POLL_TIMEOUT).get(self.url(path)).call();
+        let response = read_response(sent).ok()?;
+        Some((response.status, response.text))
     }
 
     /// Posts `body` with a JSON content type. The body doesn't have to be valid JSON.
-    pub(crate) fn send(&self, path: &str, body: &str) -> Result<Answer, String> {
+    pub(crate) fn send(&self, path: &str, body: &str) -> Result<Response, String> {
         let request = agent(self.limit).post(self.url(path));
-        answer(
+        read_response(
             request
                 .header("content-type", "application/json")
                 .send(body),
@@ -87,19 +87,19 @@ impl Client {
     }
 
     /// Posts statements to `/db/execute` with an idempotency key.
-    pub(crate) fn once(&self, key: &str, body: &str) -> Result<Answer, String> {
+    pub(crate) fn send_with_key(&self, key: &str, body: &str) -> Result<Response, String> {
         let request = agent(self.limit).post(self.url("/db/execute"));
         let request = request.header("content-type", "application/json");
-        answer(request.header("idempotency-key", key).send(body))
+        read_response(request.header("idempotency-key", key).send(body))
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> Result<(u16, Value), String> {
-        let answer = self.send(path, &body.to_string())?;
-        Ok((answer.status, answer.json()))
+        let response = self.send(path, &body.to_string())?;
+        Ok((response.status, response.json()))
     }
 
     /// Sends a request with any method. An empty `body` is omitted, as `GET` requires.
-    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Answer, String> {
+    pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> Result<Response, String> {
         self.request_with(method, path, &[("content-type", "application/json")], body)
     }
 
@@ -110,22 +110,22 @@ impl Client {
         path: &str,
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Result<Answer, String> {
-        let request = ureq::http::Request::builder();
+    ) -> Result<Response, String> {
+        let request = http::Request::builder();
         let mut request = request.method(method).uri(self.url(path));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let agent = agent(self.limit);
-        answer(match body {
+        read_response(match body {
             "" => agent.run(request.body(()).unwrap()),
             body => agent.run(request.body(body.to_owned()).unwrap()),
         })
     }
 
     /// Uploads a file.
-    pub(crate) fn upload(&self, path: &str, file: &[u8]) -> Result<Answer, String> {
-        answer(agent(self.limit).post(self.url(path)).send(file))
+    pub(crate) fn upload(&self, path: &str, file: &[u8]) -> Result<Response, String> {
+        read_response(agent(self.limit).post(self.url(path)).send(file))
     }
 
     /// Downloads a whole file. Fails unless the status is 200.
@@ -142,7 +142,7 @@ impl Client {
 
     /// Starts a download, calls `meanwhile`, and reads the rest. If the download is truncated, the
     /// error is the number of bytes received.
-    pub(crate) fn interrupted(
+    pub(crate) fn download_around(
         &self,
         path: &str,
         meanwhile: impl FnOnce(),
@@ -153,26 +153,26 @@ impl Client {
             .into_with_config()
             .limit(u64::MAX)
             .reader();
-        let mut came = vec![0; 1 << 16];
-        let first = std::io::Read::read(&mut body, &mut came).unwrap();
-        came.truncate(first);
+        let mut received = vec![0; 1 << 16];
+        let first = std::io::Read::read(&mut body, &mut received).unwrap();
+        received.truncate(first);
         meanwhile();
-        match std::io::Read::read_to_end(&mut body, &mut came) {
-            Ok(_) => Ok(came),
-            Err(_) => Err(came.len()),
+        match std::io::Read::read_to_end(&mut body, &mut received) {
+            Ok(_) => Ok(received),
+            Err(_) => Err(received.len()),
         }
     }
 
     /// Starts a download and then disconnects.
-    pub(crate) fn abandoned(&self, path: &str) {
+    pub(crate) fn abandon_download(&self, path: &str) {
         let response = agent(self.limit).get(self.url(path)).call().unwrap();
         let mut first = [0; 512];
         std::io::Read::read_exact(&mut response.into_body().into_reader(), &mut first).unwrap();
     }
 
-    pub(crate) fn delete(&self, path: &str, body: &Value) -> Result<Answer, String> {
+    pub(crate) fn delete(&self, path: &str, body: &Value) -> Result<Response, String> {
         let request = agent(self.limit).delete(self.url(path)).force_send_body();
-        answer(request.send(body.to_string()))
+        read_response(request.send(body.to_string()))
     }
 
     /// Returns whether the node is serving and has applied everything that the leader had
@@ -194,26 +194,26 @@ impl Client {
 
     pub(crate) fn write(&self, path: &str, body: &Value) -> Outcome {
         match self.post(path, body) {
-            Err(error) if error.contains("refused") => Outcome::Refused(error),
+            Err(error) if error.contains("refused") => Outcome::Rejected(error),
             Err(error) => Outcome::Unknown(error),
-            Ok((200, answer)) if !answer["error"].is_null() => {
-                Outcome::Unknown(answer["error"].to_string())
+            Ok((200, response)) if !response["error"].is_null() => {
+                Outcome::Unknown(response["error"].to_string())
             }
-            Ok((200, answer)) if !answer["results"][0]["error"].is_null() => {
-                Outcome::Refused(answer["results"][0]["error"].to_string())
+            Ok((200, response)) if !response["results"][0]["error"].is_null() => {
+                Outcome::Rejected(response["results"][0]["error"].to_string())
             }
-            Ok((200, _)) => Outcome::Done,
-            Ok((_, answer)) => Outcome::Refused(answer.to_string()),
+            Ok((200, _)) => Outcome::Committed,
+            Ok((_, response)) => Outcome::Rejected(response.to_string()),
         }
     }
 
     /// Executes a write that must succeed. Retries if the write was rejected because of a leader
     /// change, which is safe for any client.
-    pub(crate) fn must(&self, sql: &str) {
+    pub(crate) fn execute_ok(&self, sql: &str) {
         until(&format!("{sql} succeeds on {}", self.http), || {
             match self.execute(sql) {
-                Outcome::Done => Some(()),
-                Outcome::Refused(cause) if cause.contains("leadership changed") => None,
+                Outcome::Committed => Some(()),
+                Outcome::Rejected(cause) if cause.contains("leadership changed") => None,
                 outcome => panic!("{sql} failed on {}: {outcome:?}", self.http),
             }
         });
@@ -222,10 +222,10 @@ impl Client {
     /// Runs a query at the given read level and returns its rows.
     pub(crate) fn rows(&self, sql: &str, level: &str) -> Result<Value, String> {
         let path = format!("/db/query?level={level}");
-        let (status, answer) = self.post(&path, &json!([sql]))?;
-        let result = &answer["results"][0];
-        if status != 200 || !answer["error"].is_null() || !result["error"].is_null() {
-            return Err(format!("{status} {answer}"));
+        let (status, response) = self.post(&path, &json!([sql]))?;
+        let result = &response["results"][0];
+        if status != 200 || !response["error"].is_null() || !result["error"].is_null() {
+            return Err(format!("{status} {response}"));
         }
         Ok(result["values"].clone())
     }
@@ -241,11 +241,13 @@ fn agent(limit: Duration) -> Agent {
     config.build().new_agent()
 }
 
-fn answer(sent: Result<Response<ureq::Body>, ureq::Error>) -> Result<Answer, String> {
+fn read_response(
+    sent: Result<http::Response<ureq::Body>, ureq::Error>,
+) -> Result<Response, String> {
     let mut response = sent.map_err(|error| error.to_string())?;
     let body = response.body_mut().with_config().limit(u64::MAX);
     let text = body.read_to_string();
-    Ok(Answer {
+    Ok(Response {
         status: response.status().as_u16(),
         headers: response.headers().clone(),
         text: text.map_err(|error| error.to_string())?,

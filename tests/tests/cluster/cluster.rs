@@ -10,48 +10,48 @@ use tempfile::TempDir;
 /// A cluster of node processes on the loopback interface.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<NodeProcess>,
-    folder: TempDir,
+    temp_dir: TempDir,
     /// Flags that are passed to every node.
     flags: Vec<String>,
 }
 
 impl Cluster {
     /// Creates a cluster of `size` initial members without starting them.
-    pub(crate) fn of(size: usize) -> Self {
-        Self::with(size, &[])
+    pub(crate) fn new(size: usize) -> Self {
+        Self::with_flags(size, &[])
     }
 
     /// Like [`new`](Self::new), but passes `flags` to every node.
-    pub(crate) fn with(size: usize, flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+    pub(crate) fn with_flags(size: usize, flags: &[&str]) -> Self {
+        let temp_dir = tempfile::tempdir().unwrap();
         let addresses = free_addresses(2 * size);
         let nodes = (1..)
             .zip(addresses.chunks_exact(2))
-            .map(|(id, pair)| NodeProcess::new(id, folder.path(), &pair[0], &pair[1]))
+            .map(|(id, pair)| NodeProcess::new(id, temp_dir.path(), &pair[0], &pair[1]))
             .collect();
         Self {
             nodes,
-            folder,
+            temp_dir,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
         }
     }
 
     /// Starts `size` initial members and waits until all are ready.
     pub(crate) fn start(size: usize) -> Self {
-        let mut cluster = Self::of(size);
+        let mut cluster = Self::new(size);
         cluster.start_all();
         cluster
     }
 
     /// Returns the flags of an initial member, apart from its own ID, directory and addresses.
-    pub(crate) fn founding(&self) -> Vec<String> {
-        let mut flags = self.joining();
+    pub(crate) fn bootstrap_flags(&self) -> Vec<String> {
+        let mut flags = self.join_flags();
         flags.push(format!("--bootstrap-expect={}", self.nodes.len()));
         flags
     }
 
     /// Returns the flags of a node that joins later.
-    pub(crate) fn joining(&self) -> Vec<String> {
+    pub(crate) fn join_flags(&self) -> Vec<String> {
         let addresses: Vec<&str> = self.nodes.iter().map(|node| node.raft.as_str()).collect();
         let join = format!("--join={}", addresses.join(","));
         self.flags.iter().cloned().chain([join]).collect()
@@ -64,20 +64,20 @@ impl Cluster {
 
     /// Like [`start_all`](Self::start_all), but with an explicit timeout.
     pub(crate) fn start_all_within(&mut self, limit: Duration) {
-        let founding = self.founding();
+        let bootstrap_flags = self.bootstrap_flags();
         for node in &mut self.nodes {
             if !node.is_running() {
-                node.spawn(&founding);
+                node.spawn(&bootstrap_flags);
             }
         }
-        self.ready_within(limit);
+        self.wait_until_ready_within(limit);
     }
 
-    pub(crate) fn ready(&self) {
-        self.ready_within(LIMIT);
+    pub(crate) fn wait_until_ready(&self) {
+        self.wait_until_ready_within(LIMIT);
     }
 
-    fn ready_within(&self, limit: Duration) {
+    fn wait_until_ready_within(&self, limit: Duration) {
         for node in &self.nodes {
             until_within(limit, &format!("node {} is ready", node.id), || {
                 node.is_ready().then_some(())
@@ -86,9 +86,9 @@ impl Cluster {
     }
 
     /// Creates an additional node with its own directory and ports, without starting it.
-    pub(crate) fn newcomer(&self, id: u64) -> NodeProcess {
+    pub(crate) fn new_node(&self, id: u64) -> NodeProcess {
         let addresses = free_addresses(2);
-        NodeProcess::new(id, self.folder.path(), &addresses[0], &addresses[1])
+        NodeProcess::new(id, self.temp_dir.path(), &addresses[0], &addresses[1])
     }
 
     /// Waits until a running node reports that it is the leader, and returns its index in `nodes`.
@@ -104,7 +104,7 @@ impl Cluster {
 
     /// Runs a linearizable query, waits until every node returns the same rows at level `none`,
     /// and returns the rows.
-    pub(crate) fn agree(&self, sql: &str) -> Value {
+    pub(crate) fn query_all(&self, sql: &str) -> Value {
         let first = until("a linearizable read succeeds", || {
             self.nodes[0].rows(sql, "linearizable").ok()
         });
@@ -119,8 +119,8 @@ impl Cluster {
 
     /// Asserts that `ledger` contains every acknowledged ID, no rejected ID and no duplicate, and
     /// that all databases are identical.
-    pub(crate) fn check(&self, done: &BTreeSet<u64>, refused: &BTreeSet<u64>) {
-        let rows = self.agree("SELECT id FROM ledger ORDER BY id");
+    pub(crate) fn check_ledger(&self, done: &BTreeSet<u64>, rejected: &BTreeSet<u64>) {
+        let rows = self.query_all("SELECT id FROM ledger ORDER BY id");
         let found: Vec<u64> = rows
             .as_array()
             .map(|rows| rows.iter().map(|row| row[0].as_u64().unwrap()).collect())
@@ -129,13 +129,13 @@ impl Cluster {
         assert_eq!(distinct.len(), found.len(), "a write was applied twice");
         let lost: Vec<_> = done.difference(&distinct).collect();
         assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
-        let ghosts: Vec<_> = refused.intersection(&distinct).collect();
+        let ghosts: Vec<_> = rejected.intersection(&distinct).collect();
         assert!(ghosts.is_empty(), "rejected writes are present: {ghosts:?}");
-        self.agree_on_bytes();
+        self.assert_same_checksums();
     }
 
     /// Waits until all nodes have the same applied index, and asserts that their checksums match.
-    pub(crate) fn agree_on_bytes(&self) {
+    pub(crate) fn assert_same_checksums(&self) {
         until("all nodes have the same applied index", || {
             let seen: Vec<(Value, Value)> = self
                 .nodes

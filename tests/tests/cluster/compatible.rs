@@ -1,7 +1,7 @@
 //! Compatibility with scripts and dashboards written for earlier releases. `tests/released` records
 //! the flags of each release and its response to each route.
 
-use crate::client::{Answer, Client};
+use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use serde_json::Value;
@@ -14,7 +14,7 @@ const FLAGS: [&str; 2] = [
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
 #[test]
-fn the_flags_of_an_earlier_release_are_taken() {
+fn flags_of_earlier_releases_are_accepted() {
     for line in FLAGS.into_iter().flat_map(str::lines) {
         let (command, flag) = line.split_once(" --").unwrap();
         let (flag, values) = flag.split_once('=').unwrap_or((flag, ""));
@@ -37,20 +37,20 @@ fn the_flags_of_an_earlier_release_are_taken() {
     }
 }
 
-fn call(node: &Client, asked: &Value, session: &str) -> Answer {
-    let text = |name: &str| asked[name].as_str().unwrap_or_default();
+fn call(node: &Client, exchange: &Value, session: &str) -> Response {
+    let text = |name: &str| exchange[name].as_str().unwrap_or_default();
     let path = text("path").replace("SESSION", session);
     node.request(text("method"), &path, text("body")).unwrap()
 }
 
 /// Returns whether `now` has every field of the recorded shape `then`, with the same type.
-fn holds(then: &Value, now: &Value) -> bool {
+fn matches_shape(then: &Value, now: &Value) -> bool {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => then
             .iter()
-            .all(|(name, then)| now.get(name).is_some_and(|now| holds(then, now))),
+            .all(|(name, then)| now.get(name).is_some_and(|now| matches_shape(then, now))),
         (Value::Array(then), Value::Array(now)) => match (then.first(), now.first()) {
-            (Some(then), Some(now)) => holds(then, now),
+            (Some(then), Some(now)) => matches_shape(then, now),
             (then, _) => then.is_none(),
         },
         (Value::String(kind), now) => match now {
@@ -65,38 +65,45 @@ fn holds(then: &Value, now: &Value) -> bool {
 }
 
 #[test]
-fn the_routes_of_4d6e96b_respond_as_they_did() {
+fn routes_of_4d6e96b_are_compatible() {
     replay(include_str!("../../released/4d6e96b/answers.json"), 37);
 }
 
 #[test]
-fn the_routes_of_a834171_respond_as_they_did() {
+fn routes_of_a834171_are_compatible() {
     replay(include_str!("../../released/a834171/answers.json"), 24);
 }
 
 /// Sends the recorded requests to a single node, in their order.
 fn replay(recorded: &str, requests: usize) {
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::new(1);
     cluster.nodes[0].spawn(&[]);
-    cluster.ready();
-    let asked: Vec<Value> = serde_json::from_str(recorded).unwrap();
-    assert_eq!(asked.len(), requests);
+    cluster.wait_until_ready();
+    let exchanges: Vec<Value> = serde_json::from_str(recorded).unwrap();
+    assert_eq!(exchanges.len(), requests);
     let mut session = String::new();
-    for asked in &asked {
-        let answer = call(&cluster.nodes[0], asked, &session);
-        let status = asked["status"].as_u64().unwrap();
-        assert_eq!(u64::from(answer.status), status, "{asked}: {answer:?}");
-        if let Some(then) = asked.get("shape") {
-            assert!(holds(then, &answer.json()), "{asked}: {answer:?}");
+    for exchange in &exchanges {
+        let response = call(&cluster.nodes[0], exchange, &session);
+        let status = exchange["status"].as_u64().unwrap();
+        assert_eq!(
+            u64::from(response.status),
+            status,
+            "{exchange}: {response:?}"
+        );
+        if let Some(then) = exchange.get("shape") {
+            assert!(
+                matches_shape(then, &response.json()),
+                "{exchange}: {response:?}"
+            );
         }
-        if let Some(then) = asked.get("text") {
-            assert_eq!(then, &answer.text, "{asked}");
+        if let Some(then) = exchange.get("text") {
+            assert_eq!(then, &response.text, "{exchange}");
         }
-        for series in asked["series"].as_array().unwrap_or(&Vec::new()) {
+        for series in exchange["series"].as_array().unwrap_or(&Vec::new()) {
             let series = format!("\n{}", series.as_str().unwrap());
-            assert!(answer.text.contains(&series), "{series}");
+            assert!(response.text.contains(&series), "{series}");
         }
-        if let Some(opened) = answer.json()["session"].as_str() {
+        if let Some(opened) = response.json()["session"].as_str() {
             opened.clone_into(&mut session);
         }
     }

@@ -69,21 +69,22 @@ const STATEMENTS: [&str; 28] = [
 const CLIENTS: usize = 6;
 
 /// Number of requests in each phase of the test.
-const PART: usize = 240;
+const REQUESTS_PER_PHASE: usize = 240;
 
 /// Sends `REQUESTS_PER_PHASE` requests concurrently through `clients`, and runs `meanwhile` at the
 /// same time.
-fn at_once(clients: &[Client], meanwhile: impl FnOnce()) {
+fn run_phase(clients: &[Client], meanwhile: impl FnOnce()) {
     let next = AtomicUsize::new(0);
     let done = AtomicUsize::new(0);
     thread::scope(|scope| {
-        for place in 0..CLIENTS {
-            let (client, next, done) = (&clients[place % clients.len()], &next, &done);
+        for client_index in 0..CLIENTS {
+            let (client, next, done) = (&clients[client_index % clients.len()], &next, &done);
             scope.spawn(move || {
                 while let Some(at) =
-                    Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < PART)
+                    Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < REQUESTS_PER_PHASE)
                 {
-                    if client.write("/db/request", &request(at, place)) == Outcome::Done {
+                    if client.write("/db/request", &request(at, client_index)) == Outcome::Committed
+                    {
                         done.fetch_add(1, Ordering::Relaxed);
                     } else {
                         // Requests to a killed node fail immediately and would use up the whole
@@ -95,7 +96,10 @@ fn at_once(clients: &[Client], meanwhile: impl FnOnce()) {
         }
         meanwhile();
     });
-    assert!(done.into_inner() > PART / 4, "too few requests succeeded");
+    assert!(
+        done.into_inner() > REQUESTS_PER_PHASE / 4,
+        "too few requests succeeded"
+    );
 }
 
 /// Builds a request with either one statement or three.
@@ -109,18 +113,18 @@ fn request(at: usize, client: usize) -> Value {
 
 /// Appends 64 entries that change nothing. Every 64th entry is a reset point, so the last
 /// checkpoints of all nodes then contain the same state.
-fn to_a_reset_point(node: &NodeProcess) {
+fn advance_to_reset_point(node: &NodeProcess) {
     for _ in 0..64 {
-        node.must("DELETE FROM ledger WHERE id = 0");
+        node.execute_ok("DELETE FROM ledger WHERE id = 0");
     }
 }
 
 /// Rules 33, 34 and 38: the databases stay identical through kills, failover and a snapshot.
-fn the_same_requests_give_the_same_bytes() {
-    let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
+fn all_nodes_end_with_identical_files() {
+    let mut cluster = Cluster::with_flags(3, &["--log-retention-entries=10"]);
     cluster.start_all();
     for sql in SCHEMA {
-        cluster.nodes[0].must(sql);
+        cluster.nodes[0].execute_ok(sql);
     }
     let clients: Vec<Client> = cluster
         .nodes
@@ -128,7 +132,7 @@ fn the_same_requests_give_the_same_bytes() {
         .map(|node| node.client.clone())
         .collect();
 
-    at_once(&clients, || {
+    run_phase(&clients, || {
         let follower = (cluster.leader() + 1) % 3;
         cluster.nodes[follower].kill();
         cluster.start_all();
@@ -136,42 +140,43 @@ fn the_same_requests_give_the_same_bytes() {
         cluster.nodes[leader].kill();
         cluster.start_all();
     });
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 
     let leader = cluster.leader();
-    let away = (leader + 2) % 3;
-    let missed = cluster.nodes[away].status()["store"]["db_applied_index"].as_u64();
-    cluster.nodes[away].kill();
-    let had = cluster.nodes[away].generations();
+    let stopped = (leader + 2) % 3;
+    let missed = cluster.nodes[stopped].status()["store"]["db_applied_index"].as_u64();
+    cluster.nodes[stopped].kill();
+    let had = cluster.nodes[stopped].generations();
     let others = [clients[leader].clone(), clients[(leader + 1) % 3].clone()];
-    at_once(&others, || {});
+    run_phase(&others, || {});
     until(
         "the leader has purged the entries that the stopped node missed",
         || {
-            others[0].must("INSERT INTO words (body) SELECT hex(randomblob(500)) FROM t LIMIT 20");
+            others[0]
+                .execute_ok("INSERT INTO words (body) SELECT hex(randomblob(500)) FROM t LIMIT 20");
             let purged = cluster.nodes[leader].status()["sqlrep"]["purged_index"].as_u64();
             (purged > missed).then_some(())
         },
     );
     cluster.start_all();
-    let has = cluster.nodes[away].generations();
+    let has = cluster.nodes[stopped].generations();
     assert!(has.last() > had.last(), "no snapshot: {had:?}, {has:?}");
-    at_once(&clients, || {});
-    cluster.agree_on_bytes();
-    cluster.agree("SELECT * FROM t ORDER BY id");
-    cluster.agree("SELECT rowid, * FROM log ORDER BY rowid");
+    run_phase(&clients, || {});
+    cluster.assert_same_checksums();
+    cluster.query_all("SELECT * FROM t ORDER BY id");
+    cluster.query_all("SELECT rowid, * FROM log ORDER BY rowid");
 
-    to_a_reset_point(&cluster.nodes[0]);
-    cluster.agree_on_bytes();
+    advance_to_reset_point(&cluster.nodes[0]);
+    cluster.assert_same_checksums();
     for node in &mut cluster.nodes {
         assert!(node.stop().success());
     }
-    equal_files(&cluster);
+    assert_identical_files(&cluster);
 }
 
 /// Asserts that the stopped nodes have identical database files, which pass plain SQLite's
 /// integrity check.
-fn equal_files(cluster: &Cluster) {
+fn assert_identical_files(cluster: &Cluster) {
     let files: Vec<Vec<u8>> = cluster
         .nodes
         .iter()
@@ -211,8 +216,8 @@ fn main_file(node: &NodeProcess) -> std::path::PathBuf {
         .last()
         .copied()
         .expect("the node has no database");
-    let folder = node.directory.join("db").join(live.to_string());
-    folder.join("main.db")
+    let directory = node.directory.join("db").join(live.to_string());
+    directory.join("main.db")
 }
 
-test_in_both_modes!(the_same_requests_give_the_same_bytes,);
+test_in_both_modes!(all_nodes_end_with_identical_files,);

@@ -3,8 +3,8 @@
 
 use crate::cluster::Cluster;
 use crate::command::{Run, run};
+use crate::invalid_input::{assert_fails, copy_directory};
 use crate::process::NodeProcess;
-use crate::wrong::{copy, ends};
 use serde_json::json;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,22 +13,22 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns the cluster ID from `/status`.
-fn name(cluster: &Cluster) -> String {
+fn cluster_id(cluster: &Cluster) -> String {
     let status = cluster.nodes[0].status();
     status["sqlrep"]["cluster"].as_str().unwrap().to_owned()
 }
 
 /// If a node of another cluster replaced a member, it would serve clients from the wrong data.
 #[test]
-fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
+fn directory_of_another_cluster_is_rejected_with_both_cluster_ids() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (1)");
-    let mut foreign = Cluster::of(1);
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (1)");
+    let mut foreign = Cluster::new(1);
     foreign.start_all();
-    foreign.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    foreign.nodes[0].must("INSERT INTO ledger VALUES (9)");
-    let (ours, theirs) = (name(&cluster), name(&foreign));
+    foreign.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    foreign.nodes[0].execute_ok("INSERT INTO ledger VALUES (9)");
+    let (ours, theirs) = (cluster_id(&cluster), cluster_id(&foreign));
     assert_ne!(ours, theirs);
     assert!(foreign.nodes[0].stop().success());
 
@@ -36,32 +36,32 @@ fn a_directory_of_another_cluster_is_refused_and_both_are_named() {
     let own = cluster.nodes[0].directory.clone();
     let aside = own.with_file_name("aside");
     std::fs::rename(&own, &aside).unwrap();
-    copy(&foreign.nodes[0].directory, &own);
-    let founding = cluster.founding();
-    let founding: Vec<&str> = founding.iter().map(String::as_str).collect();
-    let run = cluster.nodes[0].refused(&founding);
-    ends(&run, 3, &format!("node 1 belongs to cluster {theirs}"));
-    ends(&run, 3, &format!("to cluster {ours}"));
-    ends(&run, 3, "restore this node's own data directory");
+    copy_directory(&foreign.nodes[0].directory, &own);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    let bootstrap_flags: Vec<&str> = bootstrap_flags.iter().map(String::as_str).collect();
+    let run = cluster.nodes[0].run_to_exit(&bootstrap_flags);
+    assert_fails(&run, 3, &format!("node 1 belongs to cluster {theirs}"));
+    assert_fails(&run, 3, &format!("to cluster {ours}"));
+    assert_fails(&run, 3, "restore this node's own data directory");
 
     // Both directories are unchanged.
     foreign.nodes[0].directory.clone_from(&own);
     foreign.nodes[0].spawn(&[]);
-    foreign.ready();
+    foreign.wait_until_ready();
     let rows = foreign.nodes[0].rows("SELECT id FROM ledger", "strong");
     assert_eq!(rows.unwrap(), json!([[9]]));
     assert!(foreign.nodes[0].stop().success());
     std::fs::remove_dir_all(&own).unwrap();
     std::fs::rename(&aside, &own).unwrap();
     cluster.start_all();
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (2)");
-    cluster.check(&[1, 2].into(), &[].into());
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (2)");
+    cluster.check_ledger(&[1, 2].into(), &[].into());
 }
 
 /// ID of the user and group `nobody`, which own no files on most systems.
 const NOBODY: u32 = 65534;
 
-fn allow(path: &Path, mode: u32) {
+fn set_permissions(path: &Path, mode: u32) {
     std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
@@ -69,8 +69,11 @@ fn allow(path: &Path, mode: u32) {
 /// current user is root. That user must be able to read `program`.
 fn run_unprivileged(node: &NodeProcess, program: &Path) -> Run {
     let mut command = Command::new(program);
-    let meant = node.command(&[]);
-    command.args(meant.get_args()).env_clear().current_dir("/");
+    let original = node.command(&[]);
+    command
+        .args(original.get_args())
+        .env_clear()
+        .current_dir("/");
     let is_root = tempfile::tempfile().unwrap().metadata().unwrap().uid() == 0;
     if is_root {
         command.uid(NOBODY).gid(NOBODY);
@@ -79,45 +82,45 @@ fn run_unprivileged(node: &NodeProcess, program: &Path) -> Run {
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_refused_with_what_to_do() {
-    let folder = tempfile::tempdir().unwrap();
-    allow(folder.path(), 0o755);
-    let program = folder.path().join("sqlrep");
+fn unwritable_directory_is_rejected_with_advice() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    set_permissions(temp_dir.path(), 0o755);
+    let program = temp_dir.path().join("sqlrep");
     std::fs::copy(env!("CARGO_BIN_EXE_sqlrep"), &program).unwrap();
-    allow(&program, 0o755);
-    let cluster = Cluster::of(1);
-    let mut node = cluster.newcomer(1);
-    let refused = |node: &NodeProcess, says: &str| {
+    set_permissions(&program, 0o755);
+    let cluster = Cluster::new(1);
+    let mut node = cluster.new_node(1);
+    let rejected = |node: &NodeProcess, expected: &str| {
         let run = run_unprivileged(node, &program);
         let directory = node.directory.display();
-        ends(
+        assert_fails(
             &run,
             3,
             &format!("cannot access the data directory {directory}"),
         );
-        ends(&run, 3, says);
-        ends(&run, 3, "Permission denied");
-        ends(&run, 3, "make it owned by the user that runs sqlrep");
+        assert_fails(&run, 3, expected);
+        assert_fails(&run, 3, "Permission denied");
+        assert_fails(&run, 3, "make it owned by the user that runs sqlrep");
     };
-    let locked = folder.path().join("locked");
+    let locked = temp_dir.path().join("locked");
     std::fs::create_dir(&locked).unwrap();
-    allow(&locked, 0o555);
+    set_permissions(&locked, 0o555);
     node.directory.clone_from(&locked);
-    refused(&node, "failed to open lock");
+    rejected(&node, "failed to open lock");
     node.directory = locked.join("below");
-    refused(&node, "failed to create the directory");
+    rejected(&node, "failed to create the directory");
     assert_eq!(std::fs::read_dir(&locked).unwrap().count(), 0);
 
     // Simulate a directory that another user has initialized. Its files are inaccessible, which
     // must not be reported as corruption.
-    let used = folder.path().join("used");
+    let used = temp_dir.path().join("used");
     std::fs::create_dir(&used).unwrap();
-    allow(&used, 0o777);
-    for folder in ["log", "db", "tmp"] {
-        std::fs::create_dir(used.join(folder)).unwrap();
-        allow(&used.join(folder), 0o555);
+    set_permissions(&used, 0o777);
+    for name in ["log", "db", "tmp"] {
+        std::fs::create_dir(used.join(name)).unwrap();
+        set_permissions(&used.join(name), 0o555);
     }
     node.directory = used;
-    refused(&node, "failed to open");
-    allow(&locked, 0o755);
+    rejected(&node, "failed to open");
+    set_permissions(&locked, 0o755);
 }

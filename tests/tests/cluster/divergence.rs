@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Reinstalls the database with one letter changed, and with valid hashes, checksum and position.
-fn alter(directory: &Path) {
+fn install_diverged_database(directory: &Path) {
     let disk = Arc::new(RealDisk::open(directory).unwrap());
     let store = Store::open(Options::new(disk)).unwrap();
     let pin = store.pin(PinKind::Backup);
@@ -50,7 +50,7 @@ fn alter(directory: &Path) {
     store.install(installer).unwrap();
 }
 
-fn counted(node: &NodeProcess, name: &str) -> f64 {
+fn metric(node: &NodeProcess, name: &str) -> f64 {
     let (_, text) = node.get("/metrics").unwrap();
     let line = text.lines().find_map(|line| {
         line.strip_prefix(&format!("sqlrep_{name} "))
@@ -61,24 +61,24 @@ fn counted(node: &NodeProcess, name: &str) -> f64 {
 
 /// Rule 31: the check reports that the replicas differ. The diverged node detects its own
 /// divergence, is repaired, and then matches the others.
-fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
+fn check_detects_divergence_and_the_diverged_node_is_repaired() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
     for id in 0..70 {
-        cluster.nodes[0].must(&format!(
+        cluster.nodes[0].execute_ok(&format!(
             "INSERT INTO t VALUES ({id}, 'the same everywhere')"
         ));
     }
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
     for node in &mut cluster.nodes {
         assert!(node.stop().success());
     }
-    let sick = 2;
-    alter(&cluster.nodes[sick].directory);
+    let faulty = 2;
+    install_diverged_database(&cluster.nodes[faulty].directory);
     // Two nodes that differ can't determine which has diverged until the third node responds.
-    let founding = cluster.founding();
-    for at in [0, sick] {
-        cluster.nodes[at].spawn(&founding);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    for at in [0, faulty] {
+        cluster.nodes[at].spawn(&bootstrap_flags);
     }
     let address = format!("--addr=http://{}", cluster.nodes[0].http);
     let run = until("the check exits with code 6", || {
@@ -88,53 +88,54 @@ fn a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired() {
     });
     assert!(run.out.contains("replicas differ"), "{run:?}");
     until("the node suspects that it has diverged", || {
-        let status = cluster.nodes[sick].status();
-        let told = &status["sqlrep"]["in_doubt"];
-        told.as_str()
+        let status = cluster.nodes[faulty].status();
+        let reported = &status["sqlrep"]["in_doubt"];
+        reported
+            .as_str()
             .is_some_and(|why| why.contains("this node's checksum at entry"))
             .then_some(())
     });
-    assert!(counted(&cluster.nodes[sick], "in_doubt") >= 1.0);
+    assert!(metric(&cluster.nodes[faulty], "in_doubt") >= 1.0);
     // In statement mode, the shutdown leaves entries after the last reset point, and replaying them
     // compares checksums. In page mode, it leaves no such entries.
-    let compared = || counted(&cluster.nodes[sick], "checksum_mismatches_total") >= 1.0;
+    let compared = || metric(&cluster.nodes[faulty], "checksum_mismatches_total") >= 1.0;
     match mode() {
         "statement" => until("the replay detects a checksum mismatch", || {
             compared().then_some(())
         }),
         _ => assert!(!compared()),
     }
-    cluster.nodes[1].spawn(&founding);
+    cluster.nodes[1].spawn(&bootstrap_flags);
     until("the node is out of service", || {
-        let status = cluster.nodes[sick].status();
-        let repaired = counted(&cluster.nodes[sick], "state_repairs_total") >= 1.0;
-        let told = status["sqlrep"]["out_of_service"].is_string();
-        (told || repaired).then_some(())
+        let status = cluster.nodes[faulty].status();
+        let repaired = metric(&cluster.nodes[faulty], "state_repairs_total") >= 1.0;
+        let reported = status["sqlrep"]["out_of_service"].is_string();
+        (reported || repaired).then_some(())
     });
     until("the node is repaired", || {
-        (counted(&cluster.nodes[sick], "state_repairs_total") >= 1.0).then_some(())
+        (metric(&cluster.nodes[faulty], "state_repairs_total") >= 1.0).then_some(())
     });
-    cluster.ready();
-    assert!(counted(&cluster.nodes[sick], "state_trials_total") >= 1.0);
-    let said = cluster.nodes[sick].said();
+    cluster.wait_until_ready();
+    assert!(metric(&cluster.nodes[faulty], "state_trials_total") >= 1.0);
+    let log = cluster.nodes[faulty].stderr();
     for line in [
         "this node's state may have diverged; comparing it with the other nodes",
         "compared checksums with the voters",
         "this node's state has diverged; out of service until it is repaired",
         "replaced this node's state with the leader's",
     ] {
-        assert!(said.contains(line), "no {line:?} in {said}");
+        assert!(log.contains(line), "no {line:?} in {log}");
     }
-    let status = cluster.nodes[sick].status();
+    let status = cluster.nodes[faulty].status();
     assert!(status["sqlrep"]["out_of_service"].is_null(), "{status}");
-    cluster.agree("SELECT * FROM t ORDER BY id");
-    cluster.agree_on_bytes();
+    cluster.query_all("SELECT * FROM t ORDER BY id");
+    cluster.assert_same_checksums();
     let run = sqlrep(&["check", "--cluster", &address], "");
     assert_eq!(run.code, Some(0), "{run:?}");
 }
 
 /// Flips one bit of a row in the base file of a stopped node.
-fn rot(node: &NodeProcess) {
+fn corrupt_row(node: &NodeProcess) {
     const PAGE_BYTES: usize = 4096;
     let generation = node.generations().pop().unwrap();
     let file = node.directory.join(format!("db/{generation}/main.db"));
@@ -149,61 +150,65 @@ fn rot(node: &NodeProcess) {
 /// Rule 16: a node that finds a corrupt page is out of service while no other node can repair it,
 /// and reports this in its responses, status and metrics. It recovers automatically once the other
 /// nodes are running.
-fn a_damaged_node_serves_nothing_until_the_others_repair_it() {
+fn corrupt_node_is_out_of_service_until_it_is_repaired() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, text)");
     let filler = "x".repeat(200);
     for id in 0..70 {
-        cluster.nodes[0].must(&format!(
+        cluster.nodes[0].execute_ok(&format!(
             "INSERT INTO t VALUES ({id}, 'the same everywhere {filler}')"
         ));
     }
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
     for node in &mut cluster.nodes {
         assert!(node.stop().success());
     }
-    let (sick, founding) = (1, cluster.founding());
-    rot(&cluster.nodes[sick]);
-    cluster.nodes[sick].spawn(&founding);
-    let node = &cluster.nodes[sick];
+    let (faulty, bootstrap_flags) = (1, cluster.bootstrap_flags());
+    corrupt_row(&cluster.nodes[faulty]);
+    cluster.nodes[faulty].spawn(&bootstrap_flags);
+    let node = &cluster.nodes[faulty];
     let select = "SELECT count(*), sum(length(text)) FROM t";
-    let refused = until("the node detects the corrupt page", || {
+    let rejected = until("the node detects the corrupt page", || {
         let read = node.post("/db/query?level=none", &json!([select]));
-        let (status, answer) = read.ok()?;
-        assert!(answer["results"][0]["values"].is_null(), "{answer}");
-        (status == 503).then_some(answer.to_string())
+        let (status, response) = read.ok()?;
+        assert!(response["results"][0]["values"].is_null(), "{response}");
+        (status == 503).then_some(response.to_string())
     });
-    assert!(refused.contains("being repaired"), "{refused}");
+    assert!(rejected.contains("being repaired"), "{rejected}");
     let (status, _) = node
         .post("/db/query?level=none", &json!(["SELECT 1"]))
         .unwrap();
     assert_eq!(status, 503);
-    let (status, said) = node.get("/readyz").unwrap();
-    assert_eq!(status, 503, "{said}");
-    let told = node.status()["sqlrep"]["out_of_service"].clone();
+    let (status, log) = node.get("/readyz").unwrap();
+    assert_eq!(status, 503, "{log}");
+    let reported = node.status()["sqlrep"]["out_of_service"].clone();
     assert!(
-        told.as_str().is_some_and(|why| why.contains("page")),
-        "{told}"
+        reported.as_str().is_some_and(|why| why.contains("page")),
+        "{reported}"
     );
-    assert_eq!(counted(node, "out_of_service"), 1.0);
-    assert_eq!(counted(node, "state_repairs_total"), 0.0);
+    assert_eq!(metric(node, "out_of_service"), 1.0);
+    assert_eq!(metric(node, "state_repairs_total"), 0.0);
     cluster.start_all();
-    let node = &cluster.nodes[sick];
-    assert_eq!(counted(node, "state_repairs_total"), 1.0);
-    assert_eq!(counted(node, "out_of_service"), 0.0);
+    let node = &cluster.nodes[faulty];
+    assert_eq!(metric(node, "state_repairs_total"), 1.0);
+    assert_eq!(metric(node, "out_of_service"), 0.0);
     assert!(node.status()["sqlrep"]["out_of_service"].is_null());
     for line in [
         "out of service until it is repaired",
         "replaced this node's state with the leader's",
     ] {
-        assert!(node.said().contains(line), "no {line:?} in {}", node.said());
+        assert!(
+            node.stderr().contains(line),
+            "no {line:?} in {}",
+            node.stderr()
+        );
     }
-    let rows = cluster.agree(select);
+    let rows = cluster.query_all(select);
     assert_eq!(rows, json!([[70, 70 * 220]]));
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 test_in_both_modes!(
-    a_check_tells_that_replicas_differ_and_the_wrong_one_is_repaired,
-    a_damaged_node_serves_nothing_until_the_others_repair_it,
+    check_detects_divergence_and_the_diverged_node_is_repaired,
+    corrupt_node_is_out_of_service_until_it_is_repaired,
 );

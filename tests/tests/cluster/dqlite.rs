@@ -22,7 +22,7 @@ fn text(text: &str) -> Vec<u8> {
 }
 
 /// The start of a response: its type, a number, and a string if it has one.
-type Told = (u8, u64, String);
+type Reply = (u8, u64, String);
 
 /// Encodes a request.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -47,45 +47,45 @@ impl Client {
 
     pub(crate) fn open(address: &str) -> Self {
         let mut client = Self::new(address);
-        let opened = client.ask(OPEN, &[text("app"), text(""), text("")].concat());
+        let opened = client.round_trip(OPEN, &[text("app"), text(""), text("")].concat());
         assert_eq!(opened[0], 4, "{opened:?}");
         client
     }
 
     /// Sends a request, and returns the type byte of the response followed by its body.
-    fn ask(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
+    fn round_trip(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
         self.0.write_all(&message(kind, body)).unwrap();
-        let mut head = [0; 8];
-        self.0.read_exact(&mut head).unwrap();
-        let words = u32::from_le_bytes(head[..4].try_into().unwrap());
-        let mut answer = vec![head[4]; words as usize * 8 + 1];
-        self.0.read_exact(&mut answer[1..]).unwrap();
-        answer
+        let mut header = [0; 8];
+        self.0.read_exact(&mut header).unwrap();
+        let words = u32::from_le_bytes(header[..4].try_into().unwrap());
+        let mut response = vec![header[4]; words as usize * 8 + 1];
+        self.0.read_exact(&mut response[1..]).unwrap();
+        response
     }
 
-    fn told(&mut self, kind: u8, body: &[u8]) -> Told {
-        let answer = self.ask(kind, body);
-        let number = u64::from_le_bytes(answer[1..9].try_into().unwrap());
-        let text = answer[9..].split(|byte| *byte == 0).next().unwrap();
+    fn call(&mut self, kind: u8, body: &[u8]) -> Reply {
+        let response = self.round_trip(kind, body);
+        let number = u64::from_le_bytes(response[1..9].try_into().unwrap());
+        let text = response[9..].split(|byte| *byte == 0).next().unwrap();
         (
-            answer[0],
+            response[0],
             number,
             String::from_utf8_lossy(text).into_owned(),
         )
     }
 
-    fn exec(&mut self, sql: &str) -> Told {
-        self.told(EXEC_SQL, &[vec![0; 8], text(sql)].concat())
+    fn exec(&mut self, sql: &str) -> Reply {
+        self.call(EXEC_SQL, &[vec![0; 8], text(sql)].concat())
     }
 
-    pub(crate) fn must(&mut self, sql: &str) {
-        let told = self.exec(sql);
-        assert_eq!(told.0, 6, "{sql}: {told:?}");
+    pub(crate) fn execute_ok(&mut self, sql: &str) {
+        let reply = self.exec(sql);
+        assert_eq!(reply.0, 6, "{sql}: {reply:?}");
     }
 
     /// Runs a query that returns a single integer.
     fn number(&mut self, sql: &str) -> i64 {
-        let rows = self.ask(QUERY_SQL, &[vec![0; 8], text(sql)].concat());
+        let rows = self.round_trip(QUERY_SQL, &[vec![0; 8], text(sql)].concat());
         assert_eq!(rows[0], 7, "{sql}");
         let (_, ends) = rows.split_at(rows.len() - 16);
         i64::from_le_bytes(ends[..8].try_into().unwrap())
@@ -93,40 +93,40 @@ impl Client {
 }
 
 /// Starts three nodes, and returns the cluster and the dqlite address of each node.
-pub(crate) fn started() -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::of(3);
+pub(crate) fn start_cluster() -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::new(3);
     let addresses = free_addresses(3);
-    let founding = cluster.founding();
+    let bootstrap_flags = cluster.bootstrap_flags();
     for (node, address) in cluster.nodes.iter_mut().zip(&addresses) {
         let own = [format!("--dqlite-addr={address}")];
-        node.spawn(&[&founding[..], &own].concat());
+        node.spawn(&[&bootstrap_flags[..], &own].concat());
     }
-    cluster.ready();
+    cluster.wait_until_ready();
     (cluster, addresses)
 }
 
 /// Asks the first node for the leader, and waits until that node confirms that it is the leader.
 pub(crate) fn leader(nodes: &[String]) -> (u64, String) {
     until("a node confirms that it is the leader", || {
-        let (_, id, address) = Client::new(&nodes[0]).told(LEADER, &[0; 8]);
+        let (_, id, address) = Client::new(&nodes[0]).call(LEADER, &[0; 8]);
         if address.is_empty() {
             return None;
         }
-        let own = Client::new(&address).told(LEADER, &[0; 8]);
+        let own = Client::new(&address).call(LEADER, &[0; 8]);
         (own == (1, id, address.clone())).then_some((id, address))
     })
 }
 
-fn a_client_finds_the_leader_and_looks_for_the_next_one() {
-    let (cluster, nodes) = started();
+fn client_finds_the_leader_before_and_after_a_transfer() {
+    let (cluster, nodes) = start_cluster();
     let (id, first) = leader(&nodes);
     let mut client = Client::open(&first);
-    client.must("CREATE TABLE t (a INTEGER PRIMARY KEY, b)");
-    client.must("BEGIN; INSERT INTO t VALUES (1, random()); COMMIT");
-    client.must("BEGIN");
-    client.must("INSERT INTO t VALUES (2, 0)");
+    client.execute_ok("CREATE TABLE t (a INTEGER PRIMARY KEY, b)");
+    client.execute_ok("BEGIN; INSERT INTO t VALUES (1, random()); COMMIT");
+    client.execute_ok("BEGIN");
+    client.execute_ok("INSERT INTO t VALUES (2, 0)");
     let next = id % 3 + 1;
-    let moved = Client::new(&first).ask(TRANSFER, &next.to_le_bytes());
+    let moved = Client::new(&first).round_trip(TRANSFER, &next.to_le_bytes());
     assert_eq!(moved[0], 8, "{moved:?}");
     let lost = client.exec("COMMIT");
     assert_eq!((lost.0, lost.1), (0, 10_250), "{lost:?}");
@@ -136,23 +136,23 @@ fn a_client_finds_the_leader_and_looks_for_the_next_one() {
     assert_eq!((now, second != first), (next, true));
     let mut client = Client::open(&second);
     assert_eq!(client.number("SELECT count(*) FROM t"), 1);
-    client.must("INSERT INTO t VALUES (2, 1)");
-    cluster.agree_on_bytes();
+    client.execute_ok("INSERT INTO t VALUES (2, 1)");
+    cluster.assert_same_checksums();
 }
 
 /// Two clients increment the value that they have read.
-fn no_update_of_two_clients_is_lost() {
-    let (_cluster, nodes) = started();
+fn concurrent_updates_are_not_lost() {
+    let (_cluster, nodes) = start_cluster();
     let (_, address) = leader(&nodes);
     let [mut one, mut other] = [(); 2].map(|()| Client::open(&address));
-    one.must("CREATE TABLE t (a); INSERT INTO t VALUES (0)");
-    one.must("BEGIN IMMEDIATE");
-    one.must("UPDATE t SET a = a + 1 RETURNING a");
+    one.execute_ok("CREATE TABLE t (a); INSERT INTO t VALUES (0)");
+    one.execute_ok("BEGIN IMMEDIATE");
+    one.execute_ok("UPDATE t SET a = a + 1 RETURNING a");
     std::thread::scope(|scope| {
         let waits = scope.spawn(move || {
-            other.must("BEGIN IMMEDIATE");
+            other.execute_ok("BEGIN IMMEDIATE");
             let read = other.number("SELECT a FROM t");
-            other.must("UPDATE t SET a = a + 1 RETURNING a");
+            other.execute_ok("UPDATE t SET a = a + 1 RETURNING a");
             (read, other.exec("COMMIT").0)
         });
         if mode() == "statement" {
@@ -161,7 +161,7 @@ fn no_update_of_two_clients_is_lost() {
             let late = one.exec("COMMIT");
             assert_eq!((late.0, late.1), (0, 517), "{late:?}");
         } else {
-            one.must("COMMIT");
+            one.execute_ok("COMMIT");
             assert_eq!(waits.join().unwrap(), (1, 6));
         }
     });
@@ -169,29 +169,29 @@ fn no_update_of_two_clients_is_lost() {
 
 /// TEMP objects behave as on a single SQLite connection, although each transaction runs on a
 /// connection of its own.
-fn temporary_tables_live_as_long_as_their_client() {
-    let (cluster, nodes) = started();
+fn temporary_tables_last_as_long_as_the_connection() {
+    let (cluster, nodes) = start_cluster();
     let (_, address) = leader(&nodes);
     let [mut client, mut other] = [(); 2].map(|()| Client::open(&address));
-    client.must("CREATE TABLE t (a); INSERT INTO t VALUES (1), (2)");
-    client.must("CREATE TEMP TABLE own (id INTEGER PRIMARY KEY, a, b AS (a || '!'))");
-    client.must("CREATE UNIQUE INDEX temp.by_a ON own (a)");
-    client.must("BEGIN");
-    client.must("INSERT INTO own (id, a) SELECT rowid + 6, a FROM t");
-    client.must("INSERT INTO own (id, a) VALUES (9, 'it''s' || char(0) || 'é'), (10, x'00ff'), (11, 0.1), (12, NULL)");
-    client.must("COMMIT");
-    client.must("CREATE TEMP VIEW sums AS SELECT sum(id) AS a FROM own");
-    client.must("CREATE TEMP TRIGGER notes AFTER DELETE ON t BEGIN INSERT INTO own (a) VALUES (old.a + 100); END");
-    client.must("BEGIN");
-    client.must("DROP TABLE own");
-    client.must("ROLLBACK");
+    client.execute_ok("CREATE TABLE t (a); INSERT INTO t VALUES (1), (2)");
+    client.execute_ok("CREATE TEMP TABLE own (id INTEGER PRIMARY KEY, a, b AS (a || '!'))");
+    client.execute_ok("CREATE UNIQUE INDEX temp.by_a ON own (a)");
+    client.execute_ok("BEGIN");
+    client.execute_ok("INSERT INTO own (id, a) SELECT rowid + 6, a FROM t");
+    client.execute_ok("INSERT INTO own (id, a) VALUES (9, 'it''s' || char(0) || 'é'), (10, x'00ff'), (11, 0.1), (12, NULL)");
+    client.execute_ok("COMMIT");
+    client.execute_ok("CREATE TEMP VIEW sums AS SELECT sum(id) AS a FROM own");
+    client.execute_ok("CREATE TEMP TRIGGER notes AFTER DELETE ON t BEGIN INSERT INTO own (a) VALUES (old.a + 100); END");
+    client.execute_ok("BEGIN");
+    client.execute_ok("DROP TABLE own");
+    client.execute_ok("ROLLBACK");
     assert_eq!(client.number("SELECT a FROM sums"), 57);
     let kept = "SELECT count(*) FROM own WHERE (id, typeof(a), hex(a)) IN \
                 (VALUES (7, 'integer', '31'), (9, 'text', '69742773' || '00C3A9'), (10, 'blob', '00FF'), (11, 'real', hex(0.1)), (12, 'null', ''))";
     assert_eq!(client.number(kept), 5);
     assert_eq!(client.exec("INSERT INTO own (a) VALUES (2)").1, 2067);
     // Even outside a transaction, one statement can change both the main database and TEMP.
-    client.must("DELETE FROM t WHERE a = 1");
+    client.execute_ok("DELETE FROM t WHERE a = 1");
     assert_eq!(client.number("SELECT id FROM own WHERE a = 101"), 13);
     assert_eq!(other.number("SELECT count(*) FROM t"), 1);
     assert_eq!(
@@ -201,42 +201,43 @@ fn temporary_tables_live_as_long_as_their_client() {
     );
 
     // TEMP data that is too large is dropped when its transaction ends.
-    client.must("INSERT INTO own (a) VALUES (zeroblob(1000000))");
+    client.execute_ok("INSERT INTO own (a) VALUES (zeroblob(1000000))");
     let gone = client.exec("DELETE FROM own");
     assert!(gone.2.contains("no such table"), "{gone:?}");
-    client.must("CREATE TEMP TABLE own (a)");
-    cluster.agree_on_bytes();
+    client.execute_ok("CREATE TEMP TABLE own (a)");
+    cluster.assert_same_checksums();
 }
 
 /// As in SQLite, `BEGIN` alone doesn't take a snapshot.
-fn a_transaction_sees_what_was_committed_before_its_first_statement() {
-    let (_cluster, nodes) = started();
+fn transaction_takes_its_snapshot_at_the_first_statement() {
+    let (_cluster, nodes) = start_cluster();
     let (_, address) = leader(&nodes);
     let [mut one, mut other] = [(); 2].map(|()| Client::open(&address));
-    one.must("BEGIN");
-    other.must("CREATE TABLE t (a); INSERT INTO t VALUES (1)");
+    one.execute_ok("BEGIN");
+    other.execute_ok("CREATE TABLE t (a); INSERT INTO t VALUES (1)");
     assert_eq!(one.number("SELECT a FROM t"), 1);
-    other.must("UPDATE t SET a = 2");
+    other.execute_ok("UPDATE t SET a = 2");
     assert_eq!(one.number("SELECT a FROM t"), 1);
-    one.must("COMMIT");
+    one.execute_ok("COMMIT");
     assert_eq!(one.number("SELECT a FROM t"), 2);
 }
 
-fn the_port_isn_t_opened_beside_passwords() {
-    let cluster = Cluster::of(1);
-    let refused = cluster.nodes[0].refused(&["--dqlite-addr=127.0.0.1:9", "--auth=users.json"]);
-    assert_eq!(refused.code, Some(2));
+fn dqlite_port_cannot_be_combined_with_passwords() {
+    let cluster = Cluster::new(1);
+    let rejected =
+        cluster.nodes[0].run_to_exit(&["--dqlite-addr=127.0.0.1:9", "--auth=users.json"]);
+    assert_eq!(rejected.code, Some(2));
     assert!(
-        refused.err.contains("--http-verify-client"),
+        rejected.err.contains("--http-verify-client"),
         "{}",
-        refused.err
+        rejected.err
     );
 }
 
 test_in_both_modes!(
-    a_client_finds_the_leader_and_looks_for_the_next_one,
-    no_update_of_two_clients_is_lost,
-    temporary_tables_live_as_long_as_their_client,
-    a_transaction_sees_what_was_committed_before_its_first_statement,
-    the_port_isn_t_opened_beside_passwords,
+    client_finds_the_leader_before_and_after_a_transfer,
+    concurrent_updates_are_not_lost,
+    temporary_tables_last_as_long_as_the_connection,
+    transaction_takes_its_snapshot_at_the_first_statement,
+    dqlite_port_cannot_be_combined_with_passwords,
 );

@@ -1,6 +1,6 @@
 //! Loading and downloading whole databases, in the formats that users have.
 
-use crate::client::{Answer, Client};
+use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::command::{program, run, sqlrep};
 use crate::load::Load;
@@ -26,25 +26,25 @@ const SCHEMA: &str = "
     INSERT INTO places VALUES (1, 0.0, 2.5);
 ";
 
-fn dumped(sqlite: &Connection) -> String {
+fn dump_sql(sqlite: &Connection) -> String {
     let mut text = Vec::new();
     sqlrep_script::dump(sqlite, &[], &mut text).unwrap();
     String::from_utf8(text).unwrap()
 }
 
 /// Creates a database file with plain SQLite, and returns its bytes and its SQL dump.
-fn original(folder: &Path) -> (Vec<u8>, String) {
-    let path = folder.join("app.db");
+fn create_database(temp_dir: &Path) -> (Vec<u8>, String) {
+    let path = temp_dir.join("app.db");
     let sqlite = Connection::open(&path).unwrap();
     sqlite.execute_batch(SCHEMA).unwrap();
-    let text = dumped(&sqlite);
+    let text = dump_sql(&sqlite);
     sqlite.close().unwrap();
     (std::fs::read(&path).unwrap(), text)
 }
 
 /// Opens a downloaded file with plain SQLite and checks its integrity.
-fn opened(folder: &Path, file: &[u8]) -> Connection {
-    let path = folder.join("copy.db");
+fn open_copy(temp_dir: &Path, file: &[u8]) -> Connection {
+    let path = temp_dir.join("copy.db");
     std::fs::write(&path, file).unwrap();
     let sqlite = Connection::open(&path).unwrap();
     let sound: String = sqlite
@@ -54,46 +54,46 @@ fn opened(folder: &Path, file: &[u8]) -> Connection {
     sqlite
 }
 
-fn loaded(node: &Client, file: &[u8]) {
-    let answer = node.upload("/db/load", file).unwrap();
-    assert_eq!(answer.status, 200, "{answer:?}");
+fn load_file(node: &Client, file: &[u8]) {
+    let response = node.upload("/db/load", file).unwrap();
+    assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(
-        answer.json()["results"][0]["error"],
+        response.json()["results"][0]["error"],
         json!(null),
-        "{answer:?}"
+        "{response:?}"
     );
 }
 
-fn a_file_is_in_at_once_and_out_again_from_any_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let (file, text) = original(folder.path());
+fn database_file_is_loaded_and_downloaded_through_any_node() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (file, text) = create_database(temp_dir.path());
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE gone (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE gone (x)");
     let other = (cluster.leader() + 1) % 3;
-    loaded(&cluster.nodes[other], &file);
+    load_file(&cluster.nodes[other], &file);
     for node in &cluster.nodes {
         let copy = node.download("/db/backup").unwrap();
-        assert_eq!(dumped(&opened(folder.path(), &copy)), text);
+        assert_eq!(dump_sql(&open_copy(temp_dir.path(), &copy)), text);
         let copy = node.download("/db/backup?vacuum&noleader").unwrap();
-        assert_eq!(dumped(&opened(folder.path(), &copy)), text);
+        assert_eq!(dump_sql(&open_copy(temp_dir.path(), &copy)), text);
         let dump = node.download("/db/backup?fmt=sql").unwrap();
         assert_eq!(String::from_utf8(dump).unwrap(), text);
     }
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
     // The loaded database is writable and survives a restart.
-    cluster.nodes[0].must("INSERT INTO notes (text) VALUES ('a third one')");
+    cluster.nodes[0].execute_ok("INSERT INTO notes (text) VALUES ('a third one')");
     for node in &mut cluster.nodes {
         node.kill();
     }
     cluster.start_all();
-    let found = cluster.agree("SELECT text FROM search('third')");
+    let found = cluster.query_all("SELECT text FROM search('third')");
     assert_eq!(found, json!([["a third one"]]));
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
-fn a_dump_is_loaded_as_people_save_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_, text) = original(folder.path());
+fn dump_is_loaded_in_common_encodings() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (_, text) = create_database(temp_dir.path());
     let mut cluster = Cluster::start(3);
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let forms = [
@@ -102,12 +102,12 @@ fn a_dump_is_loaded_as_people_save_it() {
         [b"\xff\xfe", &wide[..]].concat(),
     ];
     for (at, form) in forms.iter().enumerate() {
-        let empty = Connection::open(folder.path().join(format!("empty-{at}"))).unwrap();
+        let empty = Connection::open(temp_dir.path().join(format!("empty-{at}"))).unwrap();
         empty.execute_batch("VACUUM").unwrap();
         let path = empty.path().unwrap().to_owned();
         drop(empty);
-        loaded(&cluster.nodes[at], &std::fs::read(path).unwrap());
-        loaded(&cluster.nodes[at], form);
+        load_file(&cluster.nodes[at], &std::fs::read(path).unwrap());
+        load_file(&cluster.nodes[at], form);
         let dump = cluster.nodes[at].download("/db/backup?fmt=sql").unwrap();
         let dump = String::from_utf8(dump).unwrap();
         assert_eq!(dump.replace("\r\n", "\n"), text);
@@ -119,25 +119,25 @@ fn a_dump_is_loaded_as_people_save_it() {
     // An error is reported with its line number, and the database is unchanged.
     let wrong =
         "CREATE TABLE new (x);\nINSERT INTO new VALUES (1);\nINSERT INTO nowhere VALUES (1);\n";
-    let answer = cluster.nodes[0]
+    let response = cluster.nodes[0]
         .upload("/db/load", wrong.as_bytes())
         .unwrap();
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.header("x-sqlrep-outcome"), "failed");
-    let error = answer.json()["results"][0]["error"].clone();
+    assert_eq!(response.status, 200);
+    assert_eq!(response.header("x-sqlrep-outcome"), "failed");
+    let error = response.json()["results"][0]["error"].clone();
     assert!(error.as_str().unwrap().starts_with("line 3: "), "{error}");
     let damaged = [&b"SQLite format 3\0"[..], &[7; 5000]].concat();
-    let answer = cluster.nodes[0].upload("/db/load", &damaged).unwrap();
-    assert_eq!(answer.status, 400, "{answer:?}");
-    let tables = cluster.agree("SELECT count(*) FROM sqlite_schema WHERE name = 'new'");
+    let response = cluster.nodes[0].upload("/db/load", &damaged).unwrap();
+    assert_eq!(response.status, 400, "{response:?}");
+    let tables = cluster.query_all("SELECT count(*) FROM sqlite_schema WHERE name = 'new'");
     assert_eq!(tables, json!([[0]]));
     assert!(cluster.leader() < 3);
 }
 
-fn the_commands_take_files_as_people_have_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let (_, text) = original(folder.path());
+fn commands_load_back_up_and_import_common_formats() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
+    let (_, text) = create_database(temp_dir.path());
     // The database is open in an application, and its last row is only in the WAL.
     let open = Connection::open(at("app.db")).unwrap();
     open.execute_batch("PRAGMA journal_mode=WAL; INSERT INTO words VALUES ('c', 3);")
@@ -151,13 +151,13 @@ fn the_commands_take_files_as_people_have_them() {
     };
     done(&["load", &at("app.db")]);
     done(&["backup", &at("out.db")]);
-    let copy = opened(folder.path(), &std::fs::read(at("out.db")).unwrap());
+    let copy = open_copy(temp_dir.path(), &std::fs::read(at("out.db")).unwrap());
     let words = copy.query_row("SELECT count(*) FROM words", [], |row| row.get(0));
     assert_eq!(words, Ok(3));
     done(&["shell", "-c", "DELETE FROM words WHERE word = 'c'"]);
     done(&["backup", &at("out.sql.gz")]);
     let piped = program().args(["backup", "-", &address]).output().unwrap();
-    assert_eq!(dumped(&opened(folder.path(), &piped.stdout)), text);
+    assert_eq!(dump_sql(&open_copy(temp_dir.path(), &piped.stdout)), text);
     assert_eq!(done(&["shell", "-c", ".dump"]), text);
     assert_eq!(done(&["shell", "-c", ".dump words"]).lines().count(), 6);
     let csv = "name;price\r\nTee;1,50\r\n\"a; b\";2\r\n;;\r\n";
@@ -167,7 +167,7 @@ fn the_commands_take_files_as_people_have_them() {
         "-c",
         &format!(".import {} prices", at("prices.csv")),
     ]);
-    let rows = cluster.agree("SELECT name, price FROM prices");
+    let rows = cluster.query_all("SELECT name, price FROM prices");
     assert_eq!(rows, json!([["Tee", "1,50"], ["a; b", "2"]]));
     let wrong = at("wrong.sql");
     std::fs::write(&wrong, "CREATE TABLE t (x);\nINSERT INTO u VALUES (1);\n").unwrap();
@@ -177,21 +177,21 @@ fn the_commands_take_files_as_people_have_them() {
 
     // A new cluster is initialized from the compressed dump, whichever node becomes the leader.
     let out = at("out.sql.gz");
-    let mut other = Cluster::with(3, &["--init-from", &out]);
+    let mut other = Cluster::with_flags(3, &["--init-from", &out]);
     other.start_all();
     let dump = other.nodes[2].download("/db/backup?fmt=sql").unwrap();
     assert_eq!(String::from_utf8(dump).unwrap(), text);
-    other.nodes[0].must("DELETE FROM words");
+    other.nodes[0].execute_ok("DELETE FROM words");
     for node in &mut other.nodes {
         assert!(node.stop().success());
     }
     other.start_all();
-    assert_eq!(other.agree("SELECT count(*) FROM words"), json!([[0]]));
+    assert_eq!(other.query_all("SELECT count(*) FROM words"), json!([[0]]));
     assert!(cluster.leader() < 3);
 }
 
 /// Starts an upload in the background, and returns once part of the file is in the log.
-fn uploading(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Answer, String>> {
+fn start_upload(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Response, String>> {
     let (through, file) = (node.clone(), file.to_owned());
     #[allow(
         clippy::disallowed_methods,
@@ -207,11 +207,11 @@ fn uploading(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Answe
 
 /// Whichever node is killed during a load, the cluster has either the old or the new database.
 /// `SQLREP_TEST_MB` sets the size of the file.
-fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
+fn large_load_survives_concurrent_writes_and_failover() {
     let megabytes: u64 = std::env::var("SQLREP_TEST_MB").map_or(50, |size| size.parse().unwrap());
     let count = megabytes * 250;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("large.db");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("large.db");
     let sqlite = Connection::open(&path).unwrap();
     sqlite
         .execute_batch(&format!(
@@ -223,47 +223,47 @@ fn a_large_file_is_loaded_while_others_write_and_the_leader_dies() {
     drop(sqlite);
     let file = std::fs::read(&path).unwrap();
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     let leader = cluster.leader();
     let receiver = (leader + 1) % 3;
-    let upload = uploading(&cluster.nodes[receiver], &file);
+    let upload = start_upload(&cluster.nodes[receiver], &file);
     cluster.nodes[leader].kill();
     cluster.start_all();
-    let answer = upload.join().unwrap().unwrap();
+    let response = upload.join().unwrap().unwrap();
     assert_eq!(
-        (answer.status, answer.header("x-sqlrep-outcome")),
+        (response.status, response.header("x-sqlrep-outcome")),
         (200, "committed"),
-        "{answer:?}"
+        "{response:?}"
     );
-    load.end();
+    load.finish();
     // If the node that receives the file is killed, the load has no effect and the next load works.
-    let lost = uploading(&cluster.nodes[receiver], &file);
+    let lost = start_upload(&cluster.nodes[receiver], &file);
     cluster.nodes[receiver].kill();
     lost.join().unwrap().unwrap_err();
     cluster.start_all();
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (-1)");
-    loaded(&cluster.nodes[leader], &file);
-    assert_eq!(cluster.agree("SELECT id FROM ledger"), json!(null));
-    let rows = cluster.agree("SELECT count(*), sum(length(x)) FROM t");
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (-1)");
+    load_file(&cluster.nodes[leader], &file);
+    assert_eq!(cluster.query_all("SELECT id FROM ledger"), json!(null));
+    let rows = cluster.query_all("SELECT count(*), sum(length(x)) FROM t");
     assert_eq!(rows, json!([[count, count * 4000]]));
     // A new node that joins with an empty directory can serve a backup of the loaded database.
-    let mut newcomer = cluster.newcomer(4);
-    newcomer.spawn(&cluster.joining());
-    cluster.nodes.push(newcomer);
-    cluster.ready();
-    let copy = opened(
-        folder.path(),
+    let mut new_node = cluster.new_node(4);
+    new_node.spawn(&cluster.join_flags());
+    cluster.nodes.push(new_node);
+    cluster.wait_until_ready();
+    let copy = open_copy(
+        temp_dir.path(),
         &cluster.nodes[3].download("/db/backup").unwrap(),
     );
     let copied = copy.query_row("SELECT count(*) FROM t", [], |row| row.get(0));
     assert_eq!(copied, Ok(count.cast_signed()));
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
-fn what_comes_out_of_one_mode_goes_into_the_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let wide = folder.path().join("wide.db");
+fn backup_of_one_mode_loads_into_the_other() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let wide = temp_dir.path().join("wide.db");
     let sqlite = Connection::open(&wide).unwrap();
     sqlite
         .execute_batch(
@@ -271,32 +271,32 @@ fn what_comes_out_of_one_mode_goes_into_the_other() {
             INSERT INTO t VALUES ('grüße'), (x'00'), (1.5);",
         )
         .unwrap();
-    let text = dumped(&sqlite).replace("PRAGMA encoding='UTF-16le';\n", "");
+    let text = dump_sql(&sqlite).replace("PRAGMA encoding='UTF-16le';\n", "");
     drop(sqlite);
-    let packed = folder.path().join("packed.db.gz");
+    let compressed = temp_dir.path().join("packed.db.gz");
     let mut file = std::fs::read(&wide).unwrap();
     for mode in ["--mode=statement", "--mode=page", "--mode=statement"] {
-        let mut cluster = Cluster::with(1, &[mode]);
+        let mut cluster = Cluster::with_flags(1, &[mode]);
         cluster.start_all();
-        loaded(&cluster.nodes[0], &file);
+        load_file(&cluster.nodes[0], &file);
         let dump = cluster.nodes[0].download("/db/backup?fmt=sql").unwrap();
         assert_eq!(String::from_utf8(dump).unwrap(), text, "{mode}");
         let address = format!("--addr=http://{}", cluster.nodes[0].http);
-        let run = sqlrep(&["backup", packed.to_str().unwrap(), &address], "");
+        let run = sqlrep(&["backup", compressed.to_str().unwrap(), &address], "");
         assert_eq!(run.code, Some(0), "{run:?}");
-        file = std::fs::read(&packed).unwrap();
+        file = std::fs::read(&compressed).unwrap();
         assert_eq!(&file[..2], b"\x1f\x8b");
     }
 }
 
 /// A trigger writes both tables together, so a consistent backup has as many rows in each. A
 /// truncated download must be an error.
-fn a_backup_is_one_state_and_whole_or_none() {
-    let folder = tempfile::tempdir().unwrap();
+fn backup_is_consistent_and_truncation_is_an_error() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("CREATE TABLE twin (id INTEGER)");
-    cluster.nodes[0].must(
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE twin (id INTEGER)");
+    cluster.nodes[0].execute_ok(
         "CREATE TRIGGER both AFTER INSERT ON ledger BEGIN INSERT INTO twin VALUES (new.id); END",
     );
     let load = Load::start(&cluster);
@@ -306,7 +306,7 @@ fn a_backup_is_one_state_and_whole_or_none() {
         });
         for node in &cluster.nodes {
             let written = load.acknowledged();
-            let copy = opened(folder.path(), &node.download("/db/backup").unwrap());
+            let copy = open_copy(temp_dir.path(), &node.download("/db/backup").unwrap());
             let count = |table: &str| {
                 let sql = format!("SELECT count(*) FROM {table}");
                 copy.query_row(&sql, [], |row| row.get::<_, i64>(0))
@@ -319,30 +319,30 @@ fn a_backup_is_one_state_and_whole_or_none() {
             );
         }
     }
-    load.end();
-    cluster.nodes[0].must("CREATE TABLE large AS SELECT randomblob(16000000) AS x");
-    cluster.nodes[0].must("INSERT INTO large SELECT randomblob(16000000)");
+    load.finish();
+    cluster.nodes[0].execute_ok("CREATE TABLE large AS SELECT randomblob(16000000) AS x");
+    cluster.nodes[0].execute_ok("INSERT INTO large SELECT randomblob(16000000)");
     for path in ["/db/backup", "/db/backup?compress", "/db/backup?fmt=sql"] {
         let node = cluster.nodes[1].client.clone();
-        let came = node.interrupted(path, || cluster.nodes[1].kill());
-        assert!(came.unwrap_err() > 0, "{path}");
+        let received = node.download_around(path, || cluster.nodes[1].kill());
+        assert!(received.unwrap_err() > 0, "{path}");
         cluster.start_all();
     }
     // A follower completes its backup when the leader is killed, and keeps serving when the client
     // disconnects.
     let leader = cluster.leader();
     let follower = cluster.nodes[(leader + 1) % 3].client.clone();
-    let whole = follower.interrupted("/db/backup", || cluster.nodes[leader].kill());
-    let copy = opened(folder.path(), &whole.unwrap());
+    let whole = follower.download_around("/db/backup", || cluster.nodes[leader].kill());
+    let copy = open_copy(temp_dir.path(), &whole.unwrap());
     let rows = copy.query_row("SELECT count(*) FROM large", [], |row| row.get(0));
     assert_eq!(rows, Ok(2));
-    follower.abandoned("/db/backup");
-    follower.must("DELETE FROM large");
+    follower.abandon_download("/db/backup");
+    follower.execute_ok("DELETE FROM large");
 }
 
 /// Scripts written for a single rqlite node work unchanged. They use curl to wait for the node,
 /// back it up and restore it.
-fn an_operators_scripts_for_rqlite_do_their_work() {
+fn rqlite_backup_scripts_work() {
     if std::process::Command::new("curl")
         .arg("-V")
         .output()
@@ -351,14 +351,14 @@ fn an_operators_scripts_for_rqlite_do_their_work() {
         println!("skipped: curl is not installed");
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(1);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(1);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
-    cluster.nodes[0].must("INSERT INTO t VALUES (1)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
     let script = |text: &str| {
         let mut shell = std::process::Command::new("sh");
-        shell.args(["-euc", text]).current_dir(folder.path());
+        shell.args(["-euc", text]).current_dir(temp_dir.path());
         shell.env("URL", format!("http://{}", cluster.nodes[0].http));
         shell.env("no_proxy", "*");
         let run = run(shell, "");
@@ -367,7 +367,7 @@ fn an_operators_scripts_for_rqlite_do_their_work() {
     };
     let backup = script(BACKUP);
     assert!(backup.ends_with("backed up\n"), "{backup}");
-    cluster.nodes[0].must("DROP TABLE t");
+    cluster.nodes[0].execute_ok("DROP TABLE t");
     script(RESTORE);
     let rows = cluster.nodes[0].rows("SELECT x FROM t", "strong");
     assert_eq!(rows, Ok(json!([[1]])));
@@ -388,11 +388,11 @@ curl -fsS -u admin:secret -XPOST "$URL/boot" -H "Transfer-Encoding: chunked" --u
 "#;
 
 test_in_both_modes!(
-    a_file_is_in_at_once_and_out_again_from_any_node,
-    a_dump_is_loaded_as_people_save_it,
-    the_commands_take_files_as_people_have_them,
-    a_large_file_is_loaded_while_others_write_and_the_leader_dies,
-    what_comes_out_of_one_mode_goes_into_the_other,
-    a_backup_is_one_state_and_whole_or_none,
-    an_operators_scripts_for_rqlite_do_their_work,
+    database_file_is_loaded_and_downloaded_through_any_node,
+    dump_is_loaded_in_common_encodings,
+    commands_load_back_up_and_import_common_formats,
+    large_load_survives_concurrent_writes_and_failover,
+    backup_of_one_mode_loads_into_the_other,
+    backup_is_consistent_and_truncation_is_an_error,
+    rqlite_backup_scripts_work,
 );

@@ -18,7 +18,7 @@ fn send(client: &Client, body: &Value) -> (u16, Value) {
     client.post("/v3/pipeline", body).unwrap()
 }
 
-fn of_sql(sql: &str) -> Value {
+fn execute_request(sql: &str) -> Value {
     json!({"type": "execute", "stmt": {"sql": sql}})
 }
 
@@ -34,116 +34,119 @@ impl Driver {
 
     /// Builds the next request, which any node accepts.
     fn body(&self, sql: &str) -> Value {
-        json!({"baton": self.baton, "requests": [of_sql(sql)]})
+        json!({"baton": self.baton, "requests": [execute_request(sql)]})
     }
 
     fn run(&mut self, sql: &str) -> Result<Value, Value> {
         self.turn += 1;
         let node = &self.nodes[self.turn % self.nodes.len()];
-        let (status, answer) = send(node, &self.body(sql));
-        assert_eq!(status, 200, "{sql}: {answer}");
-        self.baton = answer["baton"].clone();
-        let result = &answer["results"][0];
+        let (status, response) = send(node, &self.body(sql));
+        assert_eq!(status, 200, "{sql}: {response}");
+        self.baton = response["baton"].clone();
+        let result = &response["results"][0];
         match &result["error"] {
             Value::Null => Ok(result["response"]["result"]["rows"].clone()),
             error => Err(error.clone()),
         }
     }
 
-    fn must(&mut self, sql: &str) -> Value {
+    fn execute_ok(&mut self, sql: &str) -> Value {
         self.run(sql)
             .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     fn count(&mut self) -> Value {
-        self.must("SELECT count(*) FROM ledger")[0][0]["value"].clone()
+        self.execute_ok("SELECT count(*) FROM ledger")[0][0]["value"].clone()
     }
 }
 
-fn a_stream_goes_from_node_to_node() {
+fn stream_moves_between_nodes() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
-    driver.must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    driver.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     for id in 1..=6 {
-        driver.must(&format!("INSERT INTO ledger VALUES ({id}, random())"));
+        driver.execute_ok(&format!("INSERT INTO ledger VALUES ({id}, random())"));
         assert_eq!(driver.count(), id.to_string());
     }
     for begin in ["BEGIN", "BEGIN IMMEDIATE", "SAVEPOINT outer"] {
-        driver.must(begin);
-        driver.must("DELETE FROM ledger WHERE id = 1");
-        driver.must("SAVEPOINT inner");
-        driver.must("DELETE FROM ledger");
+        driver.execute_ok(begin);
+        driver.execute_ok("DELETE FROM ledger WHERE id = 1");
+        driver.execute_ok("SAVEPOINT inner");
+        driver.execute_ok("DELETE FROM ledger");
         assert_eq!(driver.count(), "0");
-        driver.must("ROLLBACK TO inner");
+        driver.execute_ok("ROLLBACK TO inner");
         let error = driver.run("INSERT INTO ledger VALUES (2, 0)").unwrap_err();
         assert_eq!(
             error["extended_code"], "SQLITE_CONSTRAINT_PRIMARYKEY",
             "{error}"
         );
         assert_eq!(driver.count(), "5");
-        driver.must("ROLLBACK");
+        driver.execute_ok("ROLLBACK");
         assert_eq!(driver.count(), "6");
     }
-    driver.must("BEGIN READONLY");
+    driver.execute_ok("BEGIN READONLY");
     assert_eq!(
         driver.run("DELETE FROM ledger").unwrap_err()["code"],
         "SQLITE_READONLY"
     );
-    driver.must("COMMIT");
-    driver.must("PRAGMA foreign_keys=ON");
-    assert_eq!(driver.must("PRAGMA foreign_keys")[0][0]["value"], "1");
-    cluster.agree_on_bytes();
+    driver.execute_ok("COMMIT");
+    driver.execute_ok("PRAGMA foreign_keys=ON");
+    assert_eq!(driver.execute_ok("PRAGMA foreign_keys")[0][0]["value"], "1");
+    cluster.assert_same_checksums();
 }
 
 /// Two transactions increment the value that they have read.
-fn no_update_is_lost_between_two_transactions() {
+fn concurrent_updates_are_not_lost() {
     let cluster = Cluster::start(3);
     let (mut one, mut other) = (Driver::new(&cluster), Driver::new(&cluster));
-    one.must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
-    one.must("INSERT INTO ledger VALUES (1, 0)");
-    one.must("BEGIN");
-    other.must("BEGIN");
+    one.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    one.execute_ok("INSERT INTO ledger VALUES (1, 0)");
+    one.execute_ok("BEGIN");
+    other.execute_ok("BEGIN");
     for driver in [&mut one, &mut other] {
-        assert_eq!(driver.must("SELECT x FROM ledger")[0][0]["value"], "0");
+        assert_eq!(
+            driver.execute_ok("SELECT x FROM ledger")[0][0]["value"],
+            "0"
+        );
     }
-    one.must("UPDATE ledger SET x = x + 1 RETURNING x");
-    one.must("COMMIT");
+    one.execute_ok("UPDATE ledger SET x = x + 1 RETURNING x");
+    one.execute_ok("COMMIT");
     // The optimistic transaction continues, and the conflict is reported at commit.
-    other.must("UPDATE ledger SET x = x + 1 RETURNING x");
+    other.execute_ok("UPDATE ledger SET x = x + 1 RETURNING x");
     let error = other.run("COMMIT").unwrap_err();
     assert_eq!(
         (&error["code"], &error["sqlite_code"]),
         (&json!("SQLITE_BUSY"), &json!(517))
     );
-    other.must("ROLLBACK");
-    assert_eq!(other.must("SELECT x FROM ledger")[0][0]["value"], "1");
+    other.execute_ok("ROLLBACK");
+    assert_eq!(other.execute_ok("SELECT x FROM ledger")[0][0]["value"], "1");
     if mode() != "page" {
         return;
     }
     // `BEGIN IMMEDIATE` takes the write lock, so the second transaction waits.
-    one.must("BEGIN IMMEDIATE");
-    assert_eq!(one.must("SELECT x FROM ledger")[0][0]["value"], "1");
+    one.execute_ok("BEGIN IMMEDIATE");
+    assert_eq!(one.execute_ok("SELECT x FROM ledger")[0][0]["value"], "1");
     std::thread::scope(|scope| {
         let waits = scope.spawn(|| {
-            other.must("BEGIN IMMEDIATE");
-            let shown = other.must("SELECT x FROM ledger")[0][0]["value"].clone();
-            other.must("COMMIT");
+            other.execute_ok("BEGIN IMMEDIATE");
+            let shown = other.execute_ok("SELECT x FROM ledger")[0][0]["value"].clone();
+            other.execute_ok("COMMIT");
             shown
         });
-        one.must("UPDATE ledger SET x = x + 1");
-        one.must("COMMIT");
+        one.execute_ok("UPDATE ledger SET x = x + 1");
+        one.execute_ok("COMMIT");
         assert_eq!(waits.join().unwrap(), "2");
     });
 }
 
 /// The client loses a response and retries the request on other nodes.
-fn a_request_that_is_sent_again_writes_once() {
+fn retried_request_writes_once() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
-    driver.must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    driver.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     let everywhere = |body: &Value, field: &str| -> Vec<Value> {
-        let answers = cluster.nodes.iter().map(|node| send(node, body).1);
-        let found = answers.map(|answer| answer.pointer(field).cloned());
+        let responses = cluster.nodes.iter().map(|node| send(node, body).1);
+        let found = responses.map(|response| response.pointer(field).cloned());
         found.map(Option::unwrap_or_default).collect()
     };
     let (code, id) = (
@@ -154,7 +157,7 @@ fn a_request_that_is_sent_again_writes_once() {
     assert_eq!(everywhere(&insert, id), ["1"; 3]);
     let other = driver.body("INSERT INTO ledger (x) VALUES (0)");
     assert_eq!(everywhere(&other, code), ["BATON_REUSED"; 3]);
-    driver.must("SELECT 1");
+    driver.execute_ok("SELECT 1");
     // The log doesn't store returned rows.
     let rows = driver.body("INSERT INTO ledger (x) VALUES (0) RETURNING id");
     let kept = [
@@ -163,38 +166,38 @@ fn a_request_that_is_sent_again_writes_once() {
         "REPLY_NOT_KEPT".into(),
     ];
     assert_eq!(everywhere(&rows, code), kept);
-    driver.must("SELECT 1");
-    driver.must("BEGIN IMMEDIATE");
+    driver.execute_ok("SELECT 1");
+    driver.execute_ok("BEGIN IMMEDIATE");
     let body = driver.body("INSERT INTO ledger (x) VALUES (0)");
-    let answers: Vec<_> = cluster.nodes.iter().map(|node| send(node, &body)).collect();
+    let responses: Vec<_> = cluster.nodes.iter().map(|node| send(node, &body)).collect();
     assert!(
-        answers.iter().all(|answer| *answer == answers[0]),
-        "{answers:?}"
+        responses.iter().all(|response| *response == responses[0]),
+        "{responses:?}"
     );
-    driver.baton = answers[0].1["baton"].clone();
-    driver.must("COMMIT");
+    driver.baton = responses[0].1["baton"].clone();
+    driver.execute_ok("COMMIT");
     assert_eq!(driver.count(), "3");
 }
 
 /// Begins a transaction on the leader and deletes the only row. Returns the driver, the index of
 /// the leader, and clients of the other nodes.
-fn begun_on_the_leader(cluster: &mut Cluster) -> (Driver, usize, Vec<Client>) {
+fn begin_on_leader(cluster: &mut Cluster) -> (Driver, usize, Vec<Client>) {
     let leader = cluster.leader();
     let mut driver = Driver::new(cluster);
-    driver.must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
-    driver.must("INSERT INTO ledger VALUES (1, 0)");
+    driver.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    driver.execute_ok("INSERT INTO ledger VALUES (1, 0)");
     let on_it = driver.nodes.remove(leader);
     let others = std::mem::replace(&mut driver.nodes, vec![on_it]);
-    driver.must("BEGIN IMMEDIATE");
-    driver.must("DELETE FROM ledger");
+    driver.execute_ok("BEGIN IMMEDIATE");
+    driver.execute_ok("DELETE FROM ledger");
     (driver, leader, others)
 }
 
 /// No statement of the aborted transaction may run in autocommit mode instead.
-fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
+fn transaction_fails_after_failover_until_the_client_ends_it() {
     for end in ["ROLLBACK", "COMMIT"] {
         let mut cluster = Cluster::start(3);
-        let (mut driver, leader, others) = begun_on_the_leader(&mut cluster);
+        let (mut driver, leader, others) = begin_on_leader(&mut cluster);
         cluster.nodes[leader].kill();
         driver.nodes = others;
         for sql in [
@@ -208,24 +211,24 @@ fn a_transaction_that_lost_its_leader_fails_until_its_client_ends_it() {
         match (end, driver.run(end)) {
             ("ROLLBACK", Ok(_)) => {}
             ("COMMIT", Err(error)) if error["code"] == "TRANSACTION_CLOSED" => {}
-            (_, ended) => panic!("{end}: {ended:?}"),
+            (_, exited) => panic!("{end}: {exited:?}"),
         }
-        driver.must("INSERT INTO ledger VALUES (3, 0)");
+        driver.execute_ok("INSERT INTO ledger VALUES (3, 0)");
         assert_eq!(driver.count(), "2");
     }
 }
 
 /// After the leader is killed, only the log records the commit.
-fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
+fn retried_commit_succeeds_on_every_node_after_failover() {
     let mut cluster = Cluster::start(3);
-    let (driver, leader, others) = begun_on_the_leader(&mut cluster);
+    let (driver, leader, others) = begin_on_leader(&mut cluster);
     let commit = driver.body("COMMIT");
     let again = |node: &Client| {
-        let (status, answer) = send(node, &commit);
+        let (status, response) = send(node, &commit);
         assert_eq!(
-            (status, &answer["results"][0]["type"]),
+            (status, &response["results"][0]["type"]),
             (200, &json!("ok")),
-            "{answer}"
+            "{response}"
         );
     };
     again(&cluster.nodes[leader]);
@@ -235,26 +238,26 @@ fn a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere() {
     cluster.start_all();
     let mut driver = Driver::new(&cluster);
     assert_eq!(driver.count(), "0");
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 /// Simulates an address that now points to another cluster.
-fn a_baton_of_another_cluster_does_nothing_here() {
+fn baton_of_another_cluster_has_no_effect() {
     let (cluster, other) = (Cluster::start(1), Cluster::start(1));
     let mut driver = Driver::new(&other);
-    driver.must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    driver.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     let mut driver = Driver::new(&cluster);
     for id in 1..9 {
         let table = "CREATE TABLE IF NOT EXISTS ledger (id INTEGER PRIMARY KEY, x)";
-        driver.must(table);
-        driver.must(&format!("INSERT INTO ledger VALUES ({id}, 0)"));
+        driver.execute_ok(table);
+        driver.execute_ok(&format!("INSERT INTO ledger VALUES ({id}, 0)"));
     }
     let nodes = Driver::new(&other).nodes;
     let here = std::mem::replace(&mut driver.nodes, nodes.clone());
     assert_eq!(driver.count(), "0");
-    driver.must("INSERT INTO ledger VALUES (1, 0)");
+    driver.execute_ok("INSERT INTO ledger VALUES (1, 0)");
     driver.nodes = here;
-    driver.must("BEGIN IMMEDIATE");
+    driver.execute_ok("BEGIN IMMEDIATE");
     driver.nodes = nodes;
     for sql in ["DELETE FROM ledger", "COMMIT"] {
         let error = driver.run(sql).unwrap_err();
@@ -264,10 +267,10 @@ fn a_baton_of_another_cluster_does_nothing_here() {
 }
 
 test_in_both_modes!(
-    a_stream_goes_from_node_to_node,
-    no_update_is_lost_between_two_transactions,
-    a_request_that_is_sent_again_writes_once,
-    a_transaction_that_lost_its_leader_fails_until_its_client_ends_it,
-    a_commit_whose_answer_was_lost_with_its_leader_is_known_everywhere,
-    a_baton_of_another_cluster_does_nothing_here,
+    stream_moves_between_nodes,
+    concurrent_updates_are_not_lost,
+    retried_request_writes_once,
+    transaction_fails_after_failover_until_the_client_ends_it,
+    retried_commit_succeeds_on_every_node_after_failover,
+    baton_of_another_cluster_has_no_effect,
 );

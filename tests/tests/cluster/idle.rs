@@ -4,8 +4,8 @@ use crate::cluster::Cluster;
 use crate::waiting::until;
 
 #[test]
-fn each_chore_waits_on_a_timer_of_the_kernel() {
-    let mut cluster = Cluster::with(1, &[]);
+fn background_tasks_wait_on_kernel_timers() {
+    let mut cluster = Cluster::with_flags(1, &[]);
     cluster.start_all();
     let open = format!("/proc/{}/fd", cluster.nodes[0].pid());
     let is_timer = |file: &std::fs::DirEntry| {

@@ -10,19 +10,19 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Timeout after which a client treats the outcome of a write as unknown.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     done: BTreeSet<u64>,
-    refused: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
 }
 
 /// Writers that insert distinct IDs into `ledger`. The table has no unique key, so a write that is
 /// applied twice is visible.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
-    told: Arc<Mutex<Told>>,
+    outcomes: Arc<Mutex<Outcomes>>,
     acknowledged: Arc<AtomicU64>,
     writers: Vec<JoinHandle<()>>,
 }
@@ -60,26 +60,28 @@ const HEAVY: &str = "INSERT INTO ledger (id) WITH RECURSIVE c(n) AS (SELECT 1 UN
 impl Load {
     /// Starts one writer per node, and a second writer on the first node.
     pub(crate) fn start(cluster: &Cluster) -> Self {
-        Self::of(cluster, LIGHT)
+        Self::with_sql(cluster, LIGHT)
     }
 
     /// Like [`start`](Self::start), but each write is expensive to apply.
     pub(crate) fn heavy(cluster: &Cluster) -> Self {
-        Self::of(cluster, HEAVY)
+        Self::with_sql(cluster, HEAVY)
     }
 
-    fn of(cluster: &Cluster, sql: &'static str) -> Self {
-        let (stop, told) = (Arc::new(AtomicBool::new(false)), Arc::default());
+    fn with_sql(cluster: &Cluster, sql: &'static str) -> Self {
+        let (stop, outcomes) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let acknowledged = Arc::new(AtomicU64::new(0));
         let nodes = cluster.nodes.iter().chain([&cluster.nodes[0]]);
-        let clients: Vec<Client> = nodes.map(|node| node.client.within(PATIENCE)).collect();
+        let clients: Vec<Client> = nodes
+            .map(|node| node.client.with_timeout(WRITE_TIMEOUT))
+            .collect();
         let writers = writers(clients.len(), &stop, {
-            let (told, acknowledged) = (Arc::clone(&told), acknowledged.clone());
-            move |from, id| note(&told, &acknowledged, id, write(&clients[from], sql, id))
+            let (outcomes, acknowledged) = (Arc::clone(&outcomes), acknowledged.clone());
+            move |from, id| record(&outcomes, &acknowledged, id, write(&clients[from], sql, id))
         });
         Self {
             stop,
-            told,
+            outcomes,
             acknowledged,
             writers,
         }
@@ -90,25 +92,25 @@ impl Load {
     }
 
     /// Stops the writers, and returns the acknowledged IDs and the rejected IDs.
-    pub(crate) fn end(self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    pub(crate) fn finish(self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         self.stop.store(true, Ordering::Release);
         for writer in self.writers {
             writer.join().unwrap();
         }
-        let told = std::mem::take(&mut *self.told.lock().unwrap());
-        (told.done, told.refused)
+        let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
+        (outcomes.done, outcomes.rejected)
     }
 }
 
-fn note(told: &Mutex<Told>, acknowledged: &AtomicU64, id: u64, outcome: Outcome) {
-    let mut told = told.lock().unwrap();
+fn record(outcomes: &Mutex<Outcomes>, acknowledged: &AtomicU64, id: u64, outcome: Outcome) {
+    let mut outcomes = outcomes.lock().unwrap();
     match outcome {
-        Outcome::Done => {
-            told.done.insert(id);
+        Outcome::Committed => {
+            outcomes.done.insert(id);
             acknowledged.fetch_add(1, Ordering::Release);
         }
-        Outcome::Refused(_) => {
-            told.refused.insert(id);
+        Outcome::Rejected(_) => {
+            outcomes.rejected.insert(id);
         }
         Outcome::Unknown(_) => {}
     }
@@ -117,7 +119,7 @@ fn note(told: &Mutex<Told>, acknowledged: &AtomicU64, id: u64, outcome: Outcome)
 fn write(client: &Client, sql: &str, id: u64) -> Outcome {
     let body = serde_json::json!([[sql, id]]);
     let outcome = client.write("/db/execute", &body);
-    if matches!(outcome, Outcome::Refused(_)) {
+    if matches!(outcome, Outcome::Rejected(_)) {
         // The node is down or there is no leader. Pause to avoid a busy loop.
         pause();
     }
@@ -125,7 +127,7 @@ fn write(client: &Client, sql: &str, id: u64) -> Outcome {
 }
 
 /// Generates `bytes` bytes of text that compresses poorly. Each seed gives a different text.
-pub(crate) fn noise(seed: u64, bytes: usize) -> String {
+pub(crate) fn random_text(seed: u64, bytes: usize) -> String {
     let mut word = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut letter = || {
         word = word

@@ -215,7 +215,7 @@ impl Drop for Terminal {
 
 /// Runs the examples of a page on a new cluster of three nodes.
 fn run_on_cluster(path: &str, mode: &str) {
-    let mut cluster = Cluster::with(3, &[&format!("--mode={mode}")]);
+    let mut cluster = Cluster::with_flags(3, &[&format!("--mode={mode}")]);
     cluster.start_all();
     Terminal::for_cluster(&cluster).run_page(path);
 }
@@ -311,22 +311,22 @@ fn embedding_page_quotes_tested_examples() {
 #[test]
 fn lost_node_is_replaced_as_documented() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let mut lost = cluster.nodes.pop().unwrap();
     lost.kill();
     fs::remove_dir_all(&lost.directory).unwrap();
-    cluster.nodes[0].must("INSERT INTO t VALUES (1)");
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
     Terminal::for_cluster(&cluster).run_page("docs/operations.md");
-    let joining = cluster.joining();
-    let mut new = cluster.newcomer(4);
+    let joining = cluster.join_flags();
+    let mut new = cluster.new_node(4);
     new.spawn(&joining);
     cluster.nodes.push(new);
-    cluster.ready();
+    cluster.wait_until_ready();
     until("the cluster has three voters", || {
         let (_, nodes) = cluster.nodes[1].get("/nodes?ver=2")?;
         (nodes.matches("\"voter\":true").count() == 3).then_some(())
     });
-    cluster.nodes[2].must("INSERT INTO t VALUES (2)");
-    cluster.agree("SELECT x FROM t ORDER BY x");
-    cluster.agree_on_bytes();
+    cluster.nodes[2].execute_ok("INSERT INTO t VALUES (2)");
+    cluster.query_all("SELECT x FROM t ORDER BY x");
+    cluster.assert_same_checksums();
 }

@@ -10,9 +10,9 @@ use serde_json::json;
 /// The node is restarted with its original command line, as a supervisor would do: first on an
 /// empty disk, and later on the disk that it has initialized.
 #[test]
-fn a_node_whose_disk_is_gone_comes_back_by_the_same_line() {
+fn node_rejoins_with_the_same_command_after_disk_loss() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     for lost in [cluster.leader(), 0, 1, 2] {
         let before = load.acknowledged();
@@ -28,29 +28,29 @@ fn a_node_whose_disk_is_gone_comes_back_by_the_same_line() {
             (ids && nodes.matches("\"voter\":true").count() == 3).then_some(())
         });
     }
-    let (done, refused) = load.end();
+    let (done, rejected) = load.finish();
     cluster.nodes[1].kill();
     cluster.start_all();
-    cluster.check(&done, &refused);
+    cluster.check_ledger(&done, &rejected);
 }
 
 #[test]
-fn a_newcomer_gets_a_snapshot_and_votes_and_a_learner_reads() {
+fn voter_and_learner_join_under_load() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     until("some writes are acknowledged", || {
         (load.acknowledged() > 100).then_some(())
     });
     let through = ["--join".to_owned(), cluster.nodes[2].raft.clone()];
-    let mut fourth = cluster.newcomer(4);
+    let mut fourth = cluster.new_node(4);
     fourth.spawn(&through);
-    let mut learner = cluster.newcomer(5);
+    let mut learner = cluster.new_node(5);
     learner.spawn(&[through.to_vec(), vec!["--non-voter".to_owned()]].concat());
-    let (done, refused) = load.end();
+    let (done, rejected) = load.finish();
     cluster.nodes.extend([fourth, learner]);
-    cluster.ready();
-    cluster.check(&done, &refused);
+    cluster.wait_until_ready();
+    cluster.check_ledger(&done, &rejected);
     until("the cluster has four voters and a learner", || {
         let (_, nodes) = cluster.nodes[1].get("/nodes?nonvoters&ver=2")?;
         let nodes: serde_json::Value = serde_json::from_str(&nodes).ok()?;
@@ -63,14 +63,14 @@ fn a_newcomer_gets_a_snapshot_and_votes_and_a_learner_reads() {
 }
 
 #[test]
-fn a_removed_node_is_gone_and_the_others_go_on() {
+fn cluster_continues_after_a_node_is_removed() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let leader = cluster.leader();
     let (stays, goes) = ((leader + 1) % 3, (leader + 2) % 3);
     let body = json!({ "id": cluster.nodes[goes].id.to_string() });
-    let answer = cluster.nodes[stays].delete("/remove", &body);
-    assert_eq!(answer.unwrap().status, 200);
+    let response = cluster.nodes[stays].delete("/remove", &body);
+    assert_eq!(response.unwrap().status, 200);
     let mut gone = cluster.nodes.remove(goes);
     until("the cluster has two members", || {
         let (_, nodes) = cluster.nodes[0].get("/nodes?ver=2")?;
@@ -78,21 +78,21 @@ fn a_removed_node_is_gone_and_the_others_go_on() {
         (nodes["nodes"].as_array()?.len() == 2).then_some(())
     });
     gone.kill();
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (1)");
-    cluster.check(&[1].into(), &[].into());
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (1)");
+    cluster.check_ledger(&[1].into(), &[].into());
 }
 
 #[test]
-fn two_wiped_directories_form_no_second_cluster() {
+fn two_wiped_nodes_do_not_form_a_second_cluster() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (1)");
-    cluster.agree("SELECT id FROM ledger");
-    let founding = cluster.founding();
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (1)");
+    cluster.query_all("SELECT id FROM ledger");
+    let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes[..2] {
         node.kill();
         std::fs::remove_dir_all(&node.directory).unwrap();
-        node.spawn(&founding);
+        node.spawn(&bootstrap_flags);
     }
     // The third node has no quorum and the two wiped nodes aren't members, so no node accepts
     // writes.
@@ -102,25 +102,28 @@ fn two_wiped_directories_form_no_second_cluster() {
         unready.then_some(())
     });
     for node in &cluster.nodes {
-        let refused = node.post(
+        let rejected = node.post(
             "/db/execute?timeout=2s",
             &json!(["INSERT INTO ledger VALUES (2)"]),
         );
-        if let Ok((code, answer)) = refused {
-            assert!(code != 200 || !answer["error"].is_null(), "{code} {answer}");
+        if let Ok((code, response)) = rejected {
+            assert!(
+                code != 200 || !response["error"].is_null(),
+                "{code} {response}"
+            );
         }
     }
 }
 
 #[test]
-fn nodes_that_start_one_after_the_other_find_each_other() {
-    let mut cluster = Cluster::of(3);
-    let founding = cluster.founding();
-    cluster.nodes[0].spawn(&founding);
+fn nodes_started_one_at_a_time_form_a_cluster() {
+    let mut cluster = Cluster::new(3);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    cluster.nodes[0].spawn(&bootstrap_flags);
     until("the first node responds but isn't ready", || {
         matches!(cluster.nodes[0].get("/readyz?timeout=1s"), Some((503, _))).then_some(())
     });
-    cluster.nodes[2].spawn(&founding);
+    cluster.nodes[2].spawn(&bootstrap_flags);
     until("the last node responds", || {
         cluster.nodes[2].get("/status").map(|_| ())
     });
@@ -129,7 +132,7 @@ fn nodes_that_start_one_after_the_other_find_each_other() {
         Some((503, _))
     ));
     cluster.start_all();
-    cluster.nodes[1].must("CREATE TABLE t (x)");
+    cluster.nodes[1].execute_ok("CREATE TABLE t (x)");
 }
 
 fn nodes(cluster: &Cluster, through: usize, change: &[&str]) -> Run {
@@ -138,7 +141,7 @@ fn nodes(cluster: &Cluster, through: usize, change: &[&str]) -> Run {
 }
 
 /// Waits until the member list equals `wanted`, which holds each node's ID and whether it votes.
-fn listed(cluster: &Cluster, through: usize, wanted: &[(&str, bool)]) {
+fn wait_for_members(cluster: &Cluster, through: usize, wanted: &[(&str, bool)]) {
     until(&format!("the members are {wanted:?}"), || {
         let (_, text) = cluster.nodes[through].get("/nodes?ver=2&nonvoters")?;
         let all: serde_json::Value = serde_json::from_str(&text).ok()?;
@@ -152,39 +155,39 @@ fn listed(cluster: &Cluster, through: usize, wanted: &[(&str, bool)]) {
 }
 
 #[test]
-fn members_are_changed_by_command_through_any_node() {
+fn nodes_command_changes_membership_through_any_node() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let through = (cluster.leader() + 1) % 3;
     for (change, votes) in [("demote", false), ("promote", true)] {
         for id in ["1", "2", "3"] {
-            let told = nodes(&cluster, through, &[change, id]);
+            let run = nodes(&cluster, through, &[change, id]);
             if (change, id) == ("demote", "3") {
-                assert!(told.err.contains("last voter"), "{told:?}");
+                assert!(run.err.contains("last voter"), "{run:?}");
                 continue;
             }
-            assert_eq!(told.code, Some(0), "{change} {id}: {told:?}");
-            cluster.nodes[through].must("INSERT INTO t VALUES (1)");
+            assert_eq!(run.code, Some(0), "{change} {id}: {run:?}");
+            cluster.nodes[through].execute_ok("INSERT INTO t VALUES (1)");
         }
-        listed(&cluster, 0, &[("1", votes), ("2", votes), ("3", true)]);
+        wait_for_members(&cluster, 0, &[("1", votes), ("2", votes), ("3", true)]);
     }
     for to in ["1", "3"] {
         assert_eq!(nodes(&cluster, through, &["transfer", to]).code, Some(0));
         assert_eq!(cluster.leader() + 1, to.parse::<usize>().unwrap());
     }
-    let told = nodes(&cluster, through, &["promote", "7"]);
-    assert!(told.err.contains("node not found in cluster"), "{told:?}");
+    let run = nodes(&cluster, through, &["promote", "7"]);
+    assert!(run.err.contains("node not found in cluster"), "{run:?}");
     assert_eq!(nodes(&cluster, 0, &["remove", "3"]).code, Some(0));
-    listed(&cluster, 0, &[("1", true), ("2", true)]);
+    wait_for_members(&cluster, 0, &[("1", true), ("2", true)]);
     cluster.nodes.truncate(2);
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[5]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[5]]));
 }
 
 #[test]
-fn a_node_that_leaves_at_its_stop_comes_back_as_a_new_one() {
-    let mut cluster = Cluster::with(3, &["--leave-on-stop"]);
+fn node_that_leaves_on_stop_rejoins_as_a_new_member() {
+    let mut cluster = Cluster::with_flags(3, &["--leave-on-stop"]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     for leaves in [cluster.leader(), 1] {
         assert!(cluster.nodes[leaves].stop().success());
         let left = std::fs::read_dir(&cluster.nodes[leaves].directory).unwrap();
@@ -195,29 +198,29 @@ fn a_node_that_leaves_at_its_stop_comes_back_as_a_new_one() {
             .map(|at| others[at])
             .collect();
         let through = (leaves + 1) % 3;
-        listed(&cluster, through, &others);
-        cluster.nodes[through].must("INSERT INTO t VALUES (1)");
+        wait_for_members(&cluster, through, &others);
+        cluster.nodes[through].execute_ok("INSERT INTO t VALUES (1)");
         cluster.start_all();
-        listed(&cluster, leaves, &["1", "2", "3"].map(|id| (id, true)));
+        wait_for_members(&cluster, leaves, &["1", "2", "3"].map(|id| (id, true)));
     }
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[2]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[2]]));
     // The last node keeps its data, because no other node could take over.
     for node in &mut cluster.nodes {
         assert!(node.stop().success());
     }
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[2]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[2]]));
 }
 
 #[test]
-fn who_is_away_for_longer_than_allowed_is_removed() {
+fn unreachable_nodes_are_removed_after_the_timeout() {
     let timeouts = ["--reap-node-timeout=8s", "--reap-read-only-node-timeout=6s"];
-    let mut cluster = Cluster::with(3, &timeouts);
+    let mut cluster = Cluster::with_flags(3, &timeouts);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
-    let mut replica = cluster.newcomer(4);
-    replica.spawn(&[cluster.joining(), vec!["--non-voter".to_owned()]].concat());
-    listed(
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    let mut replica = cluster.new_node(4);
+    replica.spawn(&[cluster.join_flags(), vec!["--non-voter".to_owned()]].concat());
+    wait_for_members(
         &cluster,
         0,
         &[("1", true), ("2", true), ("3", true), ("4", false)],
@@ -226,37 +229,37 @@ fn who_is_away_for_longer_than_allowed_is_removed() {
         replica.is_ready().then_some(())
     });
     replica.kill();
-    listed(&cluster, 0, &[("1", true), ("2", true), ("3", true)]);
+    wait_for_members(&cluster, 0, &[("1", true), ("2", true), ("3", true)]);
     let leads = cluster.leader();
     cluster.nodes[leads].kill();
     let (one, other) = ((leads + 1) % 3, (leads + 2) % 3);
     let ids = [one, other].map(|at| (["1", "2", "3"][at], true));
-    listed(&cluster, one, &ids);
+    wait_for_members(&cluster, one, &ids);
     // With only two voters left, neither is removed.
     cluster.nodes[other].kill();
-    let again = cluster.founding();
+    let again = cluster.bootstrap_flags();
     cluster.nodes[other].spawn(&again);
     until("the node is ready again", || {
         cluster.nodes[other].is_ready().then_some(())
     });
-    cluster.nodes[other].must("INSERT INTO t VALUES (1)");
-    listed(&cluster, one, &ids);
+    cluster.nodes[other].execute_ok("INSERT INTO t VALUES (1)");
+    wait_for_members(&cluster, one, &ids);
 }
 
 #[test]
-fn one_name_in_join_is_enough_to_form_a_cluster_of_one() {
-    let mut alone = Cluster::of(1);
+fn single_node_bootstraps_from_its_own_host_name() {
+    let mut alone = Cluster::new(1);
     let port = alone.nodes[0].raft.rsplit_once(':').unwrap().1.to_owned();
     let itself = format!("--join=localhost:{port}");
     alone.nodes[0].spawn(&[itself, "--bootstrap-expect=1".to_owned()]);
-    alone.ready();
-    alone.nodes[0].must("CREATE TABLE t (x)");
+    alone.wait_until_ready();
+    alone.nodes[0].execute_ok("CREATE TABLE t (x)");
 }
 
 /// Uses rqlite's flags for DNS discovery.
 #[test]
-fn nodes_find_each_other_as_rqlites_do() {
-    let mut cluster = Cluster::of(3);
+fn nodes_form_a_cluster_with_rqlite_discovery_flags() {
+    let mut cluster = Cluster::new(3);
     let all: Vec<&str> = cluster
         .nodes
         .iter()
@@ -269,7 +272,7 @@ fn nodes_find_each_other_as_rqlites_do() {
         command.env("RQLITE_DISCO_DNS_HOSTS", &hosts);
         node.spawn_as(command);
     }
-    cluster.ready();
-    cluster.nodes[1].must("CREATE TABLE t (x)");
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
+    cluster.wait_until_ready();
+    cluster.nodes[1].execute_ok("CREATE TABLE t (x)");
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[0]]));
 }

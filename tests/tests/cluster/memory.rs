@@ -10,12 +10,12 @@ use std::fmt::Write as _;
 
 const MIB: u64 = 1 << 20;
 
-fn a_node_does_its_work_within_the_memory_it_is_given() {
-    let mut cluster = Cluster::with(3, &["--memory=256MiB"]);
+fn nodes_stay_within_their_memory_limit() {
+    let mut cluster = Cluster::with_flags(3, &["--memory=256MiB"]);
     cluster.start_all();
     let first = &cluster.nodes[0];
-    first.must("CREATE TABLE ledger (id INTEGER)");
-    first.must("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
+    first.execute_ok("CREATE TABLE ledger (id INTEGER)");
+    first.execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
     let load = Load::start(&cluster);
     let value = format!(
         "[[\"INSERT INTO t (x) VALUES (?)\", \"{}\"]]",
@@ -33,40 +33,43 @@ fn a_node_does_its_work_within_the_memory_it_is_given() {
     rows.replace_range(rows.len() - 1.., "]");
     for node in &cluster.nodes {
         for body in [&value, &rows] {
-            let answer = node.send("/db/execute?transaction", body).unwrap();
-            assert_eq!(answer.status, 200, "{}", &answer.text[..100]);
+            let response = node.send("/db/execute?transaction", body).unwrap();
+            assert_eq!(response.status, 200, "{}", &response.text[..100]);
         }
         let all = "[\"SELECT * FROM t WHERE length(x) < 1000\"]";
-        let answer = node.send("/db/query?level=strong", all).unwrap();
-        assert_eq!(answer.status, 200, "{}", &answer.text[..100]);
-        node.must("UPDATE t SET x = x || 'more' WHERE length(x) < 1000");
+        let response = node.send("/db/query?level=strong", all).unwrap();
+        assert_eq!(response.status, 200, "{}", &response.text[..100]);
+        node.execute_ok("UPDATE t SET x = x || 'more' WHERE length(x) < 1000");
     }
-    let refused = format!("[[\"SELECT ?\", \"{}\"]]", "y".repeat(17 << 20));
-    let answer = first.send("/db/query", &refused).unwrap();
-    assert_eq!(answer.status, 413, "{answer:?}");
-    load.end();
+    let rejected = format!("[[\"SELECT ?\", \"{}\"]]", "y".repeat(17 << 20));
+    let response = first.send("/db/query", &rejected).unwrap();
+    assert_eq!(response.status, 413, "{response:?}");
+    load.finish();
     for node in &cluster.nodes {
         let process = node.pid();
         let bytes = most_resident_of(process).unwrap();
         println!("peak memory: {} MiB", bytes / MIB);
         assert!(bytes < 256 * MIB, "{} MiB", bytes / MIB);
     }
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[30_003]]));
+    assert_eq!(
+        cluster.query_all("SELECT count(*) FROM t"),
+        json!([[30_003]])
+    );
 }
 
 /// Rule 45: the member with the least memory determines the memory limit for writes, unless the
 /// cluster setting overrides it.
-fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
+fn large_statement_fails_at_the_limit_of_the_smallest_member() {
     let mut cluster = Cluster::start(1);
-    let mut small = cluster.newcomer(2);
+    let mut small = cluster.new_node(2);
     let flags = ["--memory=256MiB".to_owned()];
-    small.spawn(&[&cluster.joining()[..], &flags].concat());
+    small.spawn(&[&cluster.join_flags()[..], &flags].concat());
     cluster.nodes.push(small);
-    cluster.ready();
+    cluster.wait_until_ready();
     let [large, small] = &cluster.nodes[..] else {
         panic!("expected two nodes");
     };
-    large.must("CREATE TABLE t (n)");
+    large.execute_ok("CREATE TABLE t (n)");
     let select = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 400) \
                   SELECT length(json_group_array(printf('%.*c', 100000, 'x'))) FROM c";
     let query = json!([select]).to_string();
@@ -81,7 +84,7 @@ fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     assert!(message.contains("--memory"), "{message}");
     let message = error(0, "/db/execute", &insert).unwrap();
     assert!(message.contains("write_memory_bytes_max"), "{message}");
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[0]]));
     let process = small.pid();
     assert!(most_resident_of(process).unwrap() < 256 * MIB);
 
@@ -90,10 +93,10 @@ fn a_large_statement_fails_within_the_memory_of_the_smallest_member() {
     let run = sqlrep(&["settings", "--addr", &address, raised], "");
     assert!(run.out.contains(raised), "{run:?}");
     assert_eq!(error(0, "/db/execute", &insert), None);
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[1]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[1]]));
 }
 
 test_in_both_modes!(
-    a_node_does_its_work_within_the_memory_it_is_given,
-    a_large_statement_fails_within_the_memory_of_the_smallest_member,
+    nodes_stay_within_their_memory_limit,
+    large_statement_fails_at_the_limit_of_the_smallest_member,
 );

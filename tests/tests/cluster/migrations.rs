@@ -15,11 +15,11 @@ const BEFORE: [&str; 4] = [
 ];
 
 /// The path of a request with its query parameters, and its statements.
-type Sent = (&'static str, &'static [&'static str]);
+type Migration = (&'static str, &'static [&'static str]);
 
 /// Django's schema editor disables foreign keys, reads the setting back, runs its own transaction
 /// and checks all references.
-const DJANGO: Sent = (
+const DJANGO: Migration = (
     "/db/execute",
     &[
         "PRAGMA legacy_alter_table = OFF",
@@ -38,7 +38,7 @@ const DJANGO: Sent = (
 );
 
 /// Alembic's batch mode, exported as a script and sent as one string.
-const ALEMBIC: Sent = (
+const ALEMBIC: Migration = (
     "/db/execute",
     &[r"PRAGMA foreign_keys=OFF;
 BEGIN;
@@ -64,7 +64,7 @@ PRAGMA foreign_keys=ON;"],
 );
 
 /// Drizzle splits the migration at its breakpoints and runs it in a transaction.
-const DRIZZLE: Sent = (
+const DRIZZLE: Migration = (
     "/db/request?transaction",
     &[
         "PRAGMA foreign_keys=OFF;",
@@ -79,7 +79,7 @@ const DRIZZLE: Sent = (
 );
 
 /// Prisma defers and disables foreign keys after another change, without a transaction.
-const PRISMA: Sent = (
+const PRISMA: Migration = (
     "/db/execute",
     &[r#"-- CreateTable
 CREATE TABLE "Shelf" ("id" TEXT NOT NULL PRIMARY KEY, "createdAt" DATETIME NOT NULL DEFAULT CURRENT_TIMESTAMP);
@@ -98,7 +98,7 @@ PRAGMA defer_foreign_keys=OFF;
 );
 
 /// Rails copies the rows to a temporary table and back.
-const RAILS: Sent = (
+const RAILS: Migration = (
     "/db/request",
     &[
         "PRAGMA foreign_keys",
@@ -137,7 +137,7 @@ fn contents(rows: &dyn Fn(&str) -> Vec<String>) -> Vec<String> {
     all
 }
 
-fn in_sqlite((_, statements): Sent) -> Vec<String> {
+fn contents_in_sqlite((_, statements): Migration) -> Vec<String> {
     let sqlite = Connection::open_in_memory().unwrap();
     sqlite.execute_batch("PRAGMA foreign_keys=ON").unwrap();
     for sql in BEFORE.iter().chain(statements) {
@@ -150,16 +150,19 @@ fn in_sqlite((_, statements): Sent) -> Vec<String> {
     })
 }
 
-fn migrations_of_five_tools_end_as_in_sqlite() {
-    let mut cluster = Cluster::with(3, &["--foreign-keys=true"]);
+fn migrations_of_five_tools_match_plain_sqlite() {
+    let mut cluster = Cluster::with_flags(3, &["--foreign-keys=true"]);
     cluster.start_all();
     let tools = [RAILS, DJANGO, ALEMBIC, DRIZZLE, PRISMA];
     for (turn, (path, statements)) in tools.into_iter().enumerate() {
         let node = &cluster.nodes[turn % 3];
         let post = |path: &str, statements: &[&str]| {
-            let (code, answer) = node.post(path, &json!(statements)).unwrap();
-            let refused = answer.to_string().contains("\"error\"");
-            assert!(code == 200 && !refused, "{answer}\n{path} {statements:?}");
+            let (code, response) = node.post(path, &json!(statements)).unwrap();
+            let rejected = response.to_string().contains("\"error\"");
+            assert!(
+                code == 200 && !rejected,
+                "{response}\n{path} {statements:?}"
+            );
         };
         post("/db/execute?transaction", &BEFORE);
         post(path, statements);
@@ -170,9 +173,9 @@ fn migrations_of_five_tools_end_as_in_sqlite() {
                 .map(|rows| rows.iter().map(text).collect())
                 .unwrap_or_default()
         });
-        assert_eq!(found, in_sqlite((path, statements)), "{path}");
+        assert_eq!(found, contents_in_sqlite((path, statements)), "{path}");
         assert!(found.iter().filter(|row| row.starts_with("book: ")).count() == 3);
-        cluster.agree_on_bytes();
+        cluster.assert_same_checksums();
         let tables = node.rows(
             "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%' ORDER BY name != 'book'",
             "linearizable",
@@ -186,4 +189,4 @@ fn migrations_of_five_tools_end_as_in_sqlite() {
     }
 }
 
-test_in_both_modes!(migrations_of_five_tools_end_as_in_sqlite,);
+test_in_both_modes!(migrations_of_five_tools_match_plain_sqlite,);

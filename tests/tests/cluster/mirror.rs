@@ -45,7 +45,7 @@ const ACCOUNTS: &str = "CREATE TABLE accounts (id INTEGER PRIMARY KEY, n INTEGER
 struct Reader(Child);
 
 impl Reader {
-    fn of(mirror: &Path) -> Self {
+    fn start(mirror: &Path) -> Self {
         let mut command = Command::new("python3");
         command.args(["-c", READER]).arg(mirror);
         let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -53,16 +53,16 @@ impl Reader {
     }
 
     /// Stops the reader and returns its number of reads.
-    fn end(mut self) -> u64 {
+    fn finish(mut self) -> u64 {
         drop(self.0.stdin.take());
-        let mut told = String::new();
+        let mut output = String::new();
         let mut out = self.0.stdout.take().unwrap();
-        out.read_to_string(&mut told).unwrap();
+        out.read_to_string(&mut output).unwrap();
         assert!(
             self.0.wait().unwrap().success(),
             "the reader failed; see its standard error"
         );
-        told.trim().parse().unwrap()
+        output.trim().parse().unwrap()
     }
 }
 
@@ -76,7 +76,7 @@ fn flags(node: &NodeProcess, mut others: Vec<String>) -> Vec<String> {
 }
 
 /// Zeroes the header fields that may differ: the journal mode and the change counters.
-fn bytes(mut file: Vec<u8>) -> Vec<u8> {
+fn normalize_header(mut file: Vec<u8>) -> Vec<u8> {
     for part in [18..20, 24..28, 40..44, 92..96] {
         file[part].fill(0);
     }
@@ -84,19 +84,19 @@ fn bytes(mut file: Vec<u8>) -> Vec<u8> {
 }
 
 /// Waits until the mirror is byte-identical to a backup of the node.
-fn agrees(node: &NodeProcess) {
+fn wait_until_mirrored(node: &NodeProcess) {
     until(
         &format!("the mirror of node {} matches its database", node.id),
         || {
             let mut mirror = Connection::open(mirror_of(node)).unwrap();
             let mirror = mirror.serialize("main").ok()?.to_vec();
             let database = node.download("/db/backup?level=none").ok()?;
-            (bytes(mirror) == bytes(database)).then_some(())
+            (normalize_header(mirror) == normalize_header(database)).then_some(())
         },
     );
 }
 
-fn has_accounts(node: &NodeProcess) {
+fn wait_for_accounts(node: &NodeProcess) {
     until("the mirror has the accounts", || {
         let mirror = Connection::open(mirror_of(node)).ok()?;
         let count = mirror.query_row("SELECT count(*) FROM accounts", [], |row| row.get(0));
@@ -128,8 +128,8 @@ fn load(cluster: &Cluster, stop: &Arc<AtomicBool>) -> Vec<std::thread::JoinHandl
 }
 
 /// Builds a database with the same accounts, whose tables are on different pages.
-fn another(folder: &Path) -> Vec<u8> {
-    let path = folder.join("another.db");
+fn build_other_database(temp_dir: &Path) -> Vec<u8> {
+    let path = temp_dir.join("another.db");
     let database = Connection::open(&path).unwrap();
     let first = "CREATE TABLE first (a, b); INSERT INTO first VALUES (1, zeroblob(300000));";
     database
@@ -148,66 +148,72 @@ fn delays(node: &NodeProcess) -> Vec<Duration> {
     );
     let mut delays: Vec<_> = (0..50)
         .map(|tick| {
-            node.must(&format!("INSERT INTO notes VALUES ('tick {tick}')"));
-            let answered = clock.now();
+            node.execute_ok(&format!("INSERT INTO notes VALUES ('tick {tick}')"));
+            let acknowledged_at = clock.now();
             let text = format!("SELECT 1 FROM notes WHERE text = 'tick {tick}'");
             while !mirror.prepare_cached(&text).unwrap().exists([]).unwrap() {
                 std::thread::yield_now();
             }
-            clock.now().since(answered)
+            clock.now().since(acknowledged_at)
         })
         .collect();
     delays.sort_unstable();
     delays
 }
 
-fn every_program_reads_a_whole_state_from_the_mirror_whatever_happens() {
-    let mut cluster = Cluster::of(3);
-    let founding = cluster.founding();
+fn mirror_is_consistent_through_schema_changes_loads_and_kills() {
+    let mut cluster = Cluster::new(3);
+    let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes {
-        node.spawn(&flags(node, founding.clone()));
+        node.spawn(&flags(node, bootstrap_flags.clone()));
     }
-    cluster.ready();
+    cluster.wait_until_ready();
     for sql in ACCOUNTS.split("; ") {
-        cluster.nodes[0].must(sql);
+        cluster.nodes[0].execute_ok(sql);
     }
-    let mut replica = cluster.newcomer(4);
-    let mut joining = cluster.joining();
-    joining.push("--non-voter".to_owned());
-    replica.spawn(&flags(&replica, joining));
+    let mut replica = cluster.new_node(4);
+    let mut join_flags = cluster.join_flags();
+    join_flags.push("--non-voter".to_owned());
+    replica.spawn(&flags(&replica, join_flags));
     let nodes = || cluster.nodes.iter().chain([&replica]);
-    nodes().for_each(has_accounts);
-    let readers: Vec<Reader> = nodes().map(|node| Reader::of(&mirror_of(node))).collect();
+    nodes().for_each(wait_for_accounts);
+    let readers: Vec<Reader> = nodes()
+        .map(|node| Reader::start(&mirror_of(node)))
+        .collect();
 
     let stop = Arc::new(AtomicBool::new(false));
     let writers = load(&cluster, &stop);
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
         let node = &cluster.nodes[round];
-        node.must(&format!("CREATE TABLE t{round} (a UNIQUE, b)"));
-        node.must(&format!("INSERT INTO t{round} VALUES (1, 2)"));
-        node.must("DELETE FROM notes WHERE rowid % 2 = 0");
-        node.must("VACUUM");
-        node.must(&format!("ALTER TABLE t{round} ADD COLUMN c"));
+        node.execute_ok(&format!("CREATE TABLE t{round} (a UNIQUE, b)"));
+        node.execute_ok(&format!("INSERT INTO t{round} VALUES (1, 2)"));
+        node.execute_ok("DELETE FROM notes WHERE rowid % 2 = 0");
+        node.execute_ok("VACUUM");
+        node.execute_ok(&format!("ALTER TABLE t{round} ADD COLUMN c"));
     }
-    let answer = cluster.nodes[1].upload("/db/load", &another(folder.path()));
-    assert_eq!(answer.unwrap().status, 200);
-    cluster.nodes[1].must("DROP TABLE first");
+    let response = cluster.nodes[1].upload("/db/load", &build_other_database(temp_dir.path()));
+    assert_eq!(response.unwrap().status, 200);
+    cluster.nodes[1].execute_ok("DROP TABLE first");
     cluster.nodes[2].kill();
-    cluster.nodes[0].must("CREATE TABLE meanwhile (a)");
-    let again = flags(&cluster.nodes[2], founding);
+    cluster.nodes[0].execute_ok("CREATE TABLE meanwhile (a)");
+    let again = flags(&cluster.nodes[2], bootstrap_flags);
     cluster.nodes[2].spawn(&again);
-    cluster.ready();
-    cluster.nodes[2].must("INSERT INTO meanwhile VALUES (1)");
+    cluster.wait_until_ready();
+    cluster.nodes[2].execute_ok("INSERT INTO meanwhile VALUES (1)");
 
     stop.store(true, Ordering::Release);
     for writer in writers {
         writer.join().unwrap();
     }
-    cluster.agree("SELECT count(*) FROM notes");
-    cluster.nodes.iter().chain([&replica]).for_each(agrees);
-    let looks: Vec<u64> = readers.into_iter().map(Reader::end).collect();
-    println!("states read: {looks:?}");
+    cluster.query_all("SELECT count(*) FROM notes");
+    cluster
+        .nodes
+        .iter()
+        .chain([&replica])
+        .for_each(wait_until_mirrored);
+    let read_counts: Vec<u64> = readers.into_iter().map(Reader::finish).collect();
+    println!("states read: {read_counts:?}");
     let delays = delays(&cluster.nodes[0]);
     println!(
         "mirror lag after acknowledgment: median {:?}, maximum {:?}",
@@ -215,33 +221,33 @@ fn every_program_reads_a_whole_state_from_the_mirror_whatever_happens() {
     );
 }
 
-fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
-    let mut cluster = Cluster::of(1);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("later/app.db");
+fn unwritable_mirror_is_reported_and_catches_up_later() {
+    let mut cluster = Cluster::new(1);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("later/app.db");
     let node = &mut cluster.nodes[0];
     let flag = format!("--mirror={}", path.display());
     node.spawn(std::slice::from_ref(&flag));
-    let shows = |node: &NodeProcess, line: &str| {
+    let wait_for_metric = |node: &NodeProcess, line: &str| {
         until(line, || {
             let (_, text) = node.get("/metrics")?;
             text.lines().any(|one| one == line).then_some(())
         });
     };
     until("the node is ready", || node.is_ready().then_some(()));
-    node.must("CREATE TABLE t (a)");
-    shows(node, "sqlrep_mirror_failing 1");
-    assert!(node.said().contains("failed to update the mirror"));
+    node.execute_ok("CREATE TABLE t (a)");
+    wait_for_metric(node, "sqlrep_mirror_failing 1");
+    assert!(node.stderr().contains("failed to update the mirror"));
     // An unrelated file already exists at the mirror's path.
     std::fs::create_dir(path.parent().unwrap()).unwrap();
     std::fs::write(&path, "my notes").unwrap();
     until("the node rejects the file", || {
-        node.said().contains("is not a mirror").then_some(())
+        node.stderr().contains("is not a mirror").then_some(())
     });
-    node.must("INSERT INTO t VALUES (1)");
+    node.execute_ok("INSERT INTO t VALUES (1)");
     assert_eq!(std::fs::read(&path).unwrap(), b"my notes");
     std::fs::remove_file(&path).unwrap();
-    shows(node, "sqlrep_mirror_failing 0");
+    wait_for_metric(node, "sqlrep_mirror_failing 0");
     let mirror = Connection::open(&path).unwrap();
     let found: i64 = mirror
         .query_row("SELECT a FROM t", [], |row| row.get(0))
@@ -250,6 +256,6 @@ fn a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with() {
 }
 
 test_in_both_modes!(
-    every_program_reads_a_whole_state_from_the_mirror_whatever_happens,
-    a_mirror_that_cannot_be_written_is_told_of_and_caught_up_with,
+    mirror_is_consistent_through_schema_changes_loads_and_kills,
+    unwritable_mirror_is_reported_and_catches_up_later,
 );

@@ -11,7 +11,7 @@ const NAMES: [&str; 3] = ["db-0", "db-1.rack \"b\"", "db-2"];
 
 /// Starts a node with the given name, or with the name stored in its data directory.
 fn start_as(cluster: &mut Cluster, at: usize, name: Option<&str>) {
-    let command = cluster.nodes[at].command_as(name, &cluster.founding());
+    let command = cluster.nodes[at].command_as(name, &cluster.bootstrap_flags());
     cluster.nodes[at].spawn_as(command);
 }
 
@@ -23,7 +23,7 @@ fn ids(list: &Value) -> Vec<&str> {
 }
 
 /// Asserts that every endpoint and command that lists nodes shows these names.
-fn shown(node: &NodeProcess, own: &str, names: &[&str]) {
+fn assert_names(node: &NodeProcess, own: &str, names: &[&str]) {
     let json = |path: &str| -> Value { serde_json::from_str(&node.get(path).unwrap().1).unwrap() };
     let status = node.status();
     let store = &status["store"];
@@ -44,21 +44,21 @@ fn shown(node: &NodeProcess, own: &str, names: &[&str]) {
         assert!(listed.out.contains(name), "{listed:?}");
         assert!(in_shell.out.contains(name), "{in_shell:?}");
     }
-    let told = sqlrep(&["status", &addr], "");
+    let reported = sqlrep(&["status", &addr], "");
     let line = format!("{:<10} {own}\n", "node");
-    assert!(told.out.contains(&line), "{told:?}");
+    assert!(reported.out.contains(&line), "{reported:?}");
     assert!(names.contains(&leader), "{leader}");
 }
 
 #[test]
-fn nodes_are_shown_by_the_names_that_they_were_given() {
-    let mut cluster = Cluster::of(3);
+fn nodes_are_listed_by_name() {
+    let mut cluster = Cluster::new(3);
     for (at, name) in NAMES.into_iter().enumerate() {
         start_as(&mut cluster, at, Some(name));
     }
-    cluster.ready();
+    cluster.wait_until_ready();
     for (node, name) in cluster.nodes.iter().zip(NAMES) {
-        shown(node, name, &NAMES);
+        assert_names(node, name, &NAMES);
     }
     // Restart only two nodes, so they must have stored the name of the third. The second node is
     // started without its own name.
@@ -74,11 +74,11 @@ fn nodes_are_shown_by_the_names_that_they_were_given() {
     start_as(&mut cluster, 1, None);
     for (node, name) in cluster.nodes.iter().zip(NAMES).take(2) {
         until("the node is ready", || node.is_ready().then_some(()));
-        shown(node, name, &NAMES);
+        assert_names(node, name, &NAMES);
     }
     until("the unresponsive node is logged by name", || {
-        let told = |node: &NodeProcess| node.said().contains("node=db-2");
-        cluster.nodes[..2].iter().any(told).then_some(())
+        let reported = |node: &NodeProcess| node.stderr().contains("node=db-2");
+        cluster.nodes[..2].iter().any(reported).then_some(())
     });
     let addr = format!("--addr={}", cluster.nodes[0].http);
     let removed = sqlrep(&["nodes", &addr, "remove", NAMES[2]], "");
@@ -87,27 +87,30 @@ fn nodes_are_shown_by_the_names_that_they_were_given() {
         let (_, nodes) = cluster.nodes[1].get("/nodes?ver=2")?;
         (!nodes.contains(NAMES[2])).then_some(())
     });
-    shown(&cluster.nodes[1], NAMES[1], &NAMES[..2]);
+    assert_names(&cluster.nodes[1], NAMES[1], &NAMES[..2]);
 }
 
 /// Earlier releases don't store names; they convert a name to a numeric ID.
 #[test]
-fn a_node_that_had_a_number_makes_its_name_known() {
-    let mut cluster = Cluster::of(1);
+fn node_with_a_numeric_id_announces_its_name() {
+    let mut cluster = Cluster::new(1);
     let name = NAMES[0];
     let number = NodeId::from_name(name).unwrap().get().to_string();
     for given in [&number, name] {
         start_as(&mut cluster, 0, Some(given));
-        cluster.ready();
-        shown(&cluster.nodes[0], given, &[given]);
+        cluster.wait_until_ready();
+        assert_names(&cluster.nodes[0], given, &[given]);
         until("the node has announced its name to the cluster", || {
             let node = &cluster.nodes[0];
-            let told = node.said().matches("this node is a cluster member").count();
-            (told == node.lives()).then_some(())
+            let reported = node
+                .stderr()
+                .matches("this node is a cluster member")
+                .count();
+            (reported == node.start_count()).then_some(())
         });
         cluster.nodes[0].stop();
     }
     start_as(&mut cluster, 0, None);
-    cluster.ready();
-    shown(&cluster.nodes[0], name, &[name]);
+    cluster.wait_until_ready();
+    assert_names(&cluster.nodes[0], name, &[name]);
 }

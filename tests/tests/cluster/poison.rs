@@ -28,8 +28,8 @@ fn applied(cluster: &Cluster) -> u64 {
 
 /// Returns the first and last index that a node replayed at its latest start.
 fn replayed(node: &NodeProcess) -> (u64, u64) {
-    let said = node.said();
-    let line = said
+    let log = node.stderr();
+    let line = log
         .lines()
         .rfind(|line| line.contains("log replayed"))
         .unwrap();
@@ -42,10 +42,10 @@ fn replayed(node: &NodeProcess) -> (u64, u64) {
 
 /// Creates the tables that the poison requests use.
 fn prepare(cluster: &Cluster) {
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let hundred = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100)";
-    cluster.nodes[0].must(&format!("{hundred} INSERT INTO t SELECT x FROM c"));
+    cluster.nodes[0].execute_ok(&format!("{hundred} INSERT INTO t SELECT x FROM c"));
 }
 
 /// Kills and restarts all nodes, and asserts that each replays the newest entry.
@@ -53,7 +53,7 @@ fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
     if mode() == "page" {
         // In page mode, a failed request isn't logged, and earlier entries may be checkpointed.
         let table = format!("CREATE TABLE behind_{} (x)", applied(cluster));
-        cluster.nodes[0].must(&table);
+        cluster.nodes[0].execute_ok(&table);
     }
     let index = applied(cluster);
     for node in &mut cluster.nodes {
@@ -62,9 +62,9 @@ fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
     cluster.start_all_within(limit);
     for node in &cluster.nodes {
         let (first, last) = replayed(node);
-        let met = (first..=last).contains(&index);
+        let is_replayed = (first..=last).contains(&index);
         assert!(
-            met,
+            is_replayed,
             "node {} replayed {first} to {last}, but not {index}",
             node.id
         );
@@ -74,33 +74,33 @@ fn kill_and_replay(cluster: &mut Cluster, limit: Duration) {
 /// Rule 37: an endless request also terminates with the default settings, both when it is first
 /// applied and when all nodes replay it, and the cluster stays writable. Each run takes half a
 /// minute per node. The cross join takes just as long, so it is omitted here.
-fn poison_ends_with_the_default_settings_too() {
-    const PATIENCE: Duration = Duration::from_secs(300);
+fn endless_request_terminates_with_default_settings() {
+    const TIMEOUT: Duration = Duration::from_secs(300);
     let flags = ["--sync-floor=50ms", "--log-level=warn,sqlrep_core=info"];
-    let mut cluster = Cluster::with(3, &flags);
+    let mut cluster = Cluster::with_flags(3, &flags);
     cluster.start_all();
     prepare(&cluster);
-    let client = cluster.nodes[0].within(PATIENCE);
+    let client = cluster.nodes[0].with_timeout(TIMEOUT);
     match client.write("/db/execute?timeout=300s", &json!([ENDLESS])) {
-        Outcome::Refused(text) => assert!(text.contains("steps"), "{text}"),
+        Outcome::Rejected(text) => assert!(text.contains("steps"), "{text}"),
         other => panic!("{other:?}"),
     }
-    kill_and_replay(&mut cluster, PATIENCE);
-    cluster.nodes[0].must("INSERT INTO ledger VALUES (0)");
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[100]]));
-    cluster.check(&[0].into(), &[].into());
+    kill_and_replay(&mut cluster, TIMEOUT);
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (0)");
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[100]]));
+    cluster.check_ledger(&[0].into(), &[].into());
 }
 
 /// Rule 37: the cluster stays writable after each poison request, and also after all nodes are
 /// killed immediately afterwards and replay it. A slow disk prevents a checkpoint from removing the
 /// entry from the replay.
-fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
+fn cluster_stays_writable_and_identical_after_replaying_poison() {
     let flags = [
         BUDGET,
         "--sync-floor=50ms",
         "--log-level=warn,sqlrep_core=info",
     ];
-    let mut cluster = Cluster::with(3, &flags);
+    let mut cluster = Cluster::with_flags(3, &flags);
     cluster.start_all();
     prepare(&cluster);
     for (id, poison, why) in [
@@ -108,26 +108,26 @@ fn poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it() {
         (1, JOIN, "steps"),
         (2, LARGE, "too big"),
     ] {
-        let refused = |outcome| match outcome {
-            Outcome::Refused(text) => assert!(text.contains(why), "{text}"),
+        let rejected = |outcome| match outcome {
+            Outcome::Rejected(text) => assert!(text.contains(why), "{text}"),
             other => panic!("{other:?}"),
         };
-        refused(cluster.nodes[id].execute(poison));
-        cluster.nodes[id].must(&format!("INSERT INTO ledger VALUES ({id})"));
-        refused(cluster.nodes[id].execute(poison));
+        rejected(cluster.nodes[id].execute(poison));
+        cluster.nodes[id].execute_ok(&format!("INSERT INTO ledger VALUES ({id})"));
+        rejected(cluster.nodes[id].execute(poison));
         kill_and_replay(&mut cluster, LIMIT);
-        cluster.nodes[id].must(&format!("INSERT INTO ledger VALUES (1{id})"));
+        cluster.nodes[id].execute_ok(&format!("INSERT INTO ledger VALUES (1{id})"));
     }
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[100]]));
-    cluster.check(&[0, 1, 2, 10, 11, 12].into(), &[].into());
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[100]]));
+    cluster.check_ledger(&[0, 1, 2, 10, 11, 12].into(), &[].into());
 }
 
 /// `EXPLAIN` of a savepoint, transaction or `VACUUM` statement only describes the statement, on
 /// every node and in both modes.
-fn an_explain_never_ends_a_node() {
-    let mut cluster = Cluster::of(3);
+fn explain_never_crashes_a_node() {
+    let mut cluster = Cluster::new(3);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let mut id = 0;
     for described in [
         "RELEASE x",
@@ -144,19 +144,22 @@ fn an_explain_never_ends_a_node() {
                     0 => json!([insert, sql]),
                     _ => json!(["SAVEPOINT s", insert, sql, "RELEASE s"]),
                 };
-                let answer = node.post("/db/request?transaction", &body).unwrap();
-                assert_eq!(answer.0, 200, "{sql}: {answer:?}");
-                assert!(!answer.1.to_string().contains("error"), "{sql}: {answer:?}");
+                let response = node.post("/db/request?transaction", &body).unwrap();
+                assert_eq!(response.0, 200, "{sql}: {response:?}");
+                assert!(
+                    !response.1.to_string().contains("error"),
+                    "{sql}: {response:?}"
+                );
                 id += 1;
             }
         }
     }
-    cluster.check(&(0..id).collect(), &[].into());
+    cluster.check_ledger(&(0..id).collect(), &[].into());
 }
 
 test_in_both_modes!(
     #[ignore = "full size; run by `cargo xtask e2e`"]
-    poison_ends_with_the_default_settings_too,
-    poison_leaves_a_cluster_writable_and_equal_also_where_all_nodes_replay_it,
-    an_explain_never_ends_a_node,
+    endless_request_terminates_with_default_settings,
+    cluster_stays_writable_and_identical_after_replaying_poison,
+    explain_never_crashes_a_node,
 );

@@ -82,7 +82,7 @@ impl NodeProcess {
     }
 
     /// Runs the node with flags that are expected to make it fail, and waits for it to exit.
-    pub(crate) fn refused(&self, more: &[&str]) -> Run {
+    pub(crate) fn run_to_exit(&self, more: &[&str]) -> Run {
         let more: Vec<String> = more.iter().map(|&one| one.to_owned()).collect();
         run(self.command(&more), "")
     }
@@ -92,13 +92,13 @@ impl NodeProcess {
     }
 
     /// Returns everything that the node has written to standard error, across all restarts.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn stderr(&self) -> String {
         std::fs::read_to_string(self.log_path()).unwrap()
     }
 
     /// Returns how often the node has opened its data directory. Requires the log level `info`.
-    pub(crate) fn lives(&self) -> usize {
-        self.said().matches("log to replay").count()
+    pub(crate) fn start_count(&self) -> usize {
+        self.stderr().matches("log to replay").count()
     }
 
     fn process(&self) -> &Process {
@@ -170,8 +170,8 @@ impl Drop for NodeProcess {
     fn drop(&mut self) {
         if std::thread::panicking() {
             // Show the log of a failed test. Errors can't be reported while panicking.
-            let said = std::fs::read(self.log_path()).unwrap_or_default();
-            drop(std::io::stderr().write_all(&said));
+            let log = std::fs::read(self.log_path()).unwrap_or_default();
+            drop(std::io::stderr().write_all(&log));
         }
     }
 }

@@ -7,17 +7,17 @@ use serde_json::json;
 const QUEUE: &str = "/db/execute?queue";
 
 #[test]
-fn queued_writes_are_done_once_and_in_order() {
+fn queued_writes_are_executed_once_and_in_order() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x INTEGER)");
     let leader = cluster.leader();
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let insert = |node: usize, x: usize, more: &str| {
         let body = json!([["INSERT INTO t (x) VALUES (?)", x]]);
         let path = format!("{QUEUE}{more}");
-        let (status, answer) = cluster.nodes[node].post(&path, &body).unwrap();
-        assert_eq!(status, 200, "{answer}");
-        answer["sequence_number"].as_u64().unwrap()
+        let (status, response) = cluster.nodes[node].post(&path, &body).unwrap();
+        assert_eq!(status, 200, "{response}");
+        response["sequence_number"].as_u64().unwrap()
     };
     let numbers: Vec<u64> = (0..300).map(|x| insert(one, x, "&noleader")).collect();
     assert!(numbers.is_sorted_by(|one, next| one < next));
@@ -35,7 +35,7 @@ fn queued_writes_are_done_once_and_in_order() {
     assert_eq!(insert(one, 400, "&noleader&wait&timeout=300s").0, 200);
     cluster.nodes[one].kill();
     cluster.start_all();
-    let rows = cluster.agree("SELECT count(*), count(DISTINCT x), sum(x <> id - 1) FROM t");
+    let rows = cluster.query_all("SELECT count(*), count(DISTINCT x), sum(x <> id - 1) FROM t");
     assert_eq!(rows, json!([[401, 401, 0]]));
     // A graceful shutdown flushes the queue.
     for x in 401..600 {
@@ -45,13 +45,13 @@ fn queued_writes_are_done_once_and_in_order() {
     }
     assert!(cluster.nodes[other].stop().success());
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[600]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[600]]));
 }
 
 #[test]
-fn an_error_of_a_queued_write_is_seen_by_its_operator() {
-    let mut alone = Cluster::start(1);
-    let node = &alone.nodes[0];
+fn failed_queued_write_is_logged_and_counted() {
+    let mut cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
     let (status, _) = node
         .post(
             &format!("{QUEUE}&wait"),
@@ -60,12 +60,14 @@ fn an_error_of_a_queued_write_is_seen_by_its_operator() {
         .unwrap();
     assert_eq!(status, 200);
     until("the error is logged", || {
-        node.said().contains("no such table: nowhere").then_some(())
+        node.stderr()
+            .contains("no such table: nowhere")
+            .then_some(())
     });
     let (_, metrics) = node.get("/metrics").unwrap();
     assert!(metrics.contains("\nsqlrep_queue_failures_total 1\n"));
     // Other endpoints that rqlite's operators use.
-    node.must("CREATE TABLE t (x)");
+    node.execute_ok("CREATE TABLE t (x)");
     assert_eq!(node.send("/snapshot", "").unwrap().status, 200);
     assert_eq!(node.send("/snapshot", "").unwrap().status, 204);
     assert!(
@@ -86,18 +88,18 @@ fn an_error_of_a_queued_write_is_seen_by_its_operator() {
             .unwrap()
             .contains("syntax error")
     );
-    let handed = alone.nodes[0].send("/leader", "any body");
+    let handed = cluster.nodes[0].send("/leader", "any body");
     assert!(handed.unwrap().status < 600);
-    assert!(alone.nodes[0].stop().success());
+    assert!(cluster.nodes[0].stop().success());
 }
 
 #[test]
-fn a_node_that_leaves_writes_what_is_queued_first() {
+fn leaving_node_flushes_its_queue_first() {
     // The last batch isn't full, so it would normally wait for more writes.
     let flags = ["--leave-on-stop", "--write-queue-timeout=60s"];
-    let mut cluster = Cluster::with(3, &flags);
+    let mut cluster = Cluster::with_flags(3, &flags);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let leaves = (cluster.leader() + 1) % 3;
     for x in 0..300 {
         let body = json!([["INSERT INTO t VALUES (?)", x]]);

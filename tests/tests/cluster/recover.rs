@@ -12,11 +12,11 @@ use std::time::Duration;
 const LONG: &str = "INSERT INTO t WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 20000000) SELECT max(i) FROM n";
 
 #[test]
-fn an_entry_that_ends_every_start_is_passed_over() {
+fn entry_that_crashes_every_start_is_skipped() {
     // Only statement mode executes SQL when it applies an entry.
     select("statement");
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t(a)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
     // A busy node may not respond immediately.
     let committed = |cluster: &Cluster, at: usize| {
         let (_, status) = cluster.nodes[at].get("/status")?;
@@ -24,7 +24,9 @@ fn an_entry_that_ends_every_start_is_passed_over() {
         status["store"]["raft"]["commit_index"].as_u64()
     };
     let before = until("the node responds", || committed(&cluster, 0));
-    let hasty = cluster.nodes[0].client.within(Duration::from_millis(300));
+    let hasty = cluster.nodes[0]
+        .client
+        .with_timeout(Duration::from_millis(300));
     assert!(hasty.post("/db/execute", &json!([LONG])).is_err());
     for at in 0..3 {
         until("the entry is committed everywhere", || {
@@ -34,20 +36,20 @@ fn an_entry_that_ends_every_start_is_passed_over() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    let folders: Vec<String> = cluster
+    let directories: Vec<String> = cluster
         .nodes
         .iter()
         .map(|node| node.directory.to_str().unwrap().to_owned())
         .collect();
     assert!(
-        sqlrep(&["recover", &folders[0]], "")
+        sqlrep(&["recover", &directories[0]], "")
             .out
             .starts_with("no start")
     );
     // Kill the nodes at the same entry again, as if the entry itself crashed them.
-    let founding = cluster.founding();
+    let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes {
-        node.spawn(&founding);
+        node.spawn(&bootstrap_flags);
     }
     for node in &cluster.nodes {
         let applying = node.directory.join("applying");
@@ -57,36 +59,36 @@ fn an_entry_that_ends_every_start_is_passed_over() {
             (index > before).then_some(())
         });
     }
-    let running = sqlrep(&["recover", &folders[0]], "");
+    let running = sqlrep(&["recover", &directories[0]], "");
     for node in &mut cluster.nodes {
         node.kill();
     }
     assert_eq!(running.code, Some(3), "{running:?}");
     let mut entry = String::new();
-    for folder in &folders {
-        let told = sqlrep(&["recover", folder], "").out;
-        assert!(told.contains("INSERT INTO t WITH RECURSIVE"), "{told}");
-        let behind = told.split_once("--pass-over ").unwrap().1;
-        entry = behind.split(' ').next().unwrap().to_owned();
+    for directory in &directories {
+        let output = sqlrep(&["recover", directory], "").out;
+        assert!(output.contains("INSERT INTO t WITH RECURSIVE"), "{output}");
+        let rest = output.split_once("--pass-over ").unwrap().1;
+        entry = rest.split(' ').next().unwrap().to_owned();
     }
-    for folder in &folders {
-        let nothing = sqlrep(&["recover", folder, "--pass-over", "99999"], "");
+    for directory in &directories {
+        let nothing = sqlrep(&["recover", directory, "--pass-over", "99999"], "");
         assert!(
             nothing.code == Some(3) && nothing.err.contains("no entry 99999"),
             "{nothing:?}"
         );
-        let decided = sqlrep(&["recover", folder, "--pass-over", &entry], "");
+        let decided = sqlrep(&["recover", directory, "--pass-over", &entry], "");
         assert_eq!(decided.code, Some(0), "{decided:?}");
     }
     cluster.start_all();
-    cluster.nodes[1].must("INSERT INTO t VALUES (1)");
-    assert_eq!(cluster.agree("SELECT a FROM t"), json!([[1]]));
-    cluster.agree_on_bytes();
+    cluster.nodes[1].execute_ok("INSERT INTO t VALUES (1)");
+    assert_eq!(cluster.query_all("SELECT a FROM t"), json!([[1]]));
+    cluster.assert_same_checksums();
     assert!(
         cluster.nodes[2]
-            .said()
+            .stderr()
             .contains("was skipped at the operator's request")
     );
-    let again = sqlrep(&["recover", &folders[0]], "");
+    let again = sqlrep(&["recover", &directories[0]], "");
     assert_eq!(again.code, Some(3), "the node is running: {again:?}");
 }

@@ -1,7 +1,7 @@
 //! Data written by earlier releases opens without loss. For each release, `tests/released` has the
 //! data directories of a cluster and its query results.
 
-use crate::backups::{restored, safe};
+use crate::backups::{restore, write_durably};
 use crate::cluster::Cluster;
 use crate::mode::{mode, test_in_both_modes};
 use liblzma::read::XzDecoder;
@@ -36,7 +36,7 @@ impl Stored {
 
     /// Starts a cluster on the directories n1, n2 and n3, and verifies their contents.
     fn start(&self, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::with(3, flags);
+        let mut cluster = Cluster::with_flags(3, flags);
         for node in &mut cluster.nodes {
             let stored = self.directory.path().join(format!("n{}", node.id));
             rename(stored, &node.directory).unwrap();
@@ -48,10 +48,10 @@ impl Stored {
         self.check(&cluster);
         // The earlier release used this idempotency key, so a different write with it is rejected.
         let other = json!(["CREATE TABLE once (a)"]).to_string();
-        let answer = cluster.nodes[1].once("once-77", &other).unwrap();
-        assert_eq!(answer.status, 422, "{}", answer.text);
-        cluster.nodes[2].must("CREATE TABLE more (a)");
-        cluster.agree_on_bytes();
+        let response = cluster.nodes[1].send_with_key("once-77", &other).unwrap();
+        assert_eq!(response.status, 422, "{}", response.text);
+        cluster.nodes[2].execute_ok("CREATE TABLE more (a)");
+        cluster.assert_same_checksums();
         cluster
     }
 
@@ -66,7 +66,7 @@ impl Stored {
 
     /// Restores `backup` and compares it with the recorded results, without `more_tables`.
     fn check_backup(&self, backup: &Path, more_tables: &[&str]) {
-        let (_directory, file) = restored(backup, &[]);
+        let (_directory, file) = restore(backup, &[]);
         let database = Connection::open(&file).unwrap();
         for table in more_tables {
             let drop = format!("DROP TABLE {table}");
@@ -74,18 +74,18 @@ impl Stored {
         }
         database.close().unwrap();
         // The results were recorded in the HTTP API's encoding.
-        let mut cluster = Cluster::of(1);
+        let mut cluster = Cluster::new(1);
         cluster.nodes[0].spawn(&[format!("--init-from={}", file.display())]);
-        cluster.ready();
+        cluster.wait_until_ready();
         self.check(&cluster);
     }
 }
 
-fn data_directories_of_4d6e96b_open_whole() {
+fn data_directories_of_4d6e96b_open_without_loss() {
     Stored::unpack("4d6e96b").start(&[]);
 }
 
-fn data_directories_of_a834171_open_whole_and_their_backup_continues() {
+fn data_directories_of_a834171_open_and_their_backup_continues() {
     let stored = Stored::unpack("a834171");
     let backup = stored.directory.path().join("backup");
     stored.check_backup(&backup, &[]);
@@ -93,11 +93,11 @@ fn data_directories_of_a834171_open_whole_and_their_backup_continues() {
     let cluster = stored.start(&[&format!("--backup={}", backup.display())]);
     let settings = &cluster.nodes[0].get("/settings").unwrap().1;
     assert!(settings.contains("54321"), "{settings}");
-    safe(&cluster.nodes[0], "CREATE TABLE durable (a)");
+    write_durably(&cluster.nodes[0], "CREATE TABLE durable (a)");
     stored.check_backup(&backup, &["more", "durable"]);
 }
 
 test_in_both_modes!(
-    data_directories_of_4d6e96b_open_whole,
-    data_directories_of_a834171_open_whole_and_their_backup_continues,
+    data_directories_of_4d6e96b_open_without_loss,
+    data_directories_of_a834171_open_and_their_backup_continues,
 );

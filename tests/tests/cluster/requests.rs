@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 /// The limits of clusters that were created by the first release.
-const FORMER: [&str; 5] = [
+const FIRST_RELEASE_LIMITS: [&str; 5] = [
     "--request-limit=8388608",
     "--setting=statements_max=1024",
     "--setting=value_bytes_max=16777216",
@@ -25,15 +25,15 @@ fn inserts(count: usize) -> String {
 }
 
 /// Sends a transaction and asserts that it is committed.
-fn done(node: &Client, body: &str) -> Value {
+fn commit(node: &Client, body: &str) -> Value {
     // On a busy machine, an unoptimized node needs more than the default timeout.
-    let answer = node
+    let response = node
         .send("/db/execute?transaction&timeout=60s", body)
         .unwrap();
-    let shown: String = answer.text.chars().take(500).collect();
-    assert_eq!(answer.status, 200, "{shown}");
-    assert_eq!(answer.header("x-sqlrep-outcome"), "committed", "{shown}");
-    answer.json()
+    let shown: String = response.text.chars().take(500).collect();
+    assert_eq!(response.status, 200, "{shown}");
+    assert_eq!(response.header("x-sqlrep-outcome"), "committed", "{shown}");
+    response.json()
 }
 
 /// The row spans three log entries and exceeds the limits of the first release.
@@ -50,38 +50,38 @@ fn check_large_requests(statements: usize, row_bytes: usize) {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let (near, far) = (leader, (leader + 1) % 3);
-    cluster.nodes[near].must("CREATE TABLE t (id INTEGER PRIMARY KEY, v)");
-    let results = done(&cluster.nodes[far], &inserts(statements));
+    cluster.nodes[near].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, v)");
+    let results = commit(&cluster.nodes[far], &inserts(statements));
     assert_eq!(results["results"].as_array().unwrap().len(), statements);
     assert_eq!(results["results"][last]["last_insert_id"], last);
     assert_eq!(
-        cluster.agree("SELECT count(*), max(v) FROM t"),
+        cluster.query_all("SELECT count(*), max(v) FROM t"),
         json!([[statements, format!("row {last}")]])
     );
 
     let text = "x".repeat(row_bytes);
     for (id, node) in [(200_000, far), (200_001, near)] {
         let body = format!("[[\"INSERT INTO t VALUES (?, ?)\",{id},\"{text}\"]]");
-        done(&cluster.nodes[node], &body);
+        commit(&cluster.nodes[node], &body);
     }
-    let lengths = cluster.agree("SELECT length(v) FROM t WHERE id >= 200000");
+    let lengths = cluster.query_all("SELECT length(v) FROM t WHERE id >= 200000");
     assert_eq!(lengths, json!([[row_bytes], [row_bytes]]));
     let read = cluster.nodes[far].rows("SELECT v FROM t WHERE id = 200001", "weak");
     assert!(
         read.unwrap()[0][0] == text,
         "the text read differs from the text written"
     );
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
     // A log that contains these requests can also be replayed.
     for node in &mut cluster.nodes {
         node.kill();
     }
     cluster.start_all();
     assert_eq!(
-        cluster.agree("SELECT count(*) FROM t"),
+        cluster.query_all("SELECT count(*) FROM t"),
         json!([[statements + 2]])
     );
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 fn settings(cluster: &Cluster, node: usize, values: &[&str]) -> Run {
@@ -89,45 +89,42 @@ fn settings(cluster: &Cluster, node: usize, values: &[&str]) -> Run {
     sqlrep(&[&["settings", "--addr", &address], values].concat(), "")
 }
 
-fn a_cluster_s_limits_are_raised_while_it_serves() {
-    let mut cluster = Cluster::with(3, &FORMER);
+fn limits_are_raised_on_a_running_cluster() {
+    let mut cluster = Cluster::with_flags(3, &FIRST_RELEASE_LIMITS);
     cluster.start_all();
     let first = &cluster.nodes[0];
-    first.must("CREATE TABLE ledger (id INTEGER)");
-    first.must("CREATE TABLE t (id INTEGER PRIMARY KEY, v)");
-    let answer = first
+    first.execute_ok("CREATE TABLE ledger (id INTEGER)");
+    first.execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, v)");
+    let response = first
         .send("/db/execute?transaction", &inserts(2000))
         .unwrap();
-    assert!(answer.text.contains("(statements_max)"), "{answer:?}");
+    assert!(response.text.contains("(statements_max)"), "{response:?}");
     let wide = format!(
         "[[\"INSERT INTO t VALUES (-1, ?)\",\"{}\"]]",
         "y".repeat(9 << 20)
     );
-    let answer = first.send("/db/execute", &wide).unwrap();
-    assert_eq!(answer.status, 413, "{answer:?}");
+    let response = first.send("/db/execute", &wide).unwrap();
+    assert_eq!(response.status, 413, "{response:?}");
 
     let load = Load::start(&cluster);
     let follower = (cluster.leader() + 1) % 3;
     let raised = ["statements_max=100000", "request_bytes_max=33554432"];
-    let told = settings(&cluster, follower, &raised);
-    assert_eq!(told.code, Some(0), "{told:?}");
-    assert!(
-        raised.iter().all(|line| told.out.contains(line)),
-        "{told:?}"
-    );
+    let run = settings(&cluster, follower, &raised);
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert!(raised.iter().all(|line| run.out.contains(line)), "{run:?}");
     for (at, node) in cluster.nodes.iter().enumerate() {
         until("the node shows the new settings", || {
             let shown = settings(&cluster, at, &[]).out;
             raised.iter().all(|line| shown.contains(line)).then_some(())
         });
         let range = format!("[[\"DELETE FROM t\"],{}", &inserts(2000)[1..]);
-        done(node, &range);
+        commit(node, &range);
     }
-    done(&cluster.nodes[follower], &wide);
-    let (sent, refused) = load.end();
+    commit(&cluster.nodes[follower], &wide);
+    let (sent, rejected) = load.finish();
     assert!(!sent.is_empty());
 
-    for (value, says) in [
+    for (value, expected) in [
         (
             "page_bytes=8192",
             "cannot be changed after the cluster is formed",
@@ -140,9 +137,9 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
         ("statements_max=many", "expected a number"),
         ("request_bytes_max=1", "expected a value from"),
     ] {
-        let told = settings(&cluster, follower, &[value]);
-        assert_eq!(told.code, Some(1), "{value}: {told:?}");
-        assert!(told.err.contains(says), "{value}: {told:?}");
+        let run = settings(&cluster, follower, &[value]);
+        assert_eq!(run.code, Some(1), "{value}: {run:?}");
+        assert!(run.err.contains(expected), "{value}: {run:?}");
     }
 
     // The new limits persist, although every node restarts with the old flags and one node has lost
@@ -152,40 +149,40 @@ fn a_cluster_s_limits_are_raised_while_it_serves() {
     }
     std::fs::remove_dir_all(&cluster.nodes[follower].directory).unwrap();
     cluster.start_all();
-    let said = cluster.nodes[(follower + 1) % 3].said();
-    assert!(said.contains("sqlrep settings statements_max="), "{said}");
+    let log = cluster.nodes[(follower + 1) % 3].stderr();
+    assert!(log.contains("sqlrep settings statements_max="), "{log}");
     let again = format!("[[\"DELETE FROM t\"],{}", &inserts(2000)[1..]);
-    done(&cluster.nodes[follower], &again);
-    cluster.check(&sent, &refused);
+    commit(&cluster.nodes[follower], &again);
+    cluster.check_ledger(&sent, &rejected);
 }
 
-fn who_sends_too_much_can_read_the_answer() {
+fn client_receives_the_error_for_an_oversized_body() {
     let cluster = Cluster::start(1);
     let bytes = (192 << 20) + 1;
     let mut stream = TcpStream::connect(&cluster.nodes[0].http).unwrap();
-    let head = format!(
+    let header = format!(
         "POST /db/execute HTTP/1.1\r\nHost: n\r\nContent-Length: {bytes}\r\nConnection: close\r\n\r\n"
     );
-    stream.write_all(head.as_bytes()).unwrap();
-    let piece = vec![b' '; 1 << 20];
+    stream.write_all(header.as_bytes()).unwrap();
+    let chunk = vec![b' '; 1 << 20];
     for _ in 0..192 {
-        stream.write_all(&piece).unwrap();
+        stream.write_all(&chunk).unwrap();
     }
     stream.write_all(b" ").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
     assert!(
-        answer.contains("bytes; use /db/load for files of any size"),
-        "{answer}"
+        response.contains("bytes; use /db/load for files of any size"),
+        "{response}"
     );
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
 }
 
 test_in_both_modes!(
     request_can_have_20_000_statements_or_a_row_of_18_mb,
     #[ignore = "full size; run by `cargo xtask e2e`"]
     request_can_have_100_000_statements_or_a_row_of_64_mb,
-    a_cluster_s_limits_are_raised_while_it_serves,
-    who_sends_too_much_can_read_the_answer,
+    limits_are_raised_on_a_running_cluster,
+    client_receives_the_error_for_an_oversized_body,
 );

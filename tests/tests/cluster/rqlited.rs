@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns rqlited's command line for an initial member.
-fn line(cluster: &Cluster, at: usize, join: &str) -> Command {
+fn command_line(cluster: &Cluster, at: usize, join: &str) -> Command {
     let node = &cluster.nodes[at];
     let mut command = program();
     command
@@ -24,24 +24,24 @@ fn line(cluster: &Cluster, at: usize, join: &str) -> Command {
 }
 
 #[test]
-fn a_cluster_is_started_by_rqliteds_command_line() {
-    let mut cluster = Cluster::of(3);
-    let join = cluster.joining().pop().unwrap();
+fn cluster_starts_with_rqlited_command_line() {
+    let mut cluster = Cluster::new(3);
+    let join = cluster.join_flags().pop().unwrap();
     let join = join.strip_prefix("--join=").unwrap();
     for at in 0..3 {
-        let command = line(&cluster, at, join);
+        let command = command_line(&cluster, at, join);
         cluster.nodes[at].spawn_as(command);
     }
-    cluster.ready();
-    cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, up REFERENCES t)");
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, up REFERENCES t)");
     let orphan = cluster.nodes[1].send("/db/execute", r#"["INSERT INTO t VALUES (1, 2)"]"#);
     assert!(orphan.unwrap().text.contains("FOREIGN KEY"));
     // A node keeps its name after its disk is replaced.
     cluster.nodes[2].kill();
     std::fs::remove_dir_all(&cluster.nodes[2].directory).unwrap();
-    let again = line(&cluster, 2, join);
+    let again = command_line(&cluster, 2, join);
     cluster.nodes[2].spawn_as(again);
-    cluster.ready();
+    cluster.wait_until_ready();
     cluster.nodes[2].kill();
     until("the node is removed", || {
         let removed = cluster.nodes[0].delete("/remove", &json!({ "id": "node3" }));
@@ -53,22 +53,22 @@ fn a_cluster_is_started_by_rqliteds_command_line() {
 
 /// Uses rqlite's configuration files for automatic backup and restore, unchanged.
 #[test]
-fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
-    let mut cluster = Cluster::of(2);
-    let folder = tempfile::tempdir().unwrap();
+fn automatic_backup_is_restored_by_a_new_cluster() {
+    let mut cluster = Cluster::new(2);
+    let temp_dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: String| {
-        let path = folder.path().join(name);
+        let path = temp_dir.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     };
     let sub = format!(
         r#""sub": {{"dir": "{}", "name": "app.gz"}}"#,
-        folder.path().display()
+        temp_dir.path().display()
     );
     let backup = format!(r#"{{"version": 1, "type": "file", "interval": "200ms", {sub}}}"#);
     let restore = format!(r#"{{"version": 1, "type": "file", "timeout": "60s", {sub}}}"#);
     let (backup, restore) = (file("backup.json", backup), file("restore.json", restore));
-    let line = |cluster: &Cluster, at: usize, flag: &str, file: &Path| {
+    let command_line = |cluster: &Cluster, at: usize, flag: &str, file: &Path| {
         let node = &cluster.nodes[at];
         let mut command = program();
         command
@@ -77,33 +77,33 @@ fn a_database_is_uploaded_by_itself_and_a_new_cluster_begins_with_it() {
             .args([file, &node.directory]);
         command
     };
-    let first = line(&cluster, 0, "-auto-backup", &backup);
+    let first = command_line(&cluster, 0, "-auto-backup", &backup);
     cluster.nodes[0].spawn_as(first);
     until("the node is ready", || {
         cluster.nodes[0].is_ready().then_some(())
     });
-    cluster.nodes[0].must("CREATE TABLE t (x)");
-    cluster.nodes[0].must("INSERT INTO t VALUES ('kept')");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES ('kept')");
     let kept = json!([["kept"]]);
     until("the newest state is uploaded", || {
-        let second = line(&cluster, 1, "-auto-restore", &restore);
-        std::fs::metadata(folder.path().join("app.gz")).ok()?;
+        let second = command_line(&cluster, 1, "-auto-restore", &restore);
+        std::fs::metadata(temp_dir.path().join("app.gz")).ok()?;
         cluster.nodes[1].spawn_as(second);
         until("the node is ready", || {
             cluster.nodes[1].is_ready().then_some(())
         });
-        let answer = cluster.nodes[1]
+        let response = cluster.nodes[1]
             .send("/db/query", r#"["SELECT x FROM t"]"#)
             .unwrap();
         cluster.nodes[1].kill();
         std::fs::remove_dir_all(&cluster.nodes[1].directory).unwrap();
-        (answer.json()["results"][0]["values"] == kept).then_some(())
+        (response.json()["results"][0]["values"] == kept).then_some(())
     });
 }
 
 #[test]
-fn what_rqlited_has_and_sqlrep_hasnt_is_refused_by_name() {
-    for (words, says) in [
+fn unsupported_rqlited_flags_are_rejected() {
+    for (words, expected) in [
         (
             &["-cdc-config", "stdout", "d"][..],
             "-cdc-config isn't supported",
@@ -113,17 +113,17 @@ fn what_rqlited_has_and_sqlrep_hasnt_is_refused_by_name() {
     ] {
         let mut command = program();
         command.arg("rqlited").args(words);
-        let ended = run(command, "");
-        assert_eq!(ended.code, Some(2), "{ended:?}");
-        assert!(ended.err.contains(says), "{ended:?}");
+        let exited = run(command, "");
+        assert_eq!(exited.code, Some(2), "{exited:?}");
+        assert!(exited.err.contains(expected), "{exited:?}");
     }
 }
 
 /// The export is unencrypted, so this test searches the raw bytes. `crates/otlp` has a collector
 /// that decodes them.
 #[test]
-fn an_opentelemetry_collector_gets_the_metrics() {
-    let mut cluster = Cluster::of(1);
+fn metrics_are_exported_to_an_opentelemetry_collector() {
+    let mut cluster = Cluster::new(1);
     let collector = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = collector.local_addr().unwrap().to_string();
     let node = &mut cluster.nodes[0];
@@ -139,13 +139,13 @@ fn an_opentelemetry_collector_gets_the_metrics() {
     command.args(["-otlp-interval=50ms", "-mode", mode()]);
     command.arg(&node.directory);
     node.spawn_as(command);
-    let (mut called, _) = collector.accept().unwrap();
-    called.set_read_timeout(Some(LIMIT)).unwrap();
-    let (mut sent, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut connection, _) = collector.accept().unwrap();
+    connection.set_read_timeout(Some(LIMIT)).unwrap();
+    let (mut sent, mut chunk) = (Vec::new(), [0; 4096]);
     while !contains(&sent, b"sqlrep_uptime_seconds") {
-        let read = called.read(&mut piece).unwrap();
+        let read = connection.read(&mut chunk).unwrap();
         assert_ne!(read, 0, "{}", String::from_utf8_lossy(&sent));
-        sent.extend_from_slice(&piece[..read]);
+        sent.extend_from_slice(&chunk[..read]);
     }
     assert!(sent.starts_with(b"PRI * HTTP/2.0"));
     assert!(contains(&sent, b"service.instance.id"));

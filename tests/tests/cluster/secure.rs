@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Writes a self-signed certificate and its key, which all nodes share.
-fn certificate(folder: &Path) -> [PathBuf; 2] {
+fn certificate(temp_dir: &Path) -> [PathBuf; 2] {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let files = ["cert.pem", "key.pem"].map(|name| folder.join(name));
+    let files = ["cert.pem", "key.pem"].map(|name| temp_dir.join(name));
     std::fs::write(&files[0], certificate.pem()).unwrap();
     std::fs::write(&files[1], key.serialize_pem()).unwrap();
     files
@@ -32,18 +32,18 @@ fn flags(port: &str, [certificate, key]: &[PathBuf; 2]) -> Vec<String> {
 
 /// The nodes are restarted with certificates one at a time, while clients write.
 #[test]
-fn a_cluster_that_serves_is_switched_over_to_tls() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = certificate(folder.path());
+fn running_cluster_is_switched_to_tls() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let files = certificate(temp_dir.path());
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     let both = [flags("node", &files), vec!["--tls-optional".to_owned()]].concat();
-    let founding = cluster.founding();
+    let bootstrap_flags = cluster.bootstrap_flags();
     for (more, shown) in [(both, "optional"), (flags("node", &files), "on")] {
         for at in 0..3 {
             assert!(cluster.nodes[at].stop().success());
-            let all = [founding.clone(), more.clone()].concat();
+            let all = [bootstrap_flags.clone(), more.clone()].concat();
             cluster.nodes[at].spawn(&all);
             until("the node is ready again", || {
                 cluster.nodes[at].is_ready().then_some(())
@@ -56,20 +56,20 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
             (load.acknowledged() > before + 100).then_some(())
         });
     }
-    let (done, refused) = load.end();
-    cluster.check(&done, &refused);
+    let (done, rejected) = load.finish();
+    cluster.check_ledger(&done, &rejected);
     // A node without a certificate, or with a different certificate, can no longer join.
     let other = tempfile::tempdir().unwrap();
     let stranger = flags("node", &certificate(other.path()));
-    let join = cluster.joining();
-    let mut plain = cluster.newcomer(4);
-    let ended = plain.refused(&join.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(ended.err.contains("expects TLS"), "{ended:?}");
+    let join = cluster.join_flags();
+    let mut plain = cluster.new_node(4);
+    let exited = plain.run_to_exit(&join.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(exited.err.contains("expects TLS"), "{exited:?}");
     plain.spawn(&[join, stranger].concat());
     let at = cluster.leader();
     until("the failed handshake is logged", || {
-        let said = cluster.nodes[at].said();
-        said.contains("TLS handshake failed").then_some(())
+        let log = cluster.nodes[at].stderr();
+        log.contains("TLS handshake failed").then_some(())
     });
     plain.kill();
     let (_, nodes) = cluster.nodes[at].get("/nodes?nonvoters&ver=2").unwrap();
@@ -77,7 +77,7 @@ fn a_cluster_that_serves_is_switched_over_to_tls() {
 }
 
 /// Writes a users file, with passwords hashed by `sqlrep password`.
-fn book(path: &Path, all: &[(&str, &str, &str)]) {
+fn users_file(path: &Path, all: &[(&str, &str, &str)]) {
     let user = |(name, password, perms): &(&str, &str, &str)| {
         let mut command = program();
         command.arg("password");
@@ -94,24 +94,24 @@ fn book(path: &Path, all: &[(&str, &str, &str)]) {
 
 /// Without node certificates, the leader requires rqlite's join permissions.
 #[test]
-fn who_joins_names_a_user_that_may() {
-    let folder = tempfile::tempdir().unwrap();
-    let users = folder.path().join("users.json");
+fn joining_requires_a_user_with_permission() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let users = temp_dir.path().join("users.json");
     let all = [
         ("ann", "first", r#"["join"]"#),
         ("rob", "other", r#"["join-read-only"]"#),
     ];
-    book(&users, &all);
+    users_file(&users, &all);
     let auth = format!("--auth={}", users.display());
-    let mut cluster = Cluster::of(1);
+    let mut cluster = Cluster::new(1);
     cluster.nodes[0].spawn(std::slice::from_ref(&auth));
-    cluster.ready();
-    let join = cluster.joining().concat();
-    let mut newcomer = cluster.newcomer(2);
-    let other = folder.path().join("other.json");
-    book(&other, &[("ann", "guessed", r#"["all"]"#)]);
+    cluster.wait_until_ready();
+    let join = cluster.join_flags().concat();
+    let mut new_node = cluster.new_node(2);
+    let other = temp_dir.path().join("other.json");
+    users_file(&other, &[("ann", "guessed", r#"["all"]"#)]);
     let guessed = format!("--auth={}", other.display());
-    for (more, says) in [
+    for (more, expected) in [
         (vec![&*auth], "needs the permission join"),
         (vec![&*auth, "--join-as=rob"], "needs the permission join"),
         (
@@ -124,44 +124,44 @@ fn who_joins_names_a_user_that_may() {
         ),
         (vec!["--join-as=ann"], "it requires --auth"),
     ] {
-        let refused = newcomer.refused(&[&more[..], &[&*join]].concat());
+        let rejected = new_node.run_to_exit(&[&more[..], &[&*join]].concat());
         assert!(
-            refused.code != Some(0) && refused.err.contains(says),
-            "{more:?}: {refused:?}"
+            rejected.code != Some(0) && rejected.err.contains(expected),
+            "{more:?}: {rejected:?}"
         );
     }
-    let mut replica = cluster.newcomer(3);
+    let mut replica = cluster.new_node(3);
     let all = [join, auth];
-    newcomer.spawn(&[&all[..], &["--join-as=ann".to_owned()]].concat());
+    new_node.spawn(&[&all[..], &["--join-as=ann".to_owned()]].concat());
     let as_replica = ["--join-as=rob", "--non-voter"].map(str::to_owned);
     replica.spawn(&[&all[..], &as_replica].concat());
-    for node in [&newcomer, &replica] {
+    for node in [&new_node, &replica] {
         until("the node has joined", || node.is_ready().then_some(()));
     }
 }
 
-struct Guarded {
+struct SecuredCluster {
     cluster: Cluster,
-    folder: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     files: [PathBuf; 2],
 }
 
-impl Guarded {
+impl SecuredCluster {
     fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let files = certificate(folder.path());
+        let temp_dir = tempfile::tempdir().unwrap();
+        let files = certificate(temp_dir.path());
         let mut this = Self {
-            cluster: Cluster::of(3),
+            cluster: Cluster::new(3),
             files,
-            folder,
+            temp_dir,
         };
         this.users(&[
             ("ann", "first", r#"["all"]"#),
             ("eve", "other", r#"["query"]"#),
         ]);
-        let users = format!("--auth={}", this.book().display());
+        let users = format!("--auth={}", this.users_file().display());
         let all = [
-            this.cluster.founding(),
+            this.cluster.bootstrap_flags(),
             flags("http", &this.files),
             vec![users],
         ]
@@ -177,12 +177,12 @@ impl Guarded {
         this
     }
 
-    fn book(&self) -> PathBuf {
-        self.folder.path().join("users.json")
+    fn users_file(&self) -> PathBuf {
+        self.temp_dir.path().join("users.json")
     }
 
     fn users(&self, all: &[(&str, &str, &str)]) {
-        book(&self.book(), all);
+        users_file(&self.users_file(), all);
     }
 
     /// Requests `path` with `curl` and returns the HTTP status.
@@ -211,10 +211,10 @@ impl Guarded {
 
 /// A shared secret replaces certificates. A node with a different secret can't join.
 #[test]
-fn a_secret_keeps_strangers_out_of_a_cluster() {
-    let folder = tempfile::tempdir().unwrap();
+fn node_with_another_secret_cannot_join() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let secret = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = temp_dir.path().join(name);
         std::fs::write(&path, text).unwrap();
         format!("--node-secret={}", path.display())
     };
@@ -222,41 +222,41 @@ fn a_secret_keeps_strangers_out_of_a_cluster() {
         secret("ours", "correct horse battery staple"),
         secret("theirs", "correct horse battery stable"),
     );
-    let mut cluster = Cluster::with(3, &[&ours]);
+    let mut cluster = Cluster::with_flags(3, &[&ours]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let tls = &cluster.nodes[1].status()["sqlrep"]["tls"];
     assert_eq!(tls, &json!({ "http": "off", "nodes": "on" }));
-    let mut stranger = cluster.newcomer(4);
-    let mut join = cluster.joining();
+    let mut stranger = cluster.new_node(4);
+    let mut join = cluster.join_flags();
     join.retain(|flag| *flag != ours);
     stranger.spawn(&[join, vec![theirs]].concat());
     until("the failed handshake is logged", || {
-        let told = |node: &NodeProcess| node.said().contains("TLS handshake failed");
-        cluster.nodes.iter().any(told).then_some(())
+        let has_logged = |node: &NodeProcess| node.stderr().contains("TLS handshake failed");
+        cluster.nodes.iter().any(has_logged).then_some(())
     });
     assert!(!stranger.is_ready());
     stranger.kill();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[0]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[0]]));
 }
 
 /// Each node has its own secret file, as on separate machines. The fourth node is restarted at each
 /// step, so that it has to open new connections.
 #[test]
-fn a_cluster_gets_another_secret_while_it_serves() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(4);
-    let path = |at: usize| folder.path().join(format!("secret-{at}"));
+fn secret_is_rotated_on_a_running_cluster() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(4);
+    let path = |at: usize| temp_dir.path().join(format!("secret-{at}"));
     let (old, new) = ("correct horse battery", "staple by heart and hand");
     let replica = cluster.nodes.pop().unwrap();
-    let (founding, joining) = (cluster.founding(), cluster.joining());
+    let (bootstrap_flags, join_flags) = (cluster.bootstrap_flags(), cluster.join_flags());
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         std::fs::write(path(at), old).unwrap();
         let secret = format!("--node-secret={}", path(at).display());
-        node.spawn(&[&founding[..], &[secret]].concat());
+        node.spawn(&[&bootstrap_flags[..], &[secret]].concat());
     }
-    cluster.ready();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     cluster.nodes.push(replica);
     std::fs::write(path(3), old).unwrap();
@@ -264,15 +264,15 @@ fn a_cluster_gets_another_secret_while_it_serves() {
         "--non-voter".to_owned(),
         format!("--node-secret={}", path(3).display()),
     ];
-    cluster.nodes[3].spawn(&[&joining[..], &flags].concat());
-    cluster.ready();
+    cluster.nodes[3].spawn(&[&join_flags[..], &flags].concat());
+    cluster.wait_until_ready();
     for text in [format!("{new}\n{old}\n"), new.to_owned()] {
         for at in 0..4 {
             cluster.nodes[3].stop();
-            let aside = folder.path().join("aside");
+            let aside = temp_dir.path().join("aside");
             std::fs::write(&aside, &text).unwrap();
             std::fs::rename(&aside, path(at)).unwrap();
-            cluster.nodes[3].spawn(&[&joining[..], &flags].concat());
+            cluster.nodes[3].spawn(&[&join_flags[..], &flags].concat());
             let before = load.acknowledged();
             until("all nodes are ready and writes continue", || {
                 let is_ready = cluster.nodes.iter().all(|node| node.is_ready());
@@ -280,52 +280,49 @@ fn a_cluster_gets_another_secret_while_it_serves() {
             });
         }
     }
-    let (done, refused) = load.end();
-    cluster.check(&done, &refused);
+    let (done, rejected) = load.finish();
+    cluster.check_ledger(&done, &rejected);
 }
 
 #[test]
-fn clients_come_over_tls_and_do_what_their_users_may() {
-    let guarded = Guarded::start();
-    let created = guarded.shell(1, "ann", "first", "CREATE TABLE t (x)");
+fn https_clients_are_limited_to_their_permissions() {
+    let secured = SecuredCluster::start();
+    let created = secured.shell(1, "ann", "first", "CREATE TABLE t (x)");
     assert_eq!(created.code, Some(0), "{created:?}");
     for (user, password, sql, code) in [
         ("eve", "other", "SELECT count(*) FROM t", 1),
         ("eve", "wrong", "SELECT count(*) FROM t", 1),
         ("ann", "first", "INSERT INTO t VALUES (1)", 0),
     ] {
-        let ended = guarded.shell(2, user, password, sql);
-        assert_eq!(ended.code, Some(code), "{user} {password}: {ended:?}");
-        assert!(!ended.err.contains(password), "{ended:?}");
+        let exited = secured.shell(2, user, password, sql);
+        assert_eq!(exited.code, Some(code), "{user} {password}: {exited:?}");
+        assert!(!exited.err.contains(password), "{exited:?}");
     }
     let query = "/db/query?q=SELECT%201";
-    assert_eq!(guarded.curl(0, query, &["-u", "eve:other"]), "200");
-    assert_eq!(guarded.curl(0, query, &[]), "401");
-    assert_eq!(guarded.curl(0, "/status", &["-u", "eve:other"]), "401");
+    assert_eq!(secured.curl(0, query, &["-u", "eve:other"]), "200");
+    assert_eq!(secured.curl(0, query, &[]), "401");
+    assert_eq!(secured.curl(0, "/status", &["-u", "eve:other"]), "401");
     // A client without TLS gets an error that explains the problem.
-    let plain = guarded.cluster.nodes[0].get("/readyz").unwrap();
+    let plain = secured.cluster.nodes[0].get("/readyz").unwrap();
     assert_eq!(plain.0, 400);
     assert!(plain.1.contains("HTTPS server"), "{plain:?}");
-    for node in &guarded.cluster.nodes {
-        let said = node.said();
-        assert!(
-            !said.contains("first") && !said.contains("argon2"),
-            "{said}"
-        );
+    for node in &secured.cluster.nodes {
+        let log = node.stderr();
+        assert!(!log.contains("first") && !log.contains("argon2"), "{log}");
     }
 }
 
 #[test]
 fn certificates_and_passwords_change_under_load() {
-    let guarded = Arc::new(Guarded::start());
+    let secured = Arc::new(SecuredCluster::start());
     let (stop, served) = (
         Arc::new(AtomicBool::new(false)),
         Arc::new(AtomicU64::new(0)),
     );
     let clients = writers(3, &stop, {
-        let (guarded, served) = (guarded.clone(), served.clone());
+        let (secured, served) = (secured.clone(), served.clone());
         move |at, _| {
-            let status = guarded.curl(at, "/db/query?q=SELECT%201", &["-k", "-u", "ann:first"]);
+            let status = secured.curl(at, "/db/query?q=SELECT%201", &["-k", "-u", "ann:first"]);
             assert_eq!(status, "200");
             served.fetch_add(1, Ordering::SeqCst);
         }
@@ -337,8 +334,8 @@ fn certificates_and_passwords_change_under_load() {
         });
     };
     more();
-    certificate(guarded.folder.path());
-    guarded.users(&[
+    certificate(secured.temp_dir.path());
+    secured.users(&[
         ("ann", "first", r#"["all"]"#),
         ("bob", "new", r#"["query"]"#),
     ]);
@@ -346,11 +343,11 @@ fn certificates_and_passwords_change_under_load() {
     for at in 0..3 {
         // The new user is served, with a client that trusts only the new certificate.
         until("the new files take effect", || {
-            let status = guarded.curl(at, "/db/query?q=SELECT%201", &["-u", "bob:new"]);
+            let status = secured.curl(at, "/db/query?q=SELECT%201", &["-u", "bob:new"]);
             pause();
             (status == "200").then_some(())
         });
-        let old = guarded.curl(at, "/db/query?q=SELECT%201", &["-u", "eve:other"]);
+        let old = secured.curl(at, "/db/query?q=SELECT%201", &["-u", "eve:other"]);
         assert_eq!(old, "401");
     }
     stop.store(true, Ordering::Release);

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::thread::JoinHandle;
 
 fn open(client: &Client, body: &Value) -> Result<String, String> {
-    let (status, answer) = client.post("/v1/sessions", body)?;
-    let name = answer["session"].as_str().map(str::to_owned);
+    let (status, response) = client.post("/v1/sessions", body)?;
+    let name = response["session"].as_str().map(str::to_owned);
     name.filter(|_| status == 201)
-        .ok_or_else(|| format!("{status} {answer}"))
+        .ok_or_else(|| format!("{status} {response}"))
 }
 
 fn run(client: &Client, session: &str, statements: &Value) -> Result<(u16, Value), String> {
@@ -23,41 +23,41 @@ fn run(client: &Client, session: &str, statements: &Value) -> Result<(u16, Value
 fn commit(client: &Client, session: &str) -> Outcome {
     match client.post(&format!("/v1/sessions/{session}/commit"), &json!([])) {
         Err(error) => Outcome::Unknown(error),
-        Ok((200, answer)) if answer["raft_index"].is_u64() => Outcome::Done,
-        Ok((200, answer)) => Outcome::Unknown(answer.to_string()),
-        Ok((410, answer)) if answer.to_string().contains("(committed)") => Outcome::Done,
-        Ok((410, answer)) if answer.to_string().contains("(unknown)") => {
-            Outcome::Unknown(answer.to_string())
+        Ok((200, response)) if response["raft_index"].is_u64() => Outcome::Committed,
+        Ok((200, response)) => Outcome::Unknown(response.to_string()),
+        Ok((410, response)) if response.to_string().contains("(committed)") => Outcome::Committed,
+        Ok((410, response)) if response.to_string().contains("(unknown)") => {
+            Outcome::Unknown(response.to_string())
         }
-        Ok((_, answer)) => Outcome::Refused(answer.to_string()),
+        Ok((_, response)) => Outcome::Rejected(response.to_string()),
     }
 }
 
 /// Rule 41: a session can be used through every node. A conflict returns 409 and has no effect. A
 /// session that the server has ended returns 410 on every node.
-fn a_session_is_used_through_every_node() {
+fn session_is_usable_through_every_node() {
     let cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     for (id, owner) in (1..).zip(&cluster.nodes) {
         let session = open(owner, &json!({ "begin": "deferred" })).unwrap();
         for (step, node) in (0..).zip(&cluster.nodes) {
             let sql = format!("INSERT INTO ledger VALUES ({}, random())", 10 * id + step);
-            let (status, answer) = run(node, &session, &json!([sql])).unwrap();
+            let (status, response) = run(node, &session, &json!([sql])).unwrap();
             assert_eq!(
-                (status, &answer["results"][0]["error"]),
+                (status, &response["results"][0]["error"]),
                 (200, &Value::Null)
             );
         }
         let committed = commit(&cluster.nodes[id % 3], &session);
-        assert_eq!(committed, Outcome::Done);
+        assert_eq!(committed, Outcome::Committed);
     }
     let node = &cluster.nodes[1];
     let session = open(node, &json!({ "begin": "deferred" })).unwrap();
     let count = json!(["SELECT count(*) FROM ledger"]);
-    let (_, answer) = run(node, &session, &count).unwrap();
-    assert_eq!(answer["results"][0]["values"], json!([[9]]));
-    cluster.nodes[2].must("INSERT INTO ledger VALUES (99, 0)");
-    let (status, answer) = run(node, &session, &json!(["DELETE FROM ledger"])).unwrap();
+    let (_, response) = run(node, &session, &count).unwrap();
+    assert_eq!(response["results"][0]["values"], json!([[9]]));
+    cluster.nodes[2].execute_ok("INSERT INTO ledger VALUES (99, 0)");
+    let (status, response) = run(node, &session, &json!(["DELETE FROM ledger"])).unwrap();
     let end = match mode() {
         // The optimistic transaction continues, and the conflict is reported at commit.
         "statement" => "commit",
@@ -69,39 +69,41 @@ fn a_session_is_used_through_every_node() {
     } else {
         (409, 200)
     };
-    assert_eq!(status, early, "{answer}");
+    assert_eq!(status, early, "{response}");
     let path = format!("/v1/sessions/{session}/{end}");
-    let (status, answer) = node.post(&path, &json!([])).unwrap();
-    assert_eq!(status, late, "{answer}");
+    let (status, response) = node.post(&path, &json!([])).unwrap();
+    assert_eq!(status, late, "{response}");
     let late = run(&cluster.nodes[0], &session, &json!(["DELETE FROM ledger"])).unwrap();
     assert_eq!(late.0, 410, "{late:?}");
-    let rows = cluster.agree("SELECT count(*) FROM ledger");
+    let rows = cluster.query_all("SELECT count(*) FROM ledger");
     assert_eq!(rows, json!([[10]]));
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
-fn counted(client: &Client) -> Option<u64> {
+fn count_rows(client: &Client) -> Option<u64> {
     let rows = client.rows("SELECT count(*) FROM ledger", "none").ok()?;
     rows[0][0].as_u64()
 }
 
 /// Runs a session with one write from begin to commit. A failure before the commit has no effect.
-fn whole(client: &Client, id: u64) -> Outcome {
+fn run_session(client: &Client, id: u64) -> Outcome {
     let limits = json!({ "begin": "immediate", "total_ms": 60_000 });
     let session = match open(client, &limits) {
         Ok(session) => session,
-        Err(error) => return Outcome::Refused(error),
+        Err(error) => return Outcome::Rejected(error),
     };
     let insert = json!([["INSERT INTO ledger VALUES (?)", id]]);
     match run(client, &session, &insert) {
-        Ok((200, answer)) if answer["results"][0]["error"].is_null() => commit(client, &session),
-        other => Outcome::Refused(format!("{other:?}")),
+        Ok((200, response)) if response["results"][0]["error"].is_null() => {
+            commit(client, &session)
+        }
+        other => Outcome::Rejected(format!("{other:?}")),
     }
 }
 
 /// Runs a session with one write, and commits it on a new thread. In page mode, the whole session
 /// runs on that thread, because the session holds the write lock.
-fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
+fn start_commit(client: Client, id: u64) -> JoinHandle<Outcome> {
     let mut session = None;
     if mode() == "statement" {
         let limits = json!({ "total_ms": 60_000, "idle_ms": 60_000 });
@@ -116,41 +118,41 @@ fn committing(client: Client, id: u64) -> JoinHandle<Outcome> {
     )]
     std::thread::spawn(move || match session {
         Some(session) => commit(&client, &session),
-        None => whole(&client, id),
+        None => run_session(&client, id),
     })
 }
 
 /// Rule 41: the leader is killed while sessions on all nodes commit. Each transaction is applied
 /// once or not at all, consistent with the outcome that its client received.
-fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
+fn commit_outcome_is_accurate_when_the_leader_is_killed() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    let (mut done, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    let (mut done, mut rejected) = (BTreeSet::new(), BTreeSet::new());
     let mut id = 0;
     for _ in 0..3 {
         let leader = cluster.leader();
         let before = until("the leader returns the row count", || {
-            counted(&cluster.nodes[leader])
+            count_rows(&cluster.nodes[leader])
         });
         let mut commits = Vec::new();
         for node in cluster.nodes.iter().cycle().take(12) {
             id += 1;
-            commits.push((id, committing((**node).clone(), id)));
+            commits.push((id, start_commit((**node).clone(), id)));
         }
         if mode() == "page" {
             let node = &cluster.nodes[(leader + 1) % 3];
             until("a session has committed", || {
-                (counted(node)? > before).then_some(())
+                (count_rows(node)? > before).then_some(())
             });
         }
         cluster.nodes[leader].kill();
         for (id, commit) in commits {
             match commit.join().unwrap() {
-                Outcome::Done => {
+                Outcome::Committed => {
                     done.insert(id);
                 }
-                Outcome::Refused(_) => {
-                    refused.insert(id);
+                Outcome::Rejected(_) => {
+                    rejected.insert(id);
                 }
                 Outcome::Unknown(_) => {}
             }
@@ -164,10 +166,10 @@ fn a_commit_survives_the_death_of_the_leader_or_not_and_says_so() {
         );
     }
     assert!(!done.is_empty());
-    cluster.check(&done, &refused);
+    cluster.check_ledger(&done, &rejected);
 }
 
 test_in_both_modes!(
-    a_session_is_used_through_every_node,
-    a_commit_survives_the_death_of_the_leader_or_not_and_says_so,
+    session_is_usable_through_every_node,
+    commit_outcome_is_accurate_when_the_leader_is_killed,
 );

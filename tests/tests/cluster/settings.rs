@@ -2,9 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::command::run;
+use crate::invalid_input::assert_fails;
 use crate::mode::{mode, other_mode, test_in_both_modes};
 use crate::process::NodeProcess;
-use crate::wrong::ends;
 use serde_json::{Value, json};
 use std::process::Command;
 use xxhash_rust::xxh3::xxh3_64;
@@ -32,42 +32,42 @@ fn change_mode(node: &NodeProcess, to: &str) -> Vec<u8> {
     before.into_bytes()
 }
 
-fn the_mode_may_be_left_out_once_it_is_known_and_another_is_refused() {
-    let mut cluster = Cluster::of(1);
+fn stored_mode_is_the_default_and_cannot_be_changed() {
+    let mut cluster = Cluster::new(1);
     let first = run(without_mode(&cluster.nodes[0]), "");
-    ends(&first, 3, "a new data directory needs --mode=statement");
+    assert_fails(&first, 3, "a new data directory needs --mode=statement");
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     assert!(cluster.nodes[0].stop().success());
     let again = without_mode(&cluster.nodes[0]);
     cluster.nodes[0].spawn_as(again);
-    cluster.ready();
-    cluster.nodes[0].must("INSERT INTO t VALUES (1)");
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
     assert_eq!(cluster.nodes[0].status()["sqlrep"]["mode"], mode());
     assert!(cluster.nodes[0].stop().success());
 
     let node = &cluster.nodes[0];
     let kept = change_mode(node, other_mode());
-    let refused = node.refused(&[]);
-    ends(
-        &refused,
+    let rejected = node.run_to_exit(&[]);
+    assert_fails(
+        &rejected,
         3,
         &format!("uses {} mode, not {}", other_mode(), mode()),
     );
-    ends(&refused, 3, "the mode of a cluster cannot be changed");
-    let refused = run(without_mode(node), "");
-    assert_eq!(refused.code, Some(6), "{refused:?}");
-    assert!(refused.err.contains("this release reads"), "{refused:?}");
+    assert_fails(&rejected, 3, "the mode of a cluster cannot be changed");
+    let rejected = run(without_mode(node), "");
+    assert_eq!(rejected.code, Some(6), "{rejected:?}");
+    assert!(rejected.err.contains("this release reads"), "{rejected:?}");
     std::fs::write(node.directory.join("identity"), kept).unwrap();
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT x FROM t"), json!([[1]]));
+    assert_eq!(cluster.query_all("SELECT x FROM t"), json!([[1]]));
 }
 
 /// One setting is only in the file, one is also in the environment, and one is also a flag.
-fn the_environment_wins_over_the_file_and_a_flag_over_both() {
-    let mut cluster = Cluster::of(1);
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("sqlrep.toml");
+fn flags_override_the_environment_which_overrides_the_file() {
+    let mut cluster = Cluster::new(1);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let file = temp_dir.path().join("sqlrep.toml");
     let text = "foreign-keys = true\nstep-budget = 3000000\nrequest-limit = 1000001\n\
                 http-addr = '127.0.0.1:1'\nnode-id = 7\n";
     std::fs::write(&file, text).unwrap();
@@ -78,7 +78,7 @@ fn the_environment_wins_over_the_file_and_a_flag_over_both() {
         .env("SQLREP_STEP_BUDGET", "4000000")
         .env("SQLREP_REQUEST_LIMIT", "1000002");
     cluster.nodes[0].spawn_as(command);
-    cluster.ready();
+    cluster.wait_until_ready();
     let status = cluster.nodes[0].status();
     let settings = &status["sqlrep"]["settings"];
     let shown = |name: &str| match &settings[name] {
@@ -92,11 +92,11 @@ fn the_environment_wins_over_the_file_and_a_flag_over_both() {
     assert_eq!(shown("page_bytes"), "4096", "{settings}");
     assert_eq!(status["store"]["node_id"], "1");
     // The setting is also enforced.
-    cluster.nodes[0].must("CREATE TABLE parent (id INTEGER PRIMARY KEY)");
-    cluster.nodes[0].must("CREATE TABLE child (parent REFERENCES parent (id))");
-    let refused = cluster.nodes[0].execute("INSERT INTO child VALUES (1)");
-    let refused = format!("{refused:?}");
-    assert!(refused.contains("FOREIGN KEY"), "{refused}");
+    cluster.nodes[0].execute_ok("CREATE TABLE parent (id INTEGER PRIMARY KEY)");
+    cluster.nodes[0].execute_ok("CREATE TABLE child (parent REFERENCES parent (id))");
+    let rejected = cluster.nodes[0].execute("INSERT INTO child VALUES (1)");
+    let rejected = format!("{rejected:?}");
+    assert!(rejected.contains("FOREIGN KEY"), "{rejected}");
 }
 
 fn by_name(address: &str) -> String {
@@ -112,29 +112,29 @@ fn advertised(node: &NodeProcess) -> [String; 2] {
 
 /// Other nodes and redirected clients see the advertised addresses, which differ from the listen
 /// addresses.
-fn advertised_addresses_arrive_everywhere() {
-    let mut cluster = Cluster::of(1);
+fn advertised_addresses_are_used_everywhere() {
+    let mut cluster = Cluster::new(1);
     let flags = advertised(&cluster.nodes[0]);
     cluster.nodes[0].spawn(&flags);
-    cluster.ready();
-    let mut second = cluster.newcomer(2);
+    cluster.wait_until_ready();
+    let mut second = cluster.new_node(2);
     let mut flags = advertised(&second).to_vec();
     flags.push(format!("--join={}", cluster.nodes[0].raft));
     second.spawn(&flags);
     cluster.nodes.push(second);
-    cluster.ready();
-    for asked in &cluster.nodes {
-        let (_, text) = asked.get("/nodes?nonvoters&ver=2").unwrap();
-        let told: Value = serde_json::from_str(&text).unwrap();
+    cluster.wait_until_ready();
+    for queried in &cluster.nodes {
+        let (_, text) = queried.get("/nodes?nonvoters&ver=2").unwrap();
+        let listing: Value = serde_json::from_str(&text).unwrap();
         for (at, node) in cluster.nodes.iter().enumerate() {
-            let shown = &told["nodes"][at];
+            let shown = &listing["nodes"][at];
             assert_eq!(shown["api_addr"], format!("http://{}", by_name(&node.http)));
             assert_eq!(shown["addr"], by_name(&node.raft), "{text}");
             assert_eq!(shown["reachable"], true, "{text}");
         }
-        let status = asked.status();
-        assert_eq!(status["cluster"]["api_addr"], by_name(&asked.http));
-        assert_eq!(status["store"]["addr"], by_name(&asked.raft));
+        let status = queried.status();
+        assert_eq!(status["cluster"]["api_addr"], by_name(&queried.http));
+        assert_eq!(status["store"]["addr"], by_name(&queried.raft));
         let members = status["store"]["nodes"].as_array().unwrap();
         for (member, node) in members.iter().zip(&cluster.nodes) {
             assert_eq!(member["addr"], by_name(&node.raft), "{status}");
@@ -142,32 +142,32 @@ fn advertised_addresses_arrive_everywhere() {
     }
     let leader = cluster.leader();
     let path = "/db/execute?redirect";
-    let answer = cluster.nodes[1 - leader].send(path, "[\"SELECT 1\"]");
+    let response = cluster.nodes[1 - leader].send(path, "[\"SELECT 1\"]");
     let there = format!("http://{}{path}", by_name(&cluster.nodes[leader].http));
-    assert_eq!(answer.unwrap().header("location"), there);
+    assert_eq!(response.unwrap().header("location"), there);
 }
 
-fn healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines() {
-    let mut cluster = Cluster::of(1);
+fn healthy_node_is_silent_by_default_and_can_log_json() {
+    let mut cluster = Cluster::new(1);
     for flags in [&[][..], &["--log-format=json", "--log-level=info"]] {
         let before = cluster.nodes[0].directory.exists();
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         cluster.nodes[0].spawn(&flags);
-        cluster.ready();
-        cluster.nodes[0].must("CREATE TABLE IF NOT EXISTS t (x)");
+        cluster.wait_until_ready();
+        cluster.nodes[0].execute_ok("CREATE TABLE IF NOT EXISTS t (x)");
         assert!(cluster.nodes[0].stop().success());
         if !before {
-            assert_eq!(cluster.nodes[0].said(), "");
+            assert_eq!(cluster.nodes[0].stderr(), "");
         }
     }
-    let said = cluster.nodes[0].said();
-    let lines: Vec<Value> = said
+    let log = cluster.nodes[0].stderr();
+    let lines: Vec<Value> = log
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     let message = |line: &Value| line["fields"]["message"].clone();
     let serving = lines.iter().find(|line| message(line) == "serving");
-    let serving = serving.unwrap_or_else(|| panic!("{said}"));
+    let serving = serving.unwrap_or_else(|| panic!("{log}"));
     assert_eq!(serving["level"], "INFO");
     assert_eq!(serving["fields"]["http"], cluster.nodes[0].http);
     for line in &lines {
@@ -176,8 +176,8 @@ fn healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines() {
 }
 
 test_in_both_modes!(
-    the_mode_may_be_left_out_once_it_is_known_and_another_is_refused,
-    the_environment_wins_over_the_file_and_a_flag_over_both,
-    advertised_addresses_arrive_everywhere,
-    healthy_nodes_are_silent_and_one_that_is_asked_for_it_logs_json_lines,
+    stored_mode_is_the_default_and_cannot_be_changed,
+    flags_override_the_environment_which_overrides_the_file,
+    advertised_addresses_are_used_everywhere,
+    healthy_node_is_silent_by_default_and_can_log_json,
 );

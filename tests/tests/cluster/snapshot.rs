@@ -3,7 +3,7 @@
 
 use crate::client::Outcome;
 use crate::cluster::Cluster;
-use crate::load::{Load, noise};
+use crate::load::{Load, random_text};
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
@@ -25,7 +25,7 @@ fn number(node: &NodeProcess, name: &str) -> u64 {
 /// Writes until the leader has purged beyond `index`.
 fn purge_beyond(cluster: &Cluster, leader: usize, index: u64) {
     for _ in 0..3 {
-        cluster.nodes[leader].must(BALLAST);
+        cluster.nodes[leader].execute_ok(BALLAST);
     }
     until("the log is purged", || {
         // Ignore the outcome: a write that was rejected because of a leader change is retried.
@@ -40,24 +40,24 @@ const RETENTION_BYTES: usize = 1 << 20;
 /// Rule 17: a paused follower whose connections stay open doesn't stop the leader from purging the
 /// entries that it lacks, and it receives a snapshot when it resumes. The entries are released when
 /// its replication stream times out or it reaches the retention limit, whichever comes first.
-fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
+fn paused_follower_does_not_block_purging_and_gets_a_snapshot() {
     let flags = [
         format!("--log-retention-bytes={RETENTION_BYTES}"),
         format!("--log-retention-max={RETENTION_BYTES}"),
     ];
-    let mut cluster = Cluster::with(3, &[&flags[0], &flags[1]]);
+    let mut cluster = Cluster::with_flags(3, &[&flags[0], &flags[1]]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("CREATE TABLE ballast (x)");
-    cluster.agree("SELECT count(*) FROM ballast");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ballast (x)");
+    cluster.query_all("SELECT count(*) FROM ballast");
     let leader = cluster.leader();
-    let still = (leader + 1) % 3;
-    let has = cluster.nodes[still].status()["store"]["db_applied_index"].as_u64();
-    let had = cluster.nodes[still].generations();
-    cluster.nodes[still].pause();
+    let paused = (leader + 1) % 3;
+    let has = cluster.nodes[paused].status()["store"]["db_applied_index"].as_u64();
+    let had = cluster.nodes[paused].generations();
+    cluster.nodes[paused].pause();
     let insert = |seed: u64| {
-        let row = |place| {
-            let text = noise(seed * 4 + place, RETENTION_BYTES / 4);
+        let row = |offset| {
+            let text = random_text(seed * 4 + offset, RETENTION_BYTES / 4);
             json!(["INSERT INTO ballast VALUES (?)", text])
         };
         let mut all: Vec<_> = (0..4).map(row).collect();
@@ -69,17 +69,17 @@ fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
         "the leader purges the entries that the follower lacks",
         || {
             let id = done.len() as u64;
-            cluster.nodes[leader].must(&format!("INSERT INTO ledger VALUES ({id})"));
+            cluster.nodes[leader].execute_ok(&format!("INSERT INTO ledger VALUES ({id})"));
             done.insert(id);
             let written = cluster.nodes[leader].write("/db/execute", &insert(id));
-            assert_eq!(written, Outcome::Done);
+            assert_eq!(written, Outcome::Committed);
             (number(&cluster.nodes[leader], "purged_index") > has.unwrap()).then_some(())
         },
     );
-    cluster.nodes[still].resume();
-    cluster.ready();
-    cluster.check(&done, &BTreeSet::new());
-    let received = cluster.nodes[still].generations();
+    cluster.nodes[paused].resume();
+    cluster.wait_until_ready();
+    cluster.check_ledger(&done, &BTreeSet::new());
+    let received = cluster.nodes[paused].generations();
     assert!(
         received.last() > had.last(),
         "no snapshot: {had:?}, {received:?}"
@@ -88,7 +88,7 @@ fn a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot() {
 
 /// Kills a node while it receives a snapshot, that is, while it has a second generation next to the
 /// live one.
-fn kill_amid_a_snapshot(node: &mut NodeProcess) {
+fn kill_during_snapshot(node: &mut NodeProcess) {
     until("a snapshot arrives", || {
         (node.generations().len() > 1).then_some(())
     });
@@ -98,44 +98,44 @@ fn kill_amid_a_snapshot(node: &mut NodeProcess) {
 /// Rules 3, 15 and 17: a new node and a node that was down receive a snapshot of the purged state.
 /// Killing the new node twice during the transfer, and then the leader that sends it, only delays
 /// them.
-fn who_needs_what_is_purged_gets_a_snapshot() {
-    let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
+fn node_that_needs_purged_entries_gets_a_snapshot() {
+    let mut cluster = Cluster::with_flags(3, &["--log-retention-entries=10"]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("CREATE TABLE ballast (x)");
-    cluster.agree("SELECT count(*) FROM ledger");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ballast (x)");
+    cluster.query_all("SELECT count(*) FROM ledger");
     let leader = cluster.leader();
-    let away = (leader + 1) % 3;
-    let missed = cluster.nodes[away].status()["store"]["db_applied_index"].as_u64();
-    cluster.nodes[away].kill();
-    let had = cluster.nodes[away].generations();
+    let stopped = (leader + 1) % 3;
+    let missed = cluster.nodes[stopped].status()["store"]["db_applied_index"].as_u64();
+    cluster.nodes[stopped].kill();
+    let had = cluster.nodes[stopped].generations();
     let load = Load::start(&cluster);
     purge_beyond(&cluster, leader, missed.unwrap());
 
-    let mut newcomer = cluster.newcomer(4);
-    let joining = cluster.joining();
+    let mut new_node = cluster.new_node(4);
+    let join_flags = cluster.join_flags();
     for _ in 0..2 {
-        newcomer.spawn(&joining);
-        kill_amid_a_snapshot(&mut newcomer);
+        new_node.spawn(&join_flags);
+        kill_during_snapshot(&mut new_node);
     }
     cluster.start_all();
-    newcomer.spawn(&joining);
+    new_node.spawn(&join_flags);
     until("a snapshot arrives", || {
-        (newcomer.generations().len() > 1).then_some(())
+        (new_node.generations().len() > 1).then_some(())
     });
     let sender = cluster.leader();
     cluster.nodes[sender].kill();
     cluster.start_all();
-    cluster.nodes.push(newcomer);
-    cluster.ready();
-    let (done, refused) = load.end();
-    cluster.check(&done, &refused);
-    let has = cluster.nodes[away].generations();
+    cluster.nodes.push(new_node);
+    cluster.wait_until_ready();
+    let (done, rejected) = load.finish();
+    cluster.check_ledger(&done, &rejected);
+    let has = cluster.nodes[stopped].generations();
     assert!(has.last() > had.last(), "no snapshot: {had:?}, {has:?}");
     assert!(number(&cluster.nodes[leader], "purged_index") > 0);
 }
 
 test_in_both_modes!(
-    a_follower_that_stands_still_holds_no_log_and_gets_a_snapshot,
-    who_needs_what_is_purged_gets_a_snapshot,
+    paused_follower_does_not_block_purging_and_gets_a_snapshot,
+    node_that_needs_purged_entries_gets_a_snapshot,
 );

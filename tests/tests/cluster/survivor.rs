@@ -7,40 +7,46 @@ use crate::waiting::until;
 use serde_json::json;
 
 /// Two of three machines are lost permanently.
-fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
+fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t(a)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
     for id in 0..50 {
-        cluster.nodes[id % 3].must("INSERT INTO t VALUES (1)");
+        cluster.nodes[id % 3].execute_ok("INSERT INTO t VALUES (1)");
     }
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[50]]));
-    let running = sqlrep(&["recover", "--new-cluster", folder(&cluster, 1)], "");
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[50]]));
+    let running = sqlrep(
+        &["recover", "--new-cluster", data_directory(&cluster, 1)],
+        "",
+    );
     assert_eq!(running.code, Some(3), "{running:?}");
     for node in &mut cluster.nodes {
         node.kill();
     }
-    let told = sqlrep(&["recover", "--new-cluster", folder(&cluster, 1)], "");
-    assert_eq!(told.code, Some(0), "{told:?}");
+    let run = sqlrep(
+        &["recover", "--new-cluster", data_directory(&cluster, 1)],
+        "",
+    );
+    assert_eq!(run.code, Some(0), "{run:?}");
     assert!(
-        told.out.contains("node 2") && told.out.contains("is now the only member"),
-        "{told:?}"
+        run.out.contains("node 2") && run.out.contains("is now the only member"),
+        "{run:?}"
     );
     assert!(
-        told.out.contains("its newest request was made at 20"),
-        "{told:?}"
+        run.out.contains("its newest request was made at 20"),
+        "{run:?}"
     );
 
-    let founding = cluster.founding();
-    cluster.nodes[1].spawn(&founding);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    cluster.nodes[1].spawn(&bootstrap_flags);
     until("the surviving node is ready", || {
         cluster.nodes[1].is_ready().then_some(())
     });
-    cluster.nodes[1].must("INSERT INTO t VALUES (2)");
+    cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
     // A former member can't rejoin with its old data.
-    cluster.nodes[0].spawn(&founding);
+    cluster.nodes[0].spawn(&bootstrap_flags);
     until("the former member is rejected", || {
-        let said = cluster.nodes[0].said();
-        said.contains("a node is using a data directory of another cluster")
+        let log = cluster.nodes[0].stderr();
+        log.contains("a node is using a data directory of another cluster")
             .then_some(())
     });
     assert!(!cluster.nodes[0].is_ready());
@@ -49,8 +55,8 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
         std::fs::remove_dir_all(&cluster.nodes[lost].directory).unwrap();
     }
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[51]]));
-    cluster.agree_on_bytes();
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[51]]));
+    cluster.assert_same_checksums();
 
     // Recover with `peers.json`, as in rqlite.
     for node in &mut cluster.nodes {
@@ -60,27 +66,27 @@ fn a_survivor_goes_on_alone_and_its_former_members_join_without_their_data() {
     std::fs::create_dir(&raft).unwrap();
     let all = r#"[{"id":"1","address":"a:1"},{"id":"2","address":"b:1"}]"#;
     std::fs::write(raft.join("peers.json"), all).unwrap();
-    let refused = cluster.nodes[0].refused(&[]);
-    assert_eq!(refused.code, Some(3), "{refused:?}");
+    let rejected = cluster.nodes[0].run_to_exit(&[]);
+    assert_eq!(rejected.code, Some(3), "{rejected:?}");
     assert!(
-        refused.err.contains("must list only this node"),
-        "{refused:?}"
+        rejected.err.contains("must list only this node"),
+        "{rejected:?}"
     );
     std::fs::write(raft.join("peers.json"), r#"[{"id":"1","address":"a:1"}]"#).unwrap();
-    cluster.nodes[0].spawn(&founding);
+    cluster.nodes[0].spawn(&bootstrap_flags);
     until("the surviving node is ready", || {
         cluster.nodes[0].is_ready().then_some(())
     });
     assert!(raft.join("peers.info").exists() && !raft.join("peers.json").exists());
     cluster.nodes.truncate(1);
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[51]]));
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[51]]));
 }
 
-fn folder(cluster: &Cluster, at: usize) -> &str {
+fn data_directory(cluster: &Cluster, at: usize) -> &str {
     cluster.nodes[at].directory.to_str().unwrap()
 }
 
-fn two_voters_are_warned_of() {
+fn cluster_with_two_voters_warns() {
     let mut cluster = Cluster::start(2);
     let warning = "two voters: if either is lost, writes stop";
     let warned = |cluster: &Cluster| {
@@ -88,11 +94,11 @@ fn two_voters_are_warned_of() {
         status["sqlrep"]["warnings"].to_string().contains(warning)
     };
     until("the warning is shown", || warned(&cluster).then_some(()));
-    assert!(cluster.nodes[1].said().contains(warning));
-    let mut third = cluster.newcomer(3);
-    third.spawn(&cluster.joining());
+    assert!(cluster.nodes[1].stderr().contains(warning));
+    let mut third = cluster.new_node(3);
+    third.spawn(&cluster.join_flags());
     cluster.nodes.push(third);
-    cluster.ready();
+    cluster.wait_until_ready();
     until("the warning is cleared", || {
         (!warned(&cluster)).then_some(())
     });
@@ -100,6 +106,6 @@ fn two_voters_are_warned_of() {
 }
 
 test_in_both_modes!(
-    a_survivor_goes_on_alone_and_its_former_members_join_without_their_data,
-    two_voters_are_warned_of,
+    survivor_forms_a_new_cluster_that_wiped_members_rejoin,
+    cluster_with_two_voters_warns,
 );

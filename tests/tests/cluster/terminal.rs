@@ -17,10 +17,10 @@ const BACKSPACE: &str = "\x7f";
 const LEFT: &str = "\x1b[D";
 const UP: &str = "\x1b[A";
 /// The escape sequences that a terminal sends before and after pasted text.
-const PASTE: &str = "\x1b[200~";
-const PASTED: &str = "\x1b[201~";
+const PASTE_START: &str = "\x1b[200~";
+const PASTE_END: &str = "\x1b[201~";
 const PROMPT: &str = "sqlrep> ";
-const MORE: &str = "...> ";
+const CONTINUATION_PROMPT: &str = "...> ";
 
 /// A shell on its own pseudoterminal.
 struct Terminal(PtySession);
@@ -38,7 +38,7 @@ impl Terminal {
             .timeout_ms(Some(limit))
             .strip_ansi_escape_codes(true);
         let mut terminal = Self(spawn_with_options(shell, options).unwrap());
-        terminal.shows(PROMPT);
+        terminal.wait_for(PROMPT);
         terminal
     }
 
@@ -52,68 +52,68 @@ impl Terminal {
     }
 
     /// Waits until the shell prints `text`, and returns the output before it.
-    fn shows(&mut self, text: &str) -> String {
+    fn wait_for(&mut self, text: &str) -> String {
         self.0.exp_string(text).unwrap()
     }
 
     /// Types a line, and waits for a result and the next prompt.
-    fn answers(&mut self, line: &str, result: &str) {
+    fn enter(&mut self, line: &str, result: &str) {
         self.keys(line);
         self.keys(ENTER);
-        self.shows(result);
-        self.shows(PROMPT);
+        self.wait_for(result);
+        self.wait_for(PROMPT);
     }
 }
 
 #[test]
-fn the_shell_at_a_terminal_edits_remembers_and_survives_mistakes() {
-    let mut cluster = Cluster::of(1);
+fn interactive_shell_supports_editing_history_and_errors() {
+    let mut cluster = Cluster::new(1);
     cluster.start_all();
     let node = &cluster.nodes[0];
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(node, home.path());
-    node.must("CREATE TABLE t (x)");
+    node.execute_ok("CREATE TABLE t (x)");
     // Edit the input: change 6 * 8 to 6 * 7, then insert a 1 before the semicolon.
-    terminal.answers(&format!("SELECT 6 * 8{BACKSPACE}7;"), "42");
-    terminal.answers(&format!("SELECT 700 + 7;{LEFT}1"), "771");
+    terminal.enter(&format!("SELECT 6 * 8{BACKSPACE}7;"), "42");
+    terminal.enter(&format!("SELECT 700 + 7;{LEFT}1"), "771");
     terminal.keys("SELECT 1000");
     terminal.keys(ENTER);
-    terminal.shows(MORE);
-    terminal.answers("+ 234;", "1234");
-    terminal.answers("SELEC 1;", "syntax error");
+    terminal.wait_for(CONTINUATION_PROMPT);
+    terminal.enter("+ 234;", "1234");
+    terminal.enter("SELEC 1;", "syntax error");
 
     let counts = "SELECT count(*) + 5555 FROM t;";
-    terminal.answers(counts, "5555");
-    node.must("INSERT INTO t VALUES (1)");
-    terminal.answers(UP, "5556");
+    terminal.enter(counts, "5555");
+    node.execute_ok("INSERT INTO t VALUES (1)");
+    terminal.enter(UP, "5556");
     terminal.keys(&format!(
-        "{PASTE}SELECT 2 * 3500;\nSELECT 2 * 3600;{PASTED}{ENTER}"
+        "{PASTE_START}SELECT 2 * 3500;\nSELECT 2 * 3600;{PASTE_END}{ENTER}"
     ));
-    terminal.shows("7000");
-    terminal.shows("7200");
-    terminal.shows(PROMPT);
+    terminal.wait_for("7000");
+    terminal.wait_for("7200");
+    terminal.wait_for(PROMPT);
     terminal.keys(&format!(".mode csv{ENTER}"));
-    terminal.shows("csv\r\n");
-    terminal.shows(PROMPT);
-    terminal.answers("SELECT 3 * 111, 'a,b';", "333,\"a,b\"");
+    terminal.wait_for("csv\r\n");
+    terminal.wait_for(PROMPT);
+    terminal.enter("SELECT 3 * 111, 'a,b';", "333,\"a,b\"");
 
     terminal.keys("SELECT 8 * 1000 + 1;");
     terminal.control('c');
-    terminal.shows(PROMPT);
+    terminal.wait_for(PROMPT);
     terminal.keys(&format!("SELECT 4{ENTER}"));
-    terminal.shows(MORE);
+    terminal.wait_for(CONTINUATION_PROMPT);
     terminal.control('c');
-    terminal.shows(PROMPT);
+    terminal.wait_for(PROMPT);
     terminal.keys(&format!("SELECT 5 * 1001;{ENTER}"));
-    let before = terminal.shows("5005");
+    let before = terminal.wait_for("5005");
     assert!(!before.contains("8001"), "{before}");
-    terminal.shows(PROMPT);
+    terminal.wait_for(PROMPT);
 
     terminal.control('d');
     terminal.0.exp_eof().unwrap();
-    let ended = terminal.0.process().wait().unwrap();
-    assert!(matches!(ended, WaitStatus::Exited(_, 0)), "{ended:?}");
+    let exited = terminal.0.process().wait().unwrap();
+    assert!(matches!(exited, WaitStatus::Exited(_, 0)), "{exited:?}");
     // The history persists across shell sessions.
     let mut terminal = Terminal::start(node, home.path());
-    terminal.answers(UP, "5005");
+    terminal.enter(UP, "5005");
 }

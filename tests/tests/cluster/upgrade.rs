@@ -1,7 +1,7 @@
 //! Rolling upgrades from earlier releases while the cluster serves. A node can be downgraded until
 //! the last node runs the new release.
 
-use crate::backups::{restored, safe};
+use crate::backups::{restore, write_durably};
 use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::mode::test_in_both_modes;
@@ -17,21 +17,21 @@ const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     let program = std::env::var_os(release)
         .expect("the path of the released binary is not set; run cargo xtask upgrade");
-    let founding = cluster.founding();
+    let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes[nodes] {
-        let command_line = node.command_line(Some(&node.id.to_string()), &founding);
+        let command_line = node.command_line(Some(&node.id.to_string()), &bootstrap_flags);
         let mut command = command_line.build(&program);
         // Release 4d6e96b starts only in UTC.
         command.env("TZ", "UTC");
         node.spawn_as(command);
     }
-    cluster.ready();
+    cluster.wait_until_ready();
 }
 
 fn spawn(cluster: &mut Cluster, at: usize) {
-    let founding = cluster.founding();
-    cluster.nodes[at].spawn(&founding);
-    cluster.ready();
+    let bootstrap_flags = cluster.bootstrap_flags();
+    cluster.nodes[at].spawn(&bootstrap_flags);
+    cluster.wait_until_ready();
 }
 
 /// Writes one row through each running node, and retries while leadership is changing.
@@ -42,16 +42,16 @@ fn write(cluster: &mut Cluster, rows: &mut u64) {
         }
         until("a write is acknowledged", || {
             let outcome = node.execute("INSERT INTO t(x) VALUES (sqrt(2) || datetime('now'))");
-            (outcome == Outcome::Done).then_some(())
+            (outcome == Outcome::Committed).then_some(())
         });
         *rows += 1;
     }
 }
 
-fn compare(cluster: &Cluster, rows: u64) {
-    let found = cluster.agree("SELECT count(*), max(id) FROM t");
+fn check_rows(cluster: &Cluster, rows: u64) {
+    let found = cluster.query_all("SELECT count(*), max(id) FROM t");
     assert_eq!(found, json!([[rows, rows]]));
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 /// Stops a node, writes through the others, and restarts the node with the current release.
@@ -71,21 +71,21 @@ fn downgrade(release: &str, cluster: &mut Cluster, at: usize, rows: &mut u64) {
 /// Downgrades a node, verifies the data, and restarts the node with the current release.
 fn downgrade_and_upgrade(release: &str, cluster: &mut Cluster, at: usize, rows: &mut u64) {
     downgrade(release, cluster, at, rows);
-    compare(cluster, *rows);
+    check_rows(cluster, *rows);
     cluster.nodes[at].stop();
     spawn(cluster, at);
 }
 
-fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
-    let mut cluster = Cluster::of(3);
+fn cluster_serves_during_a_rolling_upgrade() {
+    let mut cluster = Cluster::new(3);
     spawn_released(FIRST, &mut cluster, 0..3);
     let mut rows = 0;
-    cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
     for at in 0..3 {
         upgrade(&mut cluster, at, &mut rows);
         write(&mut cluster, &mut rows);
-        compare(&cluster, rows);
+        check_rows(&cluster, rows);
         if at < 2 {
             // The nodes that run the earlier release couldn't apply this load.
             let early = cluster.nodes[at].upload("/db/load", &vec![b' '; 2 << 20]);
@@ -102,28 +102,28 @@ fn a_cluster_serves_while_it_is_upgraded_node_by_node() {
         "COMMIT"
     ]);
     until("the new SQL rules apply", || {
-        let done = cluster.nodes[1].write("/db/execute", &list) == Outcome::Done;
+        let done = cluster.nodes[1].write("/db/execute", &list) == Outcome::Committed;
         done.then_some(())
     });
-    compare(&cluster, rows + 1);
+    check_rows(&cluster, rows + 1);
 }
 
 /// The earlier release converts names to numeric IDs, and continues to show those IDs.
-fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
+fn node_names_work_alongside_a_release_without_names() {
     let names = ["db-0", "db-1", "db-2"];
     let numbers = names.map(|name| NodeId::from_name(name).unwrap().get());
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::new(3);
     for (node, number) in cluster.nodes.iter_mut().zip(numbers) {
         node.id = number;
     }
     spawn_released(FIRST, &mut cluster, 0..3);
     let mut rows = 0;
-    cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     let with_name = |cluster: &mut Cluster, at: usize| {
         cluster.nodes[at].stop();
-        let command = cluster.nodes[at].command_as(Some(names[at]), &cluster.founding());
+        let command = cluster.nodes[at].command_as(Some(names[at]), &cluster.bootstrap_flags());
         cluster.nodes[at].spawn_as(command);
-        cluster.ready();
+        cluster.wait_until_ready();
     };
     let show = |cluster: &Cluster, at: usize, mut expected: Vec<String>| {
         expected.sort_unstable();
@@ -157,7 +157,7 @@ fn nodes_get_their_names_beside_an_earlier_release_that_knows_none() {
     for at in 0..3 {
         show(&cluster, at, names.map(str::to_owned).to_vec());
     }
-    compare(&cluster, rows);
+    check_rows(&cluster, rows);
 }
 
 /// Makes each node the leader in turn, and writes through every node with each kind of request.
@@ -177,25 +177,25 @@ fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
                 "sql": format!("BEGIN; {INSERT}; COMMIT")}]});
             let (_, response) = node.post("/v2/pipeline", &statements).unwrap();
             assert_eq!(response["results"][0]["type"], "ok", "{response}");
-            safe(node, INSERT);
+            write_durably(node, INSERT);
             *rows += 3;
         }
     }
-    compare(cluster, *rows);
+    check_rows(cluster, *rows);
 }
 
-fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
+fn backup_continues_during_an_upgrade_from_a834171() {
     let backup = tempfile::tempdir().unwrap();
     let destination = format!("--backup={}", backup.path().display());
-    let mut cluster = Cluster::with(3, &[&destination, "--backup-interval=20ms"]);
+    let mut cluster = Cluster::with_flags(3, &[&destination, "--backup-interval=20ms"]);
     spawn_released(SECOND, &mut cluster, 0..3);
     let mut rows = 0;
-    cluster.nodes[0].must("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
     for at in 0..3 {
         upgrade(&mut cluster, at, &mut rows);
         write_under_each_leader(&mut cluster, &mut rows);
-        let (_directory, file) = restored(backup.path(), &[]);
+        let (_directory, file) = restore(backup.path(), &[]);
         let database = rusqlite::Connection::open(file).unwrap();
         let count = database.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
         assert_eq!(u64::from(count.unwrap()), rows);
@@ -207,9 +207,9 @@ fn a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded() {
 
 test_in_both_modes!(
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    a_cluster_serves_while_it_is_upgraded_node_by_node,
+    cluster_serves_during_a_rolling_upgrade,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    nodes_get_their_names_beside_an_earlier_release_that_knows_none,
+    node_names_work_alongside_a_release_without_names,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
-    a_cluster_of_a834171_keeps_its_backup_while_it_is_upgraded,
+    backup_continues_during_an_upgrade_from_a834171,
 );

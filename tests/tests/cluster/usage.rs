@@ -5,9 +5,9 @@ use crate::command::{program, run, sqlrep};
 use crate::process::free_addresses;
 
 #[test]
-fn wrong_flags_end_with_code_2_and_say_what_to_do() {
+fn invalid_flags_exit_with_code_2_and_advice() {
     let node = ["node", "--data-dir=/nonexistent/never"];
-    for (flags, says) in [
+    for (flags, expected) in [
         (&["--mode=paper"][..], "invalid value"),
         (&["--bootstrap-expect=3"], "needs --join"),
         (
@@ -28,15 +28,15 @@ fn wrong_flags_end_with_code_2_and_say_what_to_do() {
         ),
         (&["--no-such-flag"], "--no-such-flag"),
     ] {
-        let ended = sqlrep(&[&node[..], flags].concat(), "");
-        assert_eq!(ended.code, Some(2), "{flags:?}: {ended:?}");
-        assert!(ended.err.contains(says), "{flags:?}: {}", ended.err);
-        assert_eq!(ended.out, "", "{flags:?}");
+        let exited = sqlrep(&[&node[..], flags].concat(), "");
+        assert_eq!(exited.code, Some(2), "{flags:?}: {exited:?}");
+        assert!(exited.err.contains(expected), "{flags:?}: {}", exited.err);
+        assert_eq!(exited.out, "", "{flags:?}");
     }
 }
 
 #[test]
-fn the_environment_counts_and_a_flag_wins_over_it() {
+fn environment_is_validated_unless_a_flag_overrides_it() {
     let bad = [("SQLREP_HTTP_ADDR", "nowhere"), ("SQLREP_MODE", "paper")];
     let node = |bad: &[(&str, &str)], flags: &[&str]| {
         let mut command = program();
@@ -44,45 +44,45 @@ fn the_environment_counts_and_a_flag_wins_over_it() {
         command.args(flags).envs(bad.iter().copied());
         run(command, "")
     };
-    let ended = node(&bad[..1], &[]);
-    assert_eq!(ended.code, Some(2));
-    assert!(ended.err.contains("nowhere"), "{}", ended.err);
+    let exited = node(&bad[..1], &[]);
+    assert_eq!(exited.code, Some(2));
+    assert!(exited.err.contains("nowhere"), "{}", exited.err);
     // The flag overrides the invalid address, so only the invalid mode is reported.
-    let ended = node(&bad, &["--http-addr=127.0.0.1:1"]);
-    assert_eq!(ended.code, Some(2));
-    assert!(ended.err.contains("paper"), "{}", ended.err);
+    let exited = node(&bad, &["--http-addr=127.0.0.1:1"]);
+    assert_eq!(exited.code, Some(2));
+    assert!(exited.err.contains("paper"), "{}", exited.err);
 }
 
 #[test]
-fn a_misspelt_key_in_the_file_is_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("sqlrep.toml");
+fn unknown_key_in_the_config_file_is_reported() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("sqlrep.toml");
     std::fs::write(
         &path,
         "data-dir = '/nonexistent/never'\nbootstrap-expects = 3\n",
     )
     .unwrap();
     let config = format!("--config={}", path.display());
-    let ended = sqlrep(&["node", &config], "");
-    assert_eq!(ended.code, Some(2));
-    assert!(ended.err.contains("bootstrap-expects"), "{}", ended.err);
-    assert!(ended.err.contains("sqlrep.toml"), "{}", ended.err);
+    let exited = sqlrep(&["node", &config], "");
+    assert_eq!(exited.code, Some(2));
+    assert!(exited.err.contains("bootstrap-expects"), "{}", exited.err);
+    assert!(exited.err.contains("sqlrep.toml"), "{}", exited.err);
 }
 
 #[test]
-fn help_and_version_are_results() {
+fn help_and_version_succeed_on_standard_output() {
     for arguments in [&["--help"][..], &["node", "--help"], &["--version"]] {
-        let ended = sqlrep(arguments, "");
-        assert_eq!(ended.code, Some(0), "{arguments:?}");
+        let exited = sqlrep(arguments, "");
+        assert_eq!(exited.code, Some(0), "{arguments:?}");
         assert!(
-            ended.out.contains("sqlrep") && ended.err.is_empty(),
-            "{ended:?}"
+            exited.out.contains("sqlrep") && exited.err.is_empty(),
+            "{exited:?}"
         );
     }
 }
 
 #[test]
-fn nobody_listening_is_a_failure_with_the_address() {
+fn connection_failure_reports_the_address() {
     let address = free_addresses(1).remove(0);
     let flag = format!("--addr={address}");
     for arguments in [
@@ -90,15 +90,15 @@ fn nobody_listening_is_a_failure_with_the_address() {
         &["status", &flag],
         &["shell", &flag],
     ] {
-        let ended = sqlrep(arguments, "SELECT 1;");
-        assert_eq!(ended.code, Some(1), "{arguments:?}");
-        assert!(ended.err.contains(&address), "{}", ended.err);
-        assert_eq!(ended.out, "");
+        let exited = sqlrep(arguments, "SELECT 1;");
+        assert_eq!(exited.code, Some(1), "{arguments:?}");
+        assert!(exited.err.contains(&address), "{}", exited.err);
+        assert_eq!(exited.out, "");
     }
 }
 
 #[test]
-fn a_password_in_the_environment_is_in_neither_help_nor_errors() {
+fn password_in_the_environment_is_never_printed() {
     for (name, words, code) in [
         ("SQLREP_BACKUP", ["node", "--help"], 0),
         ("SQLREP_ADDR", ["nodes", "--help"], 0),
@@ -113,9 +113,9 @@ fn a_password_in_the_environment_is_in_neither_help_nor_errors() {
         command
             .args(words)
             .env(name, "sftp://ann:hush@127.0.0.1:1/app");
-        let ended = run(command, "");
-        let printed = ended.out + &ended.err;
-        assert_eq!(ended.code, Some(code), "{printed}");
+        let exited = run(command, "");
+        let printed = exited.out + &exited.err;
+        assert_eq!(exited.code, Some(code), "{printed}");
         assert!(!printed.contains("hush"), "{printed}");
     }
 }

@@ -6,42 +6,42 @@ use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
 
-fn alone() -> Cluster {
-    let mut cluster = Cluster::of(1);
+fn start_single_node() -> Cluster {
+    let mut cluster = Cluster::new(1);
     cluster.nodes[0].spawn(&[]);
-    cluster.ready();
+    cluster.wait_until_ready();
     cluster
 }
 
-fn a_killed_node_comes_back_with_everything_it_acknowledged() {
-    let mut cluster = alone();
-    cluster.nodes[0].must("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
+fn killed_node_keeps_all_acknowledged_writes() {
+    let mut cluster = start_single_node();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY, x)");
     for id in 0..50 {
-        cluster.nodes[0].must(&format!("INSERT INTO t VALUES ({id}, random())"));
+        cluster.nodes[0].execute_ok(&format!("INSERT INTO t VALUES ({id}, random())"));
     }
-    let before = cluster.agree("SELECT * FROM t ORDER BY id");
+    let before = cluster.query_all("SELECT * FROM t ORDER BY id");
     for _ in 0..3 {
         cluster.nodes[0].kill();
         cluster.nodes[0].spawn(&[]);
-        cluster.ready();
-        assert_eq!(cluster.agree("SELECT * FROM t ORDER BY id"), before);
+        cluster.wait_until_ready();
+        assert_eq!(cluster.query_all("SELECT * FROM t ORDER BY id"), before);
     }
     assert!(cluster.nodes[0].stop().success());
     cluster.nodes[0].spawn(&[]);
-    cluster.ready();
-    assert_eq!(cluster.agree("SELECT count(*) FROM t"), json!([[50]]));
+    cluster.wait_until_ready();
+    assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[50]]));
 }
 
-fn a_transaction_happens_whole_or_not_at_all() {
-    let cluster = alone();
+fn transaction_is_atomic() {
+    let cluster = start_single_node();
     let node = &cluster.nodes[0];
-    node.must("CREATE TABLE t (x NOT NULL)");
+    node.execute_ok("CREATE TABLE t (x NOT NULL)");
     let body = json!(["INSERT INTO t VALUES (1)", "INSERT INTO t VALUES (NULL)"]);
-    let (status, answer) = node.post("/db/execute?transaction", &body).unwrap();
+    let (status, response) = node.post("/db/execute?transaction", &body).unwrap();
     assert_eq!(status, 200);
     assert!(
-        answer.to_string().contains("NOT NULL constraint failed"),
-        "{answer}"
+        response.to_string().contains("NOT NULL constraint failed"),
+        "{response}"
     );
     assert_eq!(
         node.rows("SELECT count(*) FROM t", "strong").unwrap(),
@@ -49,50 +49,50 @@ fn a_transaction_happens_whole_or_not_at_all() {
     );
 }
 
-fn a_directory_in_use_and_a_busy_port_are_refused_by_name() {
-    let cluster = alone();
-    let mut second = cluster.newcomer(1);
+fn directory_or_port_in_use_is_reported() {
+    let cluster = start_single_node();
+    let mut second = cluster.new_node(1);
     second.directory = cluster.nodes[0].directory.clone();
-    let ended = second.refused(&[]);
-    assert_eq!(ended.code, Some(3), "{}", ended.err);
-    assert!(ended.err.contains("another process"), "{}", ended.err);
-    let mut third = cluster.newcomer(3);
+    let exited = second.run_to_exit(&[]);
+    assert_eq!(exited.code, Some(3), "{}", exited.err);
+    assert!(exited.err.contains("another process"), "{}", exited.err);
+    let mut third = cluster.new_node(3);
     third.client = cluster.nodes[0].client.clone();
-    let ended = third.refused(&[]);
-    assert_eq!(ended.code, Some(4), "{}", ended.err);
-    let told = format!("failed to listen on --http-addr {}", third.http);
-    assert!(ended.err.contains(&told), "{}", ended.err);
-    let mut fourth = cluster.newcomer(4);
+    let exited = third.run_to_exit(&[]);
+    assert_eq!(exited.code, Some(4), "{}", exited.err);
+    let message = format!("failed to listen on --http-addr {}", third.http);
+    assert!(exited.err.contains(&message), "{}", exited.err);
+    let mut fourth = cluster.new_node(4);
     fourth.raft = cluster.nodes[0].raft.clone();
-    let ended = fourth.refused(&[]);
-    assert_eq!(ended.code, Some(4), "{}", ended.err);
-    assert!(ended.err.contains(&fourth.raft), "{}", ended.err);
-    for ended in [third, fourth].map(|node| node.refused(&[])) {
-        let told = &ended.err;
-        assert!(told.contains("stop the process that"), "{told}");
-        assert!(told.contains("in use"), "{told}");
+    let exited = fourth.run_to_exit(&[]);
+    assert_eq!(exited.code, Some(4), "{}", exited.err);
+    assert!(exited.err.contains(&fourth.raft), "{}", exited.err);
+    for exited in [third, fourth].map(|node| node.run_to_exit(&[])) {
+        let message = &exited.err;
+        assert!(message.contains("stop the process that"), "{message}");
+        assert!(message.contains("in use"), "{message}");
     }
 }
 
-fn what_a_directory_holds_cannot_be_changed_by_flags() {
-    let mut cluster = alone();
+fn flags_cannot_change_the_stored_page_size_or_node_id() {
+    let mut cluster = start_single_node();
     assert!(cluster.nodes[0].stop().success());
     let node = &cluster.nodes[0];
-    let ended = node.refused(&["--page-size", "8192"]);
-    assert_eq!(ended.code, Some(3), "{}", ended.err);
-    assert!(ended.err.contains("page_bytes"), "{}", ended.err);
-    let mut other = cluster.newcomer(9);
+    let exited = node.run_to_exit(&["--page-size", "8192"]);
+    assert_eq!(exited.code, Some(3), "{}", exited.err);
+    assert!(exited.err.contains("page_bytes"), "{}", exited.err);
+    let mut other = cluster.new_node(9);
     other.directory = node.directory.clone();
-    let ended = other.refused(&[]);
-    assert_eq!(ended.code, Some(3), "{}", ended.err);
-    assert!(ended.err.contains("--node-id 1"), "{}", ended.err);
+    let exited = other.run_to_exit(&[]);
+    assert_eq!(exited.code, Some(3), "{}", exited.err);
+    assert!(exited.err.contains("--node-id 1"), "{}", exited.err);
 }
 
-fn a_flipped_log_is_named_with_file_and_offset() {
-    let mut cluster = alone();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+fn corrupt_log_is_reported_with_file_and_offset() {
+    let mut cluster = start_single_node();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     for _ in 0..20 {
-        cluster.nodes[0].must("INSERT INTO t VALUES (hex(randomblob(100)))");
+        cluster.nodes[0].execute_ok("INSERT INTO t VALUES (hex(randomblob(100)))");
     }
     cluster.nodes[0].kill();
     let log = cluster.nodes[0].directory.join("log");
@@ -107,26 +107,26 @@ fn a_flipped_log_is_named_with_file_and_offset() {
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
     bytes[end / 2] ^= 1;
     std::fs::write(&segments[0], bytes).unwrap();
-    let ended = cluster.nodes[0].refused(&[]);
-    assert_eq!(ended.code, Some(6), "{}", ended.err);
-    assert!(ended.err.contains("log/"), "{}", ended.err);
-    assert!(ended.err.contains("offset"), "{}", ended.err);
+    let exited = cluster.nodes[0].run_to_exit(&[]);
+    assert_eq!(exited.code, Some(6), "{}", exited.err);
+    assert!(exited.err.contains("log/"), "{}", exited.err);
+    assert!(exited.err.contains("offset"), "{}", exited.err);
 }
 
-fn poison_leaves_the_node_writable_also_after_a_kill() {
-    let mut cluster = Cluster::with(1, &["--setting=steps_max=200000"]);
+fn node_stays_writable_after_poison_and_a_kill() {
+    let mut cluster = Cluster::with_flags(1, &["--setting=steps_max=200000"]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let endless = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) INSERT INTO t SELECT x FROM c";
     let large = "INSERT INTO t VALUES (hex(zeroblob(200000000)))";
     for poison in [endless, large] {
         let outcome = cluster.nodes[0].execute(poison);
-        assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        assert!(matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
     }
     cluster.nodes[0].kill();
     cluster.nodes[0].spawn(&[]);
-    cluster.ready();
-    cluster.nodes[0].must("INSERT INTO t VALUES (1)");
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
     until("the table has one row", || {
         let rows = cluster.nodes[0]
             .rows("SELECT count(*) FROM t", "strong")
@@ -135,10 +135,10 @@ fn poison_leaves_the_node_writable_also_after_a_kill() {
     });
 }
 
-fn metrics_name_each_series_once_and_count_what_was_asked() {
-    let cluster = alone();
+fn metrics_are_unique_and_count_requests() {
+    let cluster = start_single_node();
     let node = &cluster.nodes[0];
-    node.must("CREATE TABLE t (x)");
+    node.execute_ok("CREATE TABLE t (x)");
     node.rows("SELECT * FROM t", "strong").unwrap();
     let (status, text) = node.get("/metrics").unwrap();
     assert_eq!(status, 200);
@@ -198,7 +198,7 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
     );
 
     for _ in 0..5 {
-        node.must("INSERT INTO t VALUES (1)");
+        node.execute_ok("INSERT INTO t VALUES (1)");
     }
     let (_, later) = node.get("/metrics").unwrap();
     let grown = |name: &str| {
@@ -214,9 +214,9 @@ fn metrics_name_each_series_once_and_count_what_was_asked() {
 
 /// Checks the fields of `/status` that report the sizes of the database file and of the log after
 /// it.
-fn status_tells_the_file_and_the_log_behind_it() {
-    let mut cluster = alone();
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+fn status_reports_database_and_wal_sizes() {
+    let mut cluster = start_single_node();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     let sqlite = |cluster: &Cluster| cluster.nodes[0].status()["store"]["sqlite3"].clone();
     let snapshots = |cluster: &Cluster| {
         let status = cluster.nodes[0].status();
@@ -231,7 +231,7 @@ fn status_tells_the_file_and_the_log_behind_it() {
         "{before}"
     );
     let large = "INSERT INTO t VALUES (hex(zeroblob(50000)))";
-    cluster.nodes[0].must(large);
+    cluster.nodes[0].execute_ok(large);
     let after = sqlite(&cluster);
     assert!(
         after["wal_size"].as_u64() > before["wal_size"].as_u64(),
@@ -239,7 +239,7 @@ fn status_tells_the_file_and_the_log_behind_it() {
     );
     assert!(cluster.nodes[0].stop().success());
     cluster.nodes[0].spawn(&[]);
-    cluster.ready();
+    cluster.wait_until_ready();
     let last = sqlite(&cluster);
     // The file holds the newest state that may be checkpointed, which can lag the applied state.
     assert!(last["size"].as_u64() > Some(0), "{last}");
@@ -249,12 +249,12 @@ fn status_tells_the_file_and_the_log_behind_it() {
 }
 
 test_in_both_modes!(
-    a_killed_node_comes_back_with_everything_it_acknowledged,
-    a_transaction_happens_whole_or_not_at_all,
-    a_directory_in_use_and_a_busy_port_are_refused_by_name,
-    what_a_directory_holds_cannot_be_changed_by_flags,
-    a_flipped_log_is_named_with_file_and_offset,
-    poison_leaves_the_node_writable_also_after_a_kill,
-    metrics_name_each_series_once_and_count_what_was_asked,
-    status_tells_the_file_and_the_log_behind_it,
+    killed_node_keeps_all_acknowledged_writes,
+    transaction_is_atomic,
+    directory_or_port_in_use_is_reported,
+    flags_cannot_change_the_stored_page_size_or_node_id,
+    corrupt_log_is_reported_with_file_and_offset,
+    node_stays_writable_after_poison_and_a_kill,
+    metrics_are_unique_and_count_requests,
+    status_reports_database_and_wal_sizes,
 );

@@ -21,8 +21,8 @@ fn shell(node: &NodeProcess, arguments: &[&str], input: &str) -> Run {
 }
 
 #[test]
-fn the_shell_runs_a_command_or_a_pipe_in_every_format() {
-    let mut cluster = Cluster::of(1);
+fn shell_runs_a_command_or_piped_input_in_every_format() {
+    let mut cluster = Cluster::new(1);
     cluster.start_all();
     let node = &cluster.nodes[0];
     let script = "CREATE TABLE t (id INTEGER PRIMARY KEY, name);\nINSERT INTO t (name)\n  VALUES ('a,b'), (NULL);\n\
@@ -56,12 +56,12 @@ fn the_shell_runs_a_command_or_a_pipe_in_every_format() {
 }
 
 #[test]
-fn the_shell_tells_the_schema_and_the_nodes_and_reads_a_file() {
+fn shell_prints_schema_and_nodes_and_reads_a_file() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let node = &cluster.nodes[(leader + 1) % 3];
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("script.sql");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let script = temp_dir.path().join("script.sql");
     let lines = "CREATE TABLE t (id INTEGER PRIMARY KEY, name);\nCREATE TABLE u (x);\n\
                  INSERT INTO t (name)\n  VALUES ('read from a file');\n";
     std::fs::write(&script, lines).unwrap();
@@ -93,53 +93,53 @@ fn the_shell_tells_the_schema_and_the_nodes_and_reads_a_file() {
     let run = shell(
         node,
         &[],
-        &format!(".read {}/none\n", folder.path().display()),
+        &format!(".read {}/none\n", temp_dir.path().display()),
     );
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.err.contains("none"), "{run:?}");
 }
 
 #[test]
-fn status_tells_who_leads_and_who_is_there() {
+fn status_reports_the_leader_and_the_members() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let address = format!("--addr=http://{}", cluster.nodes[(leader + 1) % 3].http);
-    let told = sqlrep(&["status", &address], "");
-    assert_eq!(told.code, Some(0), "{told:?}");
+    let run = sqlrep(&["status", &address], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
     for node in &cluster.nodes {
-        assert!(told.out.contains(&node.raft), "{}", told.out);
+        assert!(run.out.contains(&node.raft), "{}", run.out);
     }
     let leads = format!(
         "{} at {}",
         cluster.nodes[leader].id, cluster.nodes[leader].raft
     );
-    assert!(told.out.contains(&leads), "{}", told.out);
+    assert!(run.out.contains(&leads), "{}", run.out);
     let whole = sqlrep(&["status", "--json", &address], "");
     let whole: Value = serde_json::from_str(&whole.out).unwrap();
     assert_eq!(whole["nodes"]["nodes"].as_array().unwrap().len(), 3);
 }
 
 /// A running `sqlrep cluster` process, with its standard output redirected to a file.
-struct Tried {
+struct LocalCluster {
     process: Process,
-    folder: PathBuf,
+    temp_dir: PathBuf,
     printed: PathBuf,
 }
 
-impl Tried {
-    fn start(folder: &Path, arguments: &[&str]) -> Self {
-        let printed = folder.join("printed");
+impl LocalCluster {
+    fn start(temp_dir: &Path, arguments: &[&str]) -> Self {
+        let printed = temp_dir.join("printed");
         let out = std::fs::File::create(&printed).unwrap();
         let mut command = program();
         command
             .arg("cluster")
             .args(arguments)
-            .env("TMPDIR", folder)
+            .env("TMPDIR", temp_dir)
             .stdin(Stdio::null())
             .stdout(out);
         Self {
             process: Process::spawn(&mut command).unwrap(),
-            folder: folder.to_owned(),
+            temp_dir: temp_dir.to_owned(),
             printed,
         }
     }
@@ -158,8 +158,8 @@ impl Tried {
         let pid = |address: &String| Client::new(address).status()["os"]["pid"].as_i64();
         let nodes: Vec<i64> = addresses.iter().map(|one| pid(one).unwrap()).collect();
         self.process.signal(Signal::INT).unwrap();
-        let ended = until("the cluster exits", || self.process.try_wait().unwrap());
-        assert_eq!(ended.code(), Some(0));
+        let exited = until("the cluster exits", || self.process.try_wait().unwrap());
+        assert_eq!(exited.code(), Some(0));
         std::fs::remove_file(&self.printed).unwrap();
         for node in nodes {
             let pid = Pid::from_raw(i32::try_from(node).unwrap()).unwrap();
@@ -194,13 +194,13 @@ fn addresses(printed: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_cluster_to_try_works_as_it_prints_and_leaves_nothing_behind() {
+fn local_cluster_works_as_printed_and_cleans_up() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     for nodes in [1, 3] {
-        let folder = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         let count = format!("--nodes={nodes}");
-        let mut tried = Tried::start(folder.path(), &[&count]);
-        let printed = tried.printed();
+        let mut local = LocalCluster::start(temp_dir.path(), &[&count]);
+        let printed = local.printed();
         let all = addresses(&printed);
         assert_eq!(all.len(), nodes, "{printed}");
         let body = json!([
@@ -208,43 +208,43 @@ fn a_cluster_to_try_works_as_it_prints_and_leaves_nothing_behind() {
             "INSERT INTO t VALUES (1)",
             "SELECT * FROM t"
         ]);
-        let (status, answer) = curl(&printed).post("/db/request", &body).unwrap();
+        let (status, response) = curl(&printed).post("/db/request", &body).unwrap();
         assert_eq!(status, 200);
-        assert_eq!(answer["results"][2]["values"], json!([[1]]), "{answer}");
+        assert_eq!(response["results"][2]["values"], json!([[1]]), "{response}");
         let last = Client::new(all.last().unwrap());
         assert_eq!(
             last.rows("SELECT x FROM t", "linearizable").unwrap(),
             json!([[1]])
         );
-        let there = |folder: &Path| std::fs::read_dir(folder).unwrap().count();
+        let there = |temp_dir: &Path| std::fs::read_dir(temp_dir).unwrap().count();
         assert_eq!(
-            there(&tried.folder),
+            there(&local.temp_dir),
             2,
             "expected the data and the output file"
         );
-        tried.interrupt(&all);
-        assert_eq!(there(folder.path()), 0, "the cluster left files behind");
+        local.interrupt(&all);
+        assert_eq!(there(temp_dir.path()), 0, "the cluster left files behind");
     }
 }
 
 #[test]
-fn a_data_directory_that_was_given_is_kept_with_its_ports() {
+fn local_cluster_keeps_an_explicit_data_directory_and_its_ports() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let data = temp_dir.path().join("data");
     let data_dir = format!("--data-dir={}", data.display());
     let mut before = Vec::new();
     for round in 1..=2 {
-        let mut tried = Tried::start(folder.path(), &["--nodes=3", &data_dir]);
-        let printed = tried.printed();
+        let mut local = LocalCluster::start(temp_dir.path(), &["--nodes=3", &data_dir]);
+        let printed = local.printed();
         let client = curl(&printed);
-        client.must("CREATE TABLE IF NOT EXISTS t (x)");
-        client.must("INSERT INTO t VALUES (1)");
+        client.execute_ok("CREATE TABLE IF NOT EXISTS t (x)");
+        client.execute_ok("INSERT INTO t VALUES (1)");
         let rows = client.rows("SELECT count(*) FROM t", "strong").unwrap();
         assert_eq!(rows, json!([[round]]), "{printed}");
         let all = addresses(&printed);
         assert!(before.is_empty() || before == all, "{before:?}, {all:?}");
-        tried.interrupt(&all);
+        local.interrupt(&all);
         assert!(data.join("cluster.toml").is_file() && data.join("1").is_dir());
         before = all;
     }

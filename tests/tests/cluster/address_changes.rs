@@ -5,19 +5,19 @@ use crate::waiting::until;
 use serde_json::json;
 
 #[test]
-fn three_nodes_on_other_ports_are_ready_and_hold_their_data() {
+fn cluster_restarts_on_new_ports_with_its_data() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (x)");
-    cluster.nodes[1].must("INSERT INTO t VALUES ('kept')");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    cluster.nodes[1].execute_ok("INSERT INTO t VALUES ('kept')");
     for node in &mut cluster.nodes {
         node.stop();
     }
     for at in 0..3 {
-        cluster.nodes[at] = cluster.newcomer(cluster.nodes[at].id);
+        cluster.nodes[at] = cluster.new_node(cluster.nodes[at].id);
     }
     cluster.start_all();
-    assert_eq!(cluster.agree("SELECT x FROM t"), json!([["kept"]]));
-    cluster.nodes[2].must("INSERT INTO t VALUES ('more')");
+    assert_eq!(cluster.query_all("SELECT x FROM t"), json!([["kept"]]));
+    cluster.nodes[2].execute_ok("INSERT INTO t VALUES ('more')");
     let moved: Vec<String> = cluster.nodes.iter().map(|node| node.raft.clone()).collect();
     until("every node knows all new addresses", || {
         let mut nodes = cluster.nodes.iter();
@@ -28,30 +28,30 @@ fn three_nodes_on_other_ports_are_ready_and_hold_their_data() {
         });
         all.then_some(())
     });
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 #[test]
-fn a_node_without_a_leader_says_so_and_what_can_be_done() {
+fn node_without_a_leader_reports_the_cause_and_advice() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[0].must("CREATE TABLE t (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     for node in &mut cluster.nodes {
         node.kill();
     }
-    let founding = cluster.founding();
-    cluster.nodes[0].spawn(&founding);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    cluster.nodes[0].spawn(&bootstrap_flags);
     let node = &cluster.nodes[0];
-    let told = until("the node logs that it found no leader", || {
-        let said = node.said();
-        let told = said.lines().find(|line| line.contains("no leader found"));
-        told.map(str::to_owned)
+    let warning = until("the node logs that it found no leader", || {
+        let log = node.stderr();
+        let warning = log.lines().find(|line| line.contains("no leader found"));
+        warning.map(str::to_owned)
     });
     for other in &cluster.nodes[1..] {
-        let answer = format!("{0}: can't reach {0}: Connection refused", other.raft);
-        assert!(told.contains(&answer), "no {answer:?} in {told}");
+        let response = format!("{0}: can't reach {0}: Connection refused", other.raft);
+        assert!(warning.contains(&response), "no {response:?} in {warning}");
     }
     let advice = "1 of 3 voters are responding and 2 are needed: start node 2 or 3";
-    assert!(told.contains(advice), "{told}");
+    assert!(warning.contains(advice), "{warning}");
 
     let (status, ready) = node.get("/readyz").unwrap();
     assert_eq!(status, 503);
@@ -60,22 +60,22 @@ fn a_node_without_a_leader_says_so_and_what_can_be_done() {
     let body = json!(["SELECT * FROM t"]).to_string();
     for level in ["weak", "linearizable", "strong"] {
         let path = format!("/db/query?level={level}&timeout=1ms&linearizable_timeout=1ms");
-        let answer = node.send(&path, &body).unwrap();
+        let response = node.send(&path, &body).unwrap();
         assert_eq!(
-            (answer.status, answer.text.trim()),
+            (response.status, response.text.trim()),
             (503, "leader not found")
         );
     }
     let write = json!(["INSERT INTO t VALUES (1)"]).to_string();
-    let answer = node.send("/db/execute?timeout=1ms", &write).unwrap();
+    let response = node.send("/db/execute?timeout=1ms", &write).unwrap();
     assert_eq!(
-        (answer.status, answer.text.trim()),
+        (response.status, response.text.trim()),
         (503, "leader not found")
     );
 
     cluster.start_all();
     until("the node logs that a leader is available again", || {
-        let said = cluster.nodes[0].said();
-        said.contains("a leader is available again").then_some(())
+        let log = cluster.nodes[0].stderr();
+        log.contains("a leader is available again").then_some(())
     });
 }

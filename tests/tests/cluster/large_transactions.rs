@@ -21,14 +21,14 @@ fn memory_mib_max() -> f64 {
 
 /// Rule 26: a large transaction is either one entry of SQL, or a page set of many parts of which
 /// only a few are in memory at a time. In both cases, all nodes end with identical databases.
-fn transactions_larger_than_memory_end_equal_on_all_nodes() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = format!("--dir={}", folder.path().display());
+fn transactions_larger_than_memory_replicate_identically() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = format!("--dir={}", temp_dir.path().display());
     let (with_mode, mib) = (format!("--mode={}", mode()), format!("--mib={MIB}"));
-    let little = ["--version-memory=8388608", "--transaction-memory=2097152"];
+    let small_limits = ["--version-memory=8388608", "--transaction-memory=2097152"];
     let all = [
         &["bench", "large", "--json", &dir, &with_mode, &mib],
-        &little[..],
+        &small_limits[..],
     ]
     .concat();
     let run = sqlrep(&all, "");
@@ -51,15 +51,15 @@ fn transactions_larger_than_memory_end_equal_on_all_nodes() {
         }
         for node in 1..=3 {
             let name = format!("{statement}: peak memory of node {node} so far");
-            let most = figure(&name);
-            assert!(most <= memory_mib_max(), "{name}: {most} MiB");
+            let peak = figure(&name);
+            assert!(peak <= memory_mib_max(), "{name}: {peak} MiB");
         }
     }
-    let left = std::fs::read_dir(folder.path()).unwrap();
+    let left = std::fs::read_dir(temp_dir.path()).unwrap();
     assert_eq!(left.count(), 0, "the benchmark left files behind");
 }
 
 test_in_both_modes!(
     #[ignore = "full size; run by `cargo xtask e2e`"]
-    transactions_larger_than_memory_end_equal_on_all_nodes,
+    transactions_larger_than_memory_replicate_identically,
 );

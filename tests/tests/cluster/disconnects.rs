@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 /// Number of rounds that send the complete `COMMIT` before they disconnect.
-const WHOLE: usize = 6;
+const COMPLETE_ROUNDS: usize = 6;
 
 /// Disconnects at various offsets of a `COMMIT`. `begin` takes the round number and some
 /// statements, runs the statements on a new connection, and returns the socket and the encoded
@@ -18,35 +18,45 @@ const WHOLE: usize = 6;
 /// A `COMMIT` that was sent but not acknowledged may still take effect after later requests. Each
 /// round therefore increments its own decimal digit, which distinguishes a late commit from a
 /// duplicate.
-fn story(cluster: &Cluster, begun: impl Fn(usize, &[String]) -> (TcpStream, Vec<u8>)) {
+fn check_interrupted_commits(
+    cluster: &Cluster,
+    begin: impl Fn(usize, &[String]) -> (TcpStream, Vec<u8>),
+) {
     let writer = &cluster.nodes[0];
-    let commit_bytes = begun(0, &transaction(0)).1.len();
+    let commit_bytes = begin(0, &transaction(0)).1.len();
     let parts = (0..commit_bytes).step_by(13);
-    let (mut before, mut wholes) = (0, Vec::new());
-    for (turn, sent) in parts.chain([commit_bytes; WHOLE]).enumerate() {
-        let digit = 10_i64.pow(turn.try_into().unwrap());
-        let (mut socket, commit) = begun(turn, &transaction(digit));
+    let (mut before, mut complete_rounds) = (0, Vec::new());
+    for (round, sent) in parts.chain([commit_bytes; COMPLETE_ROUNDS]).enumerate() {
+        let digit = 10_i64.pow(round.try_into().unwrap());
+        let (mut socket, commit) = begin(round, &transaction(digit));
         socket.write_all(&commit[..sent]).unwrap();
         drop(socket);
-        wholes.extend((sent == commit_bytes).then_some(digit));
+        complete_rounds.extend((sent == commit_bytes).then_some(digit));
         // Whatever the outcome, the next write isn't blocked.
-        writer.must("UPDATE pair SET x = x");
+        writer.execute_ok("UPDATE pair SET x = x");
         let shown = writer.rows("SELECT x FROM pair ORDER BY id", "linearizable");
         let shown = shown.unwrap();
         let now = shown[0][0].as_i64().unwrap();
-        let told = format!("{sent} of {commit_bytes} bytes: {before}, then {shown}");
-        assert_eq!(shown, json!([[now], [now]]), "partially committed; {told}");
+        let context = format!("{sent} of {commit_bytes} bytes: {before}, then {shown}");
+        assert_eq!(
+            shown,
+            json!([[now], [now]]),
+            "partially committed; {context}"
+        );
         let is_in = |sum: i64, digit: i64| sum / digit % 10 == 1;
-        let once: i64 = wholes.iter().filter(|digit| is_in(now, **digit)).sum();
-        assert_eq!(now, once, "committed twice or without a COMMIT; {told}");
+        let once: i64 = complete_rounds
+            .iter()
+            .filter(|digit| is_in(now, **digit))
+            .sum();
+        assert_eq!(now, once, "committed twice or without a COMMIT; {context}");
         let is_lost = |digit: &i64| is_in(before, *digit) && !is_in(now, *digit);
         assert!(
-            !wholes.iter().any(is_lost),
-            "a committed transaction was lost; {told}"
+            !complete_rounds.iter().any(is_lost),
+            "a committed transaction was lost; {context}"
         );
         before = now;
     }
-    cluster.agree_on_bytes();
+    cluster.assert_same_checksums();
 }
 
 const TABLE: [&str; 2] = [
@@ -75,16 +85,16 @@ fn request(sql: &str) -> Vec<u8> {
 }
 
 /// Reads the server's next text message.
-fn said(socket: &mut impl Read) -> Value {
-    let mut head = [0; 2];
+fn stderr(socket: &mut impl Read) -> Value {
+    let mut header = [0; 2];
     // Skip ping frames.
-    while head != [0x81, head[1]] {
-        socket.read_exact(&mut head).unwrap();
+    while header != [0x81, header[1]] {
+        socket.read_exact(&mut header).unwrap();
     }
-    let mut bytes = usize::from(head[1]);
+    let mut bytes = usize::from(header[1]);
     if bytes == 126 {
-        socket.read_exact(&mut head).unwrap();
-        bytes = usize::from(u16::from_be_bytes(head));
+        socket.read_exact(&mut header).unwrap();
+        bytes = usize::from(u16::from_be_bytes(header));
     }
     let mut text = vec![0; bytes];
     socket.read_exact(&mut text).unwrap();
@@ -92,7 +102,7 @@ fn said(socket: &mut impl Read) -> Value {
 }
 
 /// Opens a WebSocket and a Hrana stream on it.
-fn opened(http: &str) -> BufReader<TcpStream> {
+fn open_stream(http: &str) -> BufReader<TcpStream> {
     let mut socket = TcpStream::connect(http).unwrap();
     socket.set_read_timeout(Some(LIMIT)).unwrap();
     let upgrade = format!(
@@ -110,35 +120,39 @@ fn opened(http: &str) -> BufReader<TcpStream> {
     let open = json!({"type": "request", "request_id": 0, "request": open});
     for message in [json!({"type": "hello"}), open] {
         socket.get_mut().write_all(&frame(&message)).unwrap();
-        let answer = said(&mut socket);
-        assert!(answer.get("error").is_none(), "{answer}");
+        let response = read_message(&mut socket);
+        assert!(response.get("error").is_none(), "{response}");
     }
     socket
 }
 
 #[test]
-fn a_websocket_that_closes_amid_commit() {
+fn websocket_disconnect_during_commit_is_atomic() {
     let cluster = Cluster::start(3);
-    TABLE.iter().for_each(|sql| cluster.nodes[0].must(sql));
-    story(&cluster, |turn, statements| {
-        let mut socket = opened(&cluster.nodes[turn % 3].http);
+    TABLE
+        .iter()
+        .for_each(|sql| cluster.nodes[0].execute_ok(sql));
+    check_interrupted_commits(&cluster, |round, statements| {
+        let mut socket = open_stream(&cluster.nodes[round % 3].http);
         for sql in statements {
             socket.get_mut().write_all(&request(sql)).unwrap();
-            let answer = said(&mut socket);
-            assert_eq!(answer["type"], "response_ok", "{sql}: {answer}");
+            let response = read_message(&mut socket);
+            assert_eq!(response["type"], "response_ok", "{sql}: {response}");
         }
         (socket.into_inner(), request("COMMIT"))
     });
 }
 
 #[test]
-fn a_client_of_dqlite_s_that_closes_amid_commit() {
-    let (cluster, nodes) = dqlite::started();
+fn dqlite_disconnect_during_commit_is_atomic() {
+    let (cluster, nodes) = dqlite::start_cluster();
     let (_, leader) = dqlite::leader(&nodes);
-    TABLE.iter().for_each(|sql| cluster.nodes[0].must(sql));
-    story(&cluster, |_, statements| {
+    TABLE
+        .iter()
+        .for_each(|sql| cluster.nodes[0].execute_ok(sql));
+    check_interrupted_commits(&cluster, |_, statements| {
         let mut client = dqlite::Client::open(&leader);
-        statements.iter().for_each(|sql| client.must(sql));
+        statements.iter().for_each(|sql| client.execute_ok(sql));
         (client.0, dqlite::exec("COMMIT"))
     });
 }

@@ -1,7 +1,7 @@
 //! Idempotency keys: clients retry a write with the same key, on any node, until it is
 //! acknowledged.
 
-use crate::client::{Answer, Client};
+use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::load::writers;
 use crate::mode::test_in_both_modes;
@@ -13,45 +13,45 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Time that a client waits for a response before it tries another node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes one attempt to write `id` with its key. Returns `None` if the write was not acknowledged.
-fn attempt(client: &Client, id: u64) -> Option<Answer> {
+fn attempt(client: &Client, id: u64) -> Option<Response> {
     let body = json!([["INSERT INTO ledger (id) VALUES (?)", id]]).to_string();
-    let answer = client.once(&format!("ledger {id}"), &body).ok()?;
-    if answer.status != 200 {
-        assert!(matches!(answer.status, 429 | 503), "{answer:?}");
+    let response = client.send_with_key(&format!("ledger {id}"), &body).ok()?;
+    if response.status != 200 {
+        assert!(matches!(response.status, 429 | 503), "{response:?}");
         return None;
     }
-    let told = answer.json();
-    if told["error"].is_null() {
-        assert_eq!(told["results"][0]["rows_affected"], json!(1), "{told}");
-        return Some(answer);
+    let parsed = response.json();
+    if parsed["error"].is_null() {
+        assert_eq!(parsed["results"][0]["rows_affected"], json!(1), "{parsed}");
+        return Some(response);
     }
-    assert_eq!(answer.header("x-sqlrep-outcome"), "unknown", "{told}");
+    assert_eq!(response.header("x-sqlrep-outcome"), "unknown", "{parsed}");
     None
 }
 
 /// Retries the write of `id` on each node in turn until it is acknowledged. Returns whether an
 /// earlier attempt had already committed it.
-fn insist(clients: &[Client], id: u64, from: usize) -> bool {
+fn write_with_retries(clients: &[Client], id: u64, from: usize) -> bool {
     let mut at = from;
     until("a write is acknowledged", || {
-        let answer = attempt(&clients[at % clients.len()], id);
+        let response = attempt(&clients[at % clients.len()], id);
         at += 1;
-        Some(answer?.json()["replayed"] == json!(true))
+        Some(response?.json()["replayed"] == json!(true))
     })
 }
 
 /// Clients that write distinct IDs and retry each write until it is acknowledged.
-struct Insisting {
+struct RetryingWriters {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
     replayed: Arc<AtomicU64>,
     writers: Vec<JoinHandle<()>>,
 }
 
-impl Insisting {
+impl RetryingWriters {
     fn start(cluster: &Cluster) -> Self {
         let (stop, written) = (
             Arc::new(AtomicBool::new(false)),
@@ -59,11 +59,13 @@ impl Insisting {
         );
         let replayed = Arc::<AtomicU64>::default();
         let nodes = cluster.nodes.iter();
-        let clients: Vec<Client> = nodes.map(|node| node.within(PATIENCE)).collect();
+        let clients: Vec<Client> = nodes
+            .map(|node| node.with_timeout(ATTEMPT_TIMEOUT))
+            .collect();
         let writers = writers(4, &stop, {
             let (written, replayed) = (written.clone(), replayed.clone());
             move |from, id| {
-                let again = insist(&clients, id, from);
+                let again = write_with_retries(&clients, id, from);
                 replayed.fetch_add(u64::from(again), Ordering::Relaxed);
                 written.fetch_add(1, Ordering::Release);
             }
@@ -76,7 +78,7 @@ impl Insisting {
         }
     }
 
-    fn progress(&self, more: u64) {
+    fn wait_for_writes(&self, more: u64) {
         let from = self.written.load(Ordering::Acquire);
         until("more writes are acknowledged", || {
             (self.written.load(Ordering::Acquire) >= from + more).then_some(())
@@ -85,7 +87,7 @@ impl Insisting {
 
     /// Stops the writers. Returns the number of IDs written, and how many of the acknowledgments
     /// replayed the result of an earlier attempt.
-    fn end(self) -> (u64, u64) {
+    fn finish(self) -> (u64, u64) {
         self.stop.store(true, Ordering::Release);
         for writer in self.writers {
             writer.join().unwrap();
@@ -98,57 +100,61 @@ impl Insisting {
 /// Asserts that every node has each ID from 1 to `last` exactly once.
 fn check(cluster: &Cluster, last: u64) {
     let all = (1..=last).collect();
-    cluster.check(&all, &[].into());
-    let count = cluster.agree("SELECT count(*) FROM ledger");
+    cluster.check_ledger(&all, &[].into());
+    let count = cluster.query_all("SELECT count(*) FROM ledger");
     assert_eq!(count[0][0], json!(last));
 }
 
 /// Rules 28 and 30: clients that retry after every lost response or rejection write each ID exactly
 /// once, while leaders are killed, paused and restarted. Afterwards, the keys are still recognized
 /// through every node.
-fn who_insists_under_a_key_writes_once_whoever_dies() {
+fn retries_with_a_key_write_exactly_once_despite_failover() {
     let mut cluster = Cluster::start(3);
-    cluster.nodes[1].must("CREATE TABLE ledger (id INTEGER)");
-    let load = Insisting::start(&cluster);
+    cluster.nodes[1].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    let load = RetryingWriters::start(&cluster);
     for round in 0..4 {
-        load.progress(40);
+        load.wait_for_writes(40);
         let leader = cluster.leader();
         if round == 3 {
             cluster.nodes[leader].pause();
-            load.progress(40);
+            load.wait_for_writes(40);
             cluster.nodes[leader].resume();
         } else {
             cluster.nodes[leader].kill();
-            load.progress(40);
+            load.wait_for_writes(40);
         }
         cluster.start_all();
     }
-    let (written, replayed) = load.end();
+    let (written, replayed) = load.finish();
     println!("{written} writes, {replayed} acknowledged by a replay");
     assert!(written > 300, "too few writes were acknowledged: {written}");
     check(&cluster, written);
     for (id, node) in (1..=written).zip(cluster.nodes.iter().cycle()) {
-        let answer = attempt(node, id).expect("a retry failed on a healthy cluster");
-        assert_eq!(answer.json()["replayed"], json!(true), "{id}: {answer:?}");
+        let response = attempt(node, id).expect("a retry failed on a healthy cluster");
+        assert_eq!(
+            response.json()["replayed"],
+            json!(true),
+            "{id}: {response:?}"
+        );
     }
     check(&cluster, written);
 }
 
 /// Retries the write of `id`, and returns the `replayed` flag and the log index from the response.
-fn retried(client: &Client, id: u64) -> (Value, String) {
-    let answer = until("a retry is acknowledged", || attempt(client, id));
-    let index = answer.header("x-sqlrep-index").to_owned();
-    (answer.json()["replayed"].clone(), index)
+fn retry(client: &Client, id: u64) -> (Value, String) {
+    let response = until("a retry is acknowledged", || attempt(client, id));
+    let index = response.header("x-sqlrep-index").to_owned();
+    (response.json()["replayed"].clone(), index)
 }
 
 /// Rules 5 and 29: a new node that received its state in a snapshot responds to retries like the
 /// leader that executed the requests, and so do all nodes after kill -9 and a restart. Reusing a
 /// key for a different request is rejected.
-fn keys_survive_restarts_and_come_with_a_snapshot() {
-    let mut cluster = Cluster::with(3, &["--log-retention-entries=10"]);
+fn keys_survive_restarts_and_snapshots() {
+    let mut cluster = Cluster::with_flags(3, &["--log-retention-entries=10"]);
     cluster.start_all();
-    cluster.nodes[0].must("CREATE TABLE ledger (id INTEGER)");
-    cluster.nodes[0].must("CREATE TABLE ballast (x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    cluster.nodes[0].execute_ok("CREATE TABLE ballast (x)");
     let mut firsts = Vec::new();
     for (id, node) in (1..=30).zip(cluster.nodes.iter().cycle()) {
         let first = attempt(node, id).expect("a write failed on a healthy cluster");
@@ -162,23 +168,23 @@ fn keys_survive_restarts_and_come_with_a_snapshot() {
     assert_eq!(removed.status, 200, "{removed:?}");
     drop(emptied);
     purge(&mut cluster);
-    let mut again = cluster.newcomer(7);
-    again.spawn(&cluster.joining());
+    let mut again = cluster.new_node(7);
+    again.spawn(&cluster.join_flags());
     cluster.nodes.push(again);
-    cluster.ready();
+    cluster.wait_until_ready();
 
     for node in &mut cluster.nodes {
         node.kill();
     }
     cluster.start_all();
     for node in 0..3 {
-        lead(&mut cluster, node);
+        transfer_leadership(&mut cluster, node);
         for (id, first) in (1..).zip(&firsts) {
-            assert_eq!(retried(&cluster.nodes[node], id), *first, "{id} at {node}");
+            assert_eq!(retry(&cluster.nodes[node], id), *first, "{id} at {node}");
         }
     }
     let other = json!([["INSERT INTO ledger (id) VALUES (?)", 99]]).to_string();
-    let other = cluster.nodes[2].once("ledger 1", &other).unwrap();
+    let other = cluster.nodes[2].send_with_key("ledger 1", &other).unwrap();
     assert_eq!(
         (other.status, other.header("x-sqlrep-outcome")),
         (422, "refused")
@@ -198,7 +204,7 @@ fn purge(cluster: &mut Cluster) {
         .as_u64()
         .unwrap();
     for _ in 0..3 {
-        leader.must(BALLAST);
+        leader.execute_ok(BALLAST);
     }
     until("the log is purged", || {
         // Ignore the outcome: a write that was rejected because of a leader change is retried.
@@ -208,7 +214,7 @@ fn purge(cluster: &mut Cluster) {
 }
 
 /// Transfers leadership to the node at index `at`.
-fn lead(cluster: &mut Cluster, at: usize) {
+fn transfer_leadership(cluster: &mut Cluster, at: usize) {
     let body = json!({ "id": cluster.nodes[at].id.to_string() }).to_string();
     until("the node is the leader", || {
         if cluster.leader() == at {
@@ -222,6 +228,6 @@ fn lead(cluster: &mut Cluster, at: usize) {
 }
 
 test_in_both_modes!(
-    who_insists_under_a_key_writes_once_whoever_dies,
-    keys_survive_restarts_and_come_with_a_snapshot,
+    retries_with_a_key_write_exactly_once_despite_failover,
+    keys_survive_restarts_and_snapshots,
 );

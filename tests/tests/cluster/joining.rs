@@ -7,62 +7,62 @@ use crate::waiting::until;
 
 /// Waits for the first warning of a node that can't join. The warning comes several seconds after
 /// startup, because nodes rarely start at the same time.
-fn warning(node: &NodeProcess) -> String {
+fn wait_for_warning(node: &NodeProcess) -> String {
     until("the node warns that it is waiting to join", || {
-        let said = node.said();
-        let mut warnings = said.lines().filter(|line| line.contains(" WARN "));
+        let log = node.stderr();
+        let mut warnings = log.lines().filter(|line| line.contains(" WARN "));
         let found = warnings.find(|line| line.contains("waiting to join or bootstrap a cluster"));
         found.map(str::to_owned)
     })
 }
 
 #[test]
-fn a_node_with_nobody_to_join_warns_and_goes_on_trying() {
-    let mut cluster = Cluster::of(1);
-    let elsewhere = cluster.newcomer(9).raft.clone();
-    let mut late = cluster.newcomer(2);
-    late.spawn(&[format!("--join={},{elsewhere}", cluster.nodes[0].raft)]);
-    let told = warning(&late);
-    for address in [&cluster.nodes[0].raft, &elsewhere] {
-        let answer = format!("{address}: can't reach {address}: Connection refused");
-        assert!(told.contains(&answer), "no {answer:?} in {told}");
+fn node_that_cannot_join_warns_and_retries() {
+    let mut cluster = Cluster::new(1);
+    let unused_address = cluster.new_node(9).raft.clone();
+    let mut late = cluster.new_node(2);
+    late.spawn(&[format!("--join={},{unused_address}", cluster.nodes[0].raft)]);
+    let warning = wait_for_warning(&late);
+    for address in [&cluster.nodes[0].raft, &unused_address] {
+        let expected = format!("{address}: can't reach {address}: Connection refused");
+        assert!(warning.contains(&expected), "no {expected:?} in {warning}");
     }
     assert!(late.is_running());
 
     cluster.start_all();
     cluster.nodes.push(late);
-    cluster.ready();
-    cluster.nodes[1].must("CREATE TABLE t (x)");
+    cluster.wait_until_ready();
+    cluster.nodes[1].execute_ok("CREATE TABLE t (x)");
 }
 
 #[test]
-fn founders_that_lack_one_name_it_and_what_the_others_answered() {
-    let mut cluster = Cluster::of(3);
-    let founding = cluster.founding();
+fn initial_members_report_the_missing_node() {
+    let mut cluster = Cluster::new(3);
+    let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes[..2] {
-        node.spawn(&founding);
+        node.spawn(&bootstrap_flags);
     }
-    let lacks = cluster.nodes[2].raft.clone();
+    let missing = cluster.nodes[2].raft.clone();
     for (at, other) in [(0, 1), (1, 0)] {
-        let told = warning(&cluster.nodes[at]);
+        let warning = wait_for_warning(&cluster.nodes[at]);
         let (other, id) = (&cluster.nodes[other].raft, cluster.nodes[other].id);
-        for answer in [
-            format!("{lacks} is not responding"),
+        for expected in [
+            format!("{missing} is not responding"),
             format!("{other}: node {id}, not in a cluster yet"),
-            format!("{lacks}: can't reach {lacks}: Connection refused"),
+            format!("{missing}: can't reach {missing}: Connection refused"),
         ] {
-            assert!(told.contains(&answer), "no {answer:?} in {told}");
+            assert!(warning.contains(&expected), "no {expected:?} in {warning}");
         }
         assert!(cluster.nodes[at].is_running());
     }
 
     cluster.start_all();
-    cluster.nodes[2].must("CREATE TABLE t (x)");
+    cluster.nodes[2].execute_ok("CREATE TABLE t (x)");
 }
 
 #[test]
-fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
-    let mut cluster = Cluster::of(3);
+fn first_node_without_join_rejoins_after_disk_loss_and_after_leaving() {
+    let mut cluster = Cluster::new(3);
     let join = [format!("--join={}", cluster.nodes[0].raft)];
     cluster.nodes[0].spawn(&[]);
     for node in &mut cluster.nodes[1..] {
@@ -75,7 +75,7 @@ fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
     until("all nodes have joined", || {
         has_three_voters(&cluster.nodes[0])
     });
-    cluster.nodes[0].must("CREATE TABLE t AS SELECT 1 AS x");
+    cluster.nodes[0].execute_ok("CREATE TABLE t AS SELECT 1 AS x");
 
     cluster.nodes[0].kill();
     std::fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
@@ -84,7 +84,7 @@ fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
     until("the node has rejoined", || {
         has_three_voters(&cluster.nodes[0])
     });
-    cluster.nodes[0].must("INSERT INTO t VALUES (2)");
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (2)");
 
     assert!(cluster.nodes[0].stop().success());
     assert!(!cluster.nodes[0].directory.join("identity").exists());
@@ -93,7 +93,7 @@ fn a_first_node_without_join_rejoins_after_losing_its_disk_and_after_leaving() {
         has_three_voters(&cluster.nodes[0])
     });
     assert_eq!(
-        cluster.agree("SELECT sum(x) FROM t"),
+        cluster.query_all("SELECT sum(x) FROM t"),
         serde_json::json!([[3]])
     );
 }
