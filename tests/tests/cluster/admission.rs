@@ -115,10 +115,10 @@ fn excess_writes_are_rejected_while_reads_continue() {
                 })
             })
             .collect();
-        let exited: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
+        let results: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
         // Stop the readers first, so that they don't keep running if a client has panicked.
         stop.store(true, Ordering::Release);
-        exited.into_iter().for_each(|client| client.unwrap());
+        results.into_iter().for_each(|client| client.unwrap());
     });
     let (done, rejected) = (done.into_inner().unwrap(), rejected.into_inner().unwrap());
     assert_eq!(done.len() + rejected.len(), 900);
@@ -161,9 +161,9 @@ fn has_data(stream: &TcpStream) -> bool {
 /// Reads until the server closes or resets the connection.
 fn read_until_closed(mut stream: TcpStream) -> String {
     let mut text = Vec::new();
-    let exited = stream.read_to_end(&mut text);
+    let result = stream.read_to_end(&mut text);
     let text = String::from_utf8(text).unwrap();
-    assert!(exited.is_ok() || !text.is_empty(), "{exited:?}");
+    assert!(result.is_ok() || !text.is_empty(), "{result:?}");
     text
 }
 

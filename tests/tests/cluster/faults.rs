@@ -116,13 +116,13 @@ fn writes_continue_after_graceful_shutdown_of_the_leader() {
 /// Returns what a node has logged since it last opened its data directory.
 fn recent_log(node: &NodeProcess) -> String {
     let log = node.stderr();
-    let recent_log = log.rsplit_once("log to replay");
-    recent_log.map_or_else(String::new, |(_, recent_log)| recent_log.to_owned())
+    let log = log.rsplit_once("log to replay");
+    log.map_or_else(String::new, |(_, log)| log.to_owned())
 }
 
 /// Returns the number of replayed entries from the latest progress message in `log`.
-fn replayed_entries(recent_log: &str) -> Option<u64> {
-    let line = recent_log
+fn replayed_entries(log: &str) -> Option<u64> {
+    let line = log
         .lines()
         .rfind(|line| line.contains("replaying the log"))?;
     let number = line.split("applied=").nth(1)?;
@@ -131,7 +131,7 @@ fn replayed_entries(recent_log: &str) -> Option<u64> {
 
 /// Returns whether the node's `applying` file names an entry after the first one to replay. The log
 /// reports progress only after a second, when the replay may already be complete.
-fn is_past_first_entry(node: &NodeProcess, recent_log: &str) -> bool {
+fn is_past_first_entry(node: &NodeProcess, log: &str) -> bool {
     let number = |text: &str, name: &str| -> Option<u64> {
         text.split_once(name)?
             .1
@@ -140,14 +140,14 @@ fn is_past_first_entry(node: &NodeProcess, recent_log: &str) -> bool {
             .parse()
             .ok()
     };
-    let began = recent_log.split_once("replaying the log");
+    let began = log.split_once("replaying the log");
     let first = began.and_then(|(_, fields)| number(fields, "entry="));
     let note = std::fs::read_to_string(node.directory.join("applying"));
     first.is_some() && note.is_ok_and(|note| number(&note, "index") > first)
 }
 
-fn has_replayed(recent_log: &str) -> bool {
-    recent_log.contains("log replayed")
+fn has_replayed(log: &str) -> bool {
+    log.contains("log replayed")
 }
 
 /// Starts all nodes, waits until each has replayed part of its log, and kills them. Returns whether
@@ -161,10 +161,10 @@ fn kill_during_replay(cluster: &mut Cluster) -> bool {
     for (node, before) in cluster.nodes.iter().zip(start_counts) {
         until("the node has replayed part of its log", || {
             let is_new = node.start_count() > before;
-            let recent_log = recent_log(node);
-            let begun = is_past_first_entry(node, &recent_log)
-                || replayed_entries(&recent_log) > Some(0)
-                || has_replayed(&recent_log);
+            let log = recent_log(node);
+            let begun = is_past_first_entry(node, &log)
+                || replayed_entries(&log) > Some(0)
+                || has_replayed(&log);
             (is_new && begun).then_some(())
         });
     }

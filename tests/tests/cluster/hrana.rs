@@ -211,7 +211,7 @@ fn transaction_fails_after_failover_until_the_client_ends_it() {
         match (end, driver.run(end)) {
             ("ROLLBACK", Ok(_)) => {}
             ("COMMIT", Err(error)) if error["code"] == "TRANSACTION_CLOSED" => {}
-            (_, exited) => panic!("{end}: {exited:?}"),
+            (_, result) => panic!("{end}: {result:?}"),
         }
         driver.execute_ok("INSERT INTO ledger VALUES (3, 0)");
         assert_eq!(driver.count(), "2");
