@@ -85,7 +85,7 @@ fn request(sql: &str) -> Vec<u8> {
 }
 
 /// Reads the server's next text message.
-fn stderr(socket: &mut impl Read) -> Value {
+fn read_message(socket: &mut impl Read) -> Value {
     let mut header = [0; 2];
     // Skip ping frames.
     while header != [0x81, header[1]] {
