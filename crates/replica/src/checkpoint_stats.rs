@@ -18,7 +18,7 @@ pub struct Checkpoints {
     pub bytes: u64,
 }
 
-/// The live counters for [`Checkpoints`]. They are not updated atomically as a group.
+/// The live counters behind [`Checkpoints`]. They are not updated atomically as a group.
 #[derive(Default)]
 pub(crate) struct CheckpointStats {
     took: Latency,

@@ -110,8 +110,8 @@ pub(crate) enum Chunk<'a> {
     Compressed(&'a [u8]),
 }
 
-/// A run of consecutive pages: first those that the receiver already has, then those whose images
-/// are sent.
+/// A run of consecutive pages: first the pages that the receiver already has, then the pages whose
+/// images are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     first: u32,
@@ -148,8 +148,8 @@ fn numbers(from: u32, end: u32) -> impl Iterator<Item = PageNumber> + use<> {
     (from..end).map(|number| PageNumber::new(number).expect("runs begin at page 1 or above"))
 }
 
-/// Groups the pages of a chunk into runs. `pages` is in ascending order and flags the pages that
-/// the receiver already has.
+/// Groups the pages of a chunk into runs. `pages` must be in ascending order, and each flag says
+/// whether the receiver already has the page.
 pub(crate) fn runs(pages: impl Iterator<Item = (PageNumber, bool)>) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (page, is_local) in pages {

@@ -3,8 +3,8 @@
 //!
 //! Decoding is bounded. Input above the size limit and trailing bytes are rejected. A length field
 //! can never cause an allocation above [`CLAIMED_BYTES_MAX`], or [`CLAIMED_BYTES_LONG`] for long
-//! messages. In the worst case, many empty elements, a value takes 32 times its encoded size in
-//! memory.
+//! messages. In the worst case, a value that consists of many empty elements takes 32 times its
+//! encoded size in memory.
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -13,9 +13,10 @@ const FORMAT: u8 = 1;
 
 /// Maximum amount of memory that decoding a message may claim.
 ///
-/// bincode counts the in-memory size of values rather than their encoded size, such as eight bytes
-/// for an integer encoded in one. The largest entry body made of the smallest values must stay
-/// below this limit, or every node would reject an entry that the leader has proposed.
+/// bincode counts the in-memory size of values rather than their encoded size. For example, an
+/// integer that is encoded in one byte counts as eight. Even a maximum-size entry body that
+/// consists of the smallest values must stay below this limit, or every node would reject an entry
+/// that the leader has proposed.
 pub const CLAIMED_BYTES_MAX: usize = 256 << 20;
 
 /// Replaces [`CLAIMED_BYTES_MAX`] for messages longer than 16 MiB.

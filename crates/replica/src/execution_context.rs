@@ -2,7 +2,8 @@
 //! runs the session.
 //!
 //! Timestamps follow the same rule as those of log entries: they do not decrease within a session,
-//! nor fall below the timestamp of the version that it started on (safety rule 39: timestamps).
+//! and are never earlier than the timestamp of the version that the session started on (safety rule
+//! 39: timestamps).
 
 use crate::stamp::stamp;
 use sqlrep_env::{Env, UnixMillis};

@@ -112,7 +112,7 @@ impl InlineReaders {
         }
     }
 
-    /// Locks an idle connection among the first `concurrency_max`.
+    /// Locks one of the first `concurrency_max` connections, if any of them is idle.
     fn free_reader(&self, concurrency_max: usize) -> Option<MutexGuard<'_, LocalReader>> {
         let readers = &self.readers[..self.readers.len().min(concurrency_max)];
         let mut indexes = std::iter::once(LAST.get()).chain(0..readers.len());

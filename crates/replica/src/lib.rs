@@ -74,8 +74,8 @@ pub fn position(id: EntryId) -> Position {
     }
 }
 
-/// Converts `core`'s idempotency key table into the store's representation. Both share the same
-/// encoder, so no data is copied.
+/// Converts `core`'s idempotency key table into the store's representation. The two representations
+/// share one encoder, so no data is copied.
 pub(crate) fn table(keys: &KeyTable) -> Table {
     Table::new(keys.encoder().cloned())
 }

@@ -58,7 +58,9 @@ impl LocalPages {
         let more = Offered::of(first, hashes);
         let offer = more.encode();
         let extended = self.offered.extend(more, next);
-        extended.expect("an offer continues the previous offer, of which at most half remains");
+        extended.expect(
+            "a new offer continues the previous one, and at most half of the previous one remains",
+        );
         Some(offer)
     }
 

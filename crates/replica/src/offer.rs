@@ -37,7 +37,7 @@ pub(crate) fn pages_max(page_size: PageSize) -> u32 {
     OFFER_BYTES / page_size.bytes()
 }
 
-/// The hashes of consecutive pages that have been offered and that the transfer has not yet passed.
+/// The hashes of consecutive offered pages that the transfer has not reached yet.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Offered {
     /// The page number of the first hash.
@@ -152,8 +152,8 @@ mod tests {
         PageNumber::new(number).unwrap()
     }
 
-    /// Rule 11: hashes are looked up by page number, and pages that were passed or never offered
-    /// have no hash.
+    /// Rule 11: hashes are looked up by page number. A page has no hash if it was never offered or
+    /// if the transfer has moved past it.
     #[test]
     fn hashes_are_looked_up_by_page() {
         let mut offered = Offered::of(5, [50, 0, 70]);

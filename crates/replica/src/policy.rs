@@ -77,9 +77,9 @@ impl CheckpointPolicy {
                 || pressure.age >= self.age_max)
     }
 
-    /// Returns how long a checkpoint step may wait for log syncs. This is `patience_max` while at
-    /// most half of the memory is used, and falls linearly to zero at three quarters, the level at
-    /// which spilling stops.
+    /// Returns how long a checkpoint step may wait for log syncs. The result is `patience_max`
+    /// while at most half of the memory is used. It then falls linearly and reaches zero when three
+    /// quarters are used, which is the level at which spilling stops.
     #[must_use]
     pub fn patience(&self, memory: Memory) -> Duration {
         let quarter = memory.bytes_max / 4;

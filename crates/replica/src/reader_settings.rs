@@ -31,7 +31,7 @@ impl SharedSettings {
 }
 
 impl ReaderSettings {
-    /// Returns the effective settings. The `Arc` is the same for as long as they are unchanged.
+    /// Returns the effective settings. The same `Arc` is returned until the settings change.
     pub(crate) fn current(&self) -> Arc<SqlSettings> {
         let shared = self.shared.0.read().unwrap_or_else(PoisonError::into_inner);
         shared.as_ref().unwrap_or(&self.initial).clone()

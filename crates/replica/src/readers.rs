@@ -138,7 +138,7 @@ impl Job {
 }
 
 struct State {
-    /// Queued jobs, keyed by their sequence number of arrival.
+    /// Queued jobs, keyed by a sequence number that reflects their arrival order.
     jobs: BTreeMap<u64, Job>,
     next: u64,
     /// Workers that have found the queue empty.
@@ -176,8 +176,8 @@ pub struct Readers {
     inline: InlineReaders,
 }
 
-/// Capacity of a worker's mailbox: the current wake-up, plus one sent while that wake-up was
-/// finishing.
+/// Capacity of a worker's mailbox: the wake-up message being handled, plus one that is sent while
+/// the worker is finishing the first.
 const WAKEUPS_MAX: usize = 2;
 
 impl Queue {
@@ -223,7 +223,8 @@ impl Readers {
     ///
     /// # Errors
     ///
-    /// Opens one connection as a test, and fails if SQLite rejects the settings or the store fails.
+    /// Fails if a test connection cannot be opened because SQLite rejects the settings or the store
+    /// fails.
     pub fn start(
         replica: &Replica,
         settings: &SqlSettings,

@@ -25,8 +25,8 @@ pub struct Finished {
     pub end: AppliedState,
     /// The mode's metadata after the entry.
     pub mode: Bytes,
-    /// Whether this applied state may be checkpointed or sent as a snapshot (safety rules 15
-    /// (snapshot position) and 33 (reset points)).
+    /// Whether this applied state is an *anchor*: a state that may be checkpointed or sent as a
+    /// snapshot (safety rules 15 (snapshot position) and 33 (reset points)).
     pub anchor: bool,
     /// Time spent applying the entry.
     pub took: Duration,
@@ -55,12 +55,12 @@ pub struct Replica {
 struct RunningCheckpoint {
     checkpoint: Checkpoint,
     began: Moment,
-    /// The replay time that had accumulated when the checkpoint began. Completing the checkpoint
-    /// subtracts it.
+    /// The replay time that had accumulated when the checkpoint began. It is subtracted from the
+    /// total when the checkpoint completes.
     replay: Duration,
 }
 
-/// Checkpoint triggers accumulated since the durable position.
+/// The values that trigger a checkpoint, measured since the durable position.
 struct Accumulated {
     replay: Duration,
     last_checkpoint: Moment,
@@ -121,8 +121,8 @@ impl Replica {
         &self.functions
     }
 
-    /// Gives SQLite `bytes` of memory for all queries and sessions, and the same amount for one
-    /// write.
+    /// Lets SQLite use `bytes` of memory across all queries and sessions, and the same amount again
+    /// for one write.
     #[must_use]
     pub fn with_sql_memory(self, bytes: u64) -> Self {
         let sql_memory = SqlMemory::new(bytes);

@@ -65,7 +65,8 @@ impl Source {
         }
     }
 
-    /// Creates a source that only describes `end`, whose pages are no longer available.
+    /// Creates a source that only describes the state `end`, because the pages of that state are no
+    /// longer available.
     pub(crate) fn description(end: AppliedState) -> Self {
         Self { end, pages: None }
     }
@@ -402,8 +403,8 @@ impl Sink {
         Ok(())
     }
 
-    /// Returns the partial transfer that is most useful to the next sink: this sink's pages or the
-    /// pages that it inherited, whichever are more.
+    /// Returns the partial transfer that is most useful to the next sink: either this sink's own
+    /// transfer or the one that it inherited, whichever has more pages.
     fn into_longest_partial(self) -> Option<Installer> {
         let received = match self.state {
             Receiving::Pages(installer) => Some(installer),

@@ -1,9 +1,10 @@
 //! SQLite's memory limits on this node: a pool for queries and uncommitted sessions, and a limit
 //! for each write.
 //!
-//! The write limit is the cluster setting `write_memory_bytes_max`. If that is 0, it is the
-//! smallest limit that a member can afford. The leader chooses the limit for each log entry, and in
-//! statement mode records it in the entry, so that all nodes apply the entry under the same limit.
+//! The write limit is the cluster setting `write_memory_bytes_max`. If that setting is 0, the write
+//! limit is the smallest memory budget among the members. The leader chooses the limit for each log
+//! entry. In statement mode it also records the limit in the entry, so that all nodes apply the
+//! entry under the same limit.
 
 use sqlrep_vfs::MemoryPool;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +28,8 @@ pub struct SqlMemory {
 }
 
 impl SqlMemory {
-    /// `bytes` is the size of the pool, and also what this node can afford for one write.
+    /// Creates the limits. `bytes` is both the size of the pool and this node's budget for one
+    /// write.
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
             pool: MemoryPool::new(bytes),
@@ -47,8 +49,8 @@ impl SqlMemory {
         self.configured.store(write_bytes_max, Ordering::Relaxed);
     }
 
-    /// Registers a function that returns the smallest limit that the other members can afford, if
-    /// any is known. Only the first call has an effect.
+    /// Registers a function that returns the smallest memory budget among the other members, if any
+    /// is known. Only the first call has an effect.
     pub fn follow_members(&self, smallest: impl Fn() -> Option<u64> + Send + Sync + 'static) {
         self.members.get_or_init(|| Box::new(smallest));
     }

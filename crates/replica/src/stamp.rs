@@ -8,7 +8,7 @@
 use sqlrep_env::UnixMillis;
 
 /// Maximum number of milliseconds by which the previous timestamp may be ahead of the leader's
-/// clock. Beyond this, the clock is used instead.
+/// clock. If it is further ahead, the new entry takes its timestamp from the clock.
 const AHEAD_MS_MAX: u64 = 10_000;
 
 /// A timestamp, and whether it is earlier than the previous timestamp.
