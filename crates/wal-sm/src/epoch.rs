@@ -70,7 +70,7 @@ pub struct PageEpoch {
     pub(crate) writer: Option<Writer>,
     /// The interactive transaction that is open on the writer, if any.
     pub(crate) transaction: Option<InteractiveTransaction>,
-    /// The tail after the most recently sealed page set.
+    /// The ID of the most recently sealed page set.
     tail: Option<Tail>,
     pub(crate) version: Version,
     /// The timestamp after the most recent request.
@@ -82,7 +82,7 @@ pub struct PageEpoch {
     pub(crate) needs_set: bool,
     /// Number of requests run since the last seal.
     batched: usize,
-    /// The seed of `random()` in the requests since the last seal.
+    /// The seed for `random()` in the requests that have run since the last seal.
     seed: u64,
     /// The newest page set, until all of its parts are encoded.
     sealing: Option<Sealing>,
@@ -143,7 +143,7 @@ impl PageEpoch {
         (epoch, StopHandle(stop))
     }
 
-    /// Returns the error to reject requests with if the epoch has ended or is waiting for a
+    /// Returns the error with which to reject requests if the epoch has ended or is waiting for a
     /// checkpoint.
     pub(crate) fn rejection(&mut self) -> Option<WriteError> {
         if self.ended.is_none() && self.stop.is_stopped() {
@@ -231,8 +231,8 @@ impl PageEpoch {
         Step::Executed { reply, key_reply }
     }
 
-    /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether
-    /// that changed anything.
+    /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether the
+    /// transaction changed anything.
     fn run_shared_prefix(&mut self, requests: &[Request]) -> (SharedOutcome, bool) {
         if self.rejection().is_some() {
             return (SharedOutcome::Apart(1), false);

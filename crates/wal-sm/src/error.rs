@@ -6,8 +6,8 @@ use sqlrep_sql::SqlFailure;
 use sqlrep_store::{Checksum, PageNumber, PageSize, StoreError};
 
 /// A local failure that prevents this node from applying the log. It is never returned as the
-/// result of a SQL statement, and never causes a page set to be rejected, which only the log
-/// decides (safety rule 22: page set order).
+/// result of a SQL statement. It also never causes a page set to be rejected, because that decision
+/// depends only on the log (safety rule 22: page set order).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PageModeError {
@@ -29,7 +29,7 @@ pub enum PageModeError {
         /// The checksum recorded in the page set.
         recorded: Checksum,
     },
-    /// Applying the page set produced a different database than on the leader.
+    /// Applying the page set produced a database that differs from the leader's.
     #[error(
         "checksum mismatch after applying a page set: this node has {ours}, the leader has \
          {recorded}"
@@ -93,7 +93,7 @@ pub enum PageModeError {
     /// SQLite failed for a reason unrelated to the statement.
     #[error(transparent)]
     Sql(#[from] SqlFailure),
-    /// An error of the code that both modes share.
+    /// An error from the code that both modes share.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
 }

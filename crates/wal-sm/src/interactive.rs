@@ -78,8 +78,8 @@ impl PageEpoch {
         }
     }
 
-    /// Ends an interrupted epoch. The caller discards the statement's result, which the interrupt
-    /// may have caused.
+    /// Ends an interrupted epoch. The caller discards the statement's result, because the interrupt
+    /// may have affected it.
     fn end_interrupted(&mut self) -> WriteError {
         self.writer = None;
         self.ended = Some(EpochEnd::Interrupted);

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct PageMachine {
     replica: Arc<Replica>,
     lead: Mutex<EpochConfig>,
-    /// Locked for as long as a page set is applied.
+    /// The apply state, which stays locked while a page set is being applied.
     state: SharedState,
     /// A copy of the counter in `state`, for status requests.
     mismatches: AtomicU64,

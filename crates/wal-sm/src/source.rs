@@ -4,8 +4,8 @@ use crate::PageSource;
 use sqlrep_store::{Checksum, EntryEnd, Image, PageCount, PageNumber, PageSize, Store, StoreError};
 use std::sync::Arc;
 
-/// The committed pages of a store. They stay readable while newer versions are created, because no
-/// entry is finished during that time.
+/// The committed pages of a store. They stay readable while newer versions are created, because the
+/// committed version does not advance during that time.
 pub(crate) struct CommittedPages<'a> {
     store: &'a Store,
     end: Arc<EntryEnd>,

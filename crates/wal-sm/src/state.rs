@@ -38,11 +38,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of consecutive rejected sets of one epoch that indicates divergence. A lost proposal ends
-/// its epoch, so it can only cause the rejection of the few sets that were in flight.
+/// Number of consecutive rejected sets from one epoch at which divergence is assumed. A lost
+/// proposal ends its epoch, so it can only cause the rejection of the few sets that were in flight.
 const REJECTIONS_MAX: u32 = 32;
 
-/// A page set that the current epoch has sealed and whose entry is not yet finished.
+/// A page set that the current epoch has sealed, but whose entry has not been fully applied yet.
 pub(crate) struct SealedSet {
     pub(crate) tail: Tail,
     /// The database's version after the set.
@@ -119,8 +119,8 @@ pub(crate) struct State {
     speculation: Option<VecDeque<SealedSet>>,
     staged: Option<Staged>,
     prepared: Option<Prepared>,
-    /// The term and number of the epoch whose set was last rejected, and the number of its
-    /// consecutive rejected sets.
+    /// The term and epoch number of the last rejected set, and the number of consecutive sets from
+    /// that epoch that were rejected.
     rejections: Option<((Term, u64), u32)>,
     /// Number of checksum mismatches.
     mismatches: u64,
@@ -173,8 +173,8 @@ impl State {
     }
 
     /// Drops the versions of an ended epoch, except those of a set that is being applied. The
-    /// epoch's connection must be closed. Any of its sets that commit later are copied as on a
-    /// follower (safety rule 24: epochs).
+    /// epoch's connection must already be closed. If any of the epoch's sets commit later, their
+    /// pages are copied as they would be on a follower (safety rule 24: epochs).
     pub(crate) fn end_epoch(&mut self) {
         self.speculation = None;
         let keep = self.applying_version();
@@ -242,7 +242,8 @@ impl State {
         })
     }
 
-    /// Undoes a previous `prepare` whose entry could not be finished and is being prepared again.
+    /// Undoes the previous `prepare` if its entry could not be finished and is being prepared
+    /// again.
     fn undo(&mut self) {
         if self
             .prepared

@@ -2,8 +2,8 @@
 
 use sqlrep_core::{NodeId, Term};
 
-/// Identifies a page set. The identifier of the last accepted set is stored in the replicated
-/// metadata.
+/// Identifies a page set. The identifier of the last accepted set, called the *tail*, is stored in
+/// the replicated metadata.
 ///
 /// Each set names its predecessor, so every node detects a lost proposal in the same way. Epoch
 /// numbers are unique only within one process and term, which is why a leader never resumes its

@@ -160,8 +160,8 @@ impl PageSetApplier {
         Ok(image)
     }
 
-    /// Checks that new pages are contiguous. Otherwise a part could name a distant page and make
-    /// this node allocate all pages up to it.
+    /// Checks that new pages are contiguous. Otherwise a part could contain a very high page number
+    /// and make this node allocate all pages up to it.
     fn check_next(&self, page: PageNumber, source: &impl PageSource) -> Result<(), PageModeError> {
         let (before, lock) = (source.count(), self.header.page_size.lock_page());
         let has_lock = u32::from(lock < page && !before.contains(lock));

@@ -15,8 +15,8 @@ use sqlrep_store::PageNumber;
 /// Maximum number of donors for one page.
 pub(super) const DONORS_MAX: usize = 3;
 
-/// The pages whose previous images precede a page's own previous image in its compression
-/// dictionary, in this order.
+/// The donors of a page. Its compression dictionary consists of their previous images in this
+/// order, followed by the page's own previous image.
 pub(super) type Donors = [Option<PageNumber>; DONORS_MAX];
 
 /// Minimum number of samples that a donor must share with a page.
@@ -63,7 +63,8 @@ fn old((page, change): (PageNumber, &NewPage)) -> Option<(PageNumber, &[u8])> {
     }
 }
 
-/// Returns the hashes of an image's sampled windows: those whose top four bits are zero.
+/// Returns the hashes of an image's sampled windows. A window is sampled if the top four bits of
+/// its hash are zero.
 fn sample_hashes(image: &[u8]) -> impl Iterator<Item = u64> {
     let words = image
         .array_windows::<8>()

@@ -71,7 +71,7 @@ pub(super) enum Delta {
 }
 
 impl Delta {
-    /// Returns the pages, other than its base, whose previous images this change needs.
+    /// Returns the donors: the other pages whose previous images this change needs.
     pub(super) fn donors(&self) -> impl Iterator<Item = PageNumber> {
         let donors = match self {
             Self::Block { donors, .. } => *donors,

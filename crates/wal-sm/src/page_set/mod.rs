@@ -174,8 +174,8 @@ impl PageSet {
         &self.changes
     }
 
-    /// Decodes only the header and part number, which is all that the node that created the set
-    /// needs.
+    /// Decodes only the header and part number. The node that created the set needs nothing else
+    /// from it.
     ///
     /// # Errors
     ///
@@ -315,8 +315,8 @@ pub fn encode(header: &PageSetHeader, pages: &BTreeMap<PageNumber, NewPage>) -> 
     parts.into_iter().map(part).collect()
 }
 
-/// Splits `pages` into parts of at most `image_bytes_max` bytes of images, but at least one page
-/// each. Returns a single empty part if there are no pages.
+/// Splits `pages` into parts that each hold at most `image_bytes_max` bytes of images, but at least
+/// one page. Returns a single empty part if there are no pages.
 pub(crate) fn parts<T>(pages: &[T], size: PageSize, image_bytes_max: usize) -> Vec<(Part, &[T])> {
     assert!(
         image_bytes_max <= PART_IMAGE_BYTES_MAX,

@@ -10,8 +10,8 @@ use super::bytes::{Reader, put_length};
 use crate::PageModeError;
 use crate::error::malformed;
 
-/// Number of consecutive unchanged bytes that ends a run. Including fewer bytes in the run is
-/// cheaper than the two varints of a new run.
+/// Number of consecutive unchanged bytes that ends a run. A shorter gap is included in the run,
+/// because that costs less than the two varints that start a new run.
 const EQUAL_BYTES_MIN: usize = 3;
 
 /// Number of bytes compared at a time.

@@ -168,8 +168,8 @@ impl Case {
         assert!(change.pages == self.images(), "the images differ");
     }
 
-    /// Encodes the set in every encoding, regardless of size. The last result searches donors for
-    /// every page.
+    /// Encodes the set in every encoding, regardless of size. For the last result, donors are
+    /// searched for on every page.
     fn in_all_encodings(&self) -> [Image; 4] {
         let bytes = page_bytes(self.before.page_size);
         let pages: Vec<_> = self.pages.iter().map(|(page, new)| (*page, new)).collect();
@@ -347,7 +347,8 @@ proptest! {
 }
 
 /// Checks the page set encoding specified in `docs/formats.md`. LZ4 output may change with the
-/// library version, so the compressed encodings are only decoded here, while runs are also encoded.
+/// library version, so the compressed encodings are only decoded here. The run encoding is checked
+/// in both directions.
 #[test]
 fn encoding_is_stable() {
     let case = Case::small();

@@ -56,8 +56,9 @@ pub(super) fn encode(page_bytes: usize, pages: &[(PageNumber, &NewPage)]) -> (En
         })
 }
 
-/// Returns the maximum number of bytes that [`put_blocks`] reads: the old and new image of each
-/// page with large runs, and for each rewritten page both images again, plus its donors.
+/// Returns the maximum number of bytes that [`put_blocks`] reads. It reads the old and new image of
+/// each page with large runs. For each rewritten page, it reads both images again, plus the donors'
+/// images.
 fn block_bytes(page_bytes: usize, pages: &[(PageNumber, &NewPage)], runs: &RunList) -> usize {
     let tried = |delta: &Range<usize>| delta.len() > SMALL_RUNS_BYTES;
     let tried = pages
@@ -128,8 +129,8 @@ pub(super) fn put_compressed(runs: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Encodes each page as a block, as runs or as its image, whichever is shortest. Searches donors
-/// for the pages at the indexes in `rewritten`.
+/// Encodes each page as a block, as runs or as its image, whichever is shortest. Looks for donors
+/// only for the pages at the indexes in `rewritten`.
 pub(super) fn put_blocks(
     page_bytes: usize,
     pages: &[(PageNumber, &NewPage)],

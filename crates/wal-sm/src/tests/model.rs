@@ -164,8 +164,8 @@ impl World {
         self.lead(node);
     }
 
-    /// Starts a new epoch in the same term. As the proposer guarantees, the outcome of all earlier
-    /// proposals is known first: each is either committed or never will be.
+    /// Starts a new epoch in the same term. Like the real proposer, it first settles all earlier
+    /// proposals: each is either committed or never will be.
     fn lead(&mut self, node: usize) {
         while self.epochs.is_multiple_of(2) && !self.pending.is_empty() {
             self.commit();
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// Returns whether the leader's newest set has parts left to encode. The leader accepts no
-    /// other work until it is complete.
+    /// other work until that set is complete.
     fn is_split(&self) -> bool {
         let newest = self.pending.back();
         let split = newest.is_some_and(|set| set.epoch == self.epochs && set.next.parts_left > 0);

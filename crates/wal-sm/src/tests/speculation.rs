@@ -418,8 +418,8 @@ fn pair_of_two_tails() -> (Fixture, Fixture, crate::PageEpoch) {
     (leader, follower, epoch)
 }
 
-/// Rule 31: a node that rejects what the others accept stops changing. It reports a mismatch on the
-/// first set of an epoch, which cannot follow a lost proposal.
+/// Rule 31: a node that rejects sets that the others accept stops updating its database. It reports
+/// a mismatch on the first set of an epoch, because a lost proposal cannot explain that rejection.
 #[test]
 fn diverged_tail_is_detected_on_the_first_set_of_an_epoch() {
     let (leader, follower, epoch) = pair_of_two_tails();
