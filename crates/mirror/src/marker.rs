@@ -17,10 +17,11 @@ const TITLE: &str = "sqlrep mirror 1";
 /// Maximum number of bytes read from a marker file. Valid markers are shorter.
 const BYTES_MAX: u64 = 4096;
 
-/// Creates the mirror file if it is missing, readable only by its owner like the database itself.
-/// SQLite gives the WAL and its index the same permissions. An existing file keeps its permissions.
+/// Creates the mirror file if it is missing. Like the database itself, the file is readable only by
+/// its owner. SQLite gives the WAL and its index the same permissions. An existing file keeps its
+/// permissions.
 pub(crate) fn create_private(path: &Path) -> Result<(), MirrorError> {
-    // Closing a handle of an existing file would drop the locks that this process has on it.
+    // Do not open an existing file: closing the handle would release this process's locks on it.
     if path.exists() {
         return Ok(());
     }

@@ -16,8 +16,8 @@ use std::time::Duration;
 /// Number of WAL frames that triggers a checkpoint. This matches SQLite's default.
 const CHECKPOINT_FRAMES: u32 = 1000;
 
-/// Maximum time that a checkpoint waits for readers that block it. Few readers do, because a reader
-/// that starts during the wait reads only FILE.
+/// Maximum time that a checkpoint waits for readers that block it. Few readers can block it,
+/// because a reader that starts during the wait reads only FILE.
 const READERS_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// An immutable snapshot of the database to be mirrored.
@@ -158,8 +158,8 @@ impl Mirror {
         Ok(had_foreign_write)
     }
 
-    /// Acquires SQLite's write lock on a new connection. A reused connection would cache pages that
-    /// this module changes without its knowledge.
+    /// Acquires SQLite's write lock on a new connection. A reused connection would have stale pages
+    /// in its cache, because this module changes pages without going through SQLite.
     fn lock(&self) -> Result<Connection, MirrorError> {
         let writer = Connection::open_with_flags(&self.path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
         writer.busy_timeout(READERS_WAIT_MAX)?;
@@ -257,7 +257,8 @@ impl Mirror {
 /// The pages that an update must write, in addition to page 1.
 enum PagesToWrite<'a> {
     Known(&'a [u32]),
-    /// All pages that differ in FILE, and the given pages, which have a frame in the WAL.
+    /// All pages whose image in FILE differs from the source, plus the given pages, which have a
+    /// frame in the WAL.
     Compare(BTreeSet<u32>),
 }
 

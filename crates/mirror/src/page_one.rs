@@ -17,7 +17,7 @@ pub(crate) fn cookie(image: &[u8]) -> u32 {
 
 /// Converts page 1 of the database into page 1 of the mirror.
 pub(crate) fn adapt(image: &mut [u8], pages: u32, cookie: u32) {
-    // Read and write version 2 selects WAL mode.
+    // Setting the file format's read and write versions to 2 selects WAL mode.
     image[18..20].fill(2);
     image[28..32].copy_from_slice(&pages.to_be_bytes());
     image[COOKIE..COOKIE + 4].copy_from_slice(&cookie.to_be_bytes());
