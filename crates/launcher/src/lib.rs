@@ -7,9 +7,9 @@
 //! 2. [`NodeCommand`] builds the command line of each node.
 //! 3. [`Process`] spawns a node, waits until it is ready, signals it and stops it.
 //!
-//! The crate depends on no other sqlrep crate and knows a node only by its command line and its
-//! HTTP API, so it can also launch the binaries of earlier releases. All calls are blocking; async
-//! callers should run those that wait on a blocking thread.
+//! The crate depends on no other sqlrep crate and interacts with a node only through its command
+//! line and HTTP API, so it can also launch the binaries of earlier releases. All calls are
+//! blocking. Async callers should use a blocking thread for the calls that wait.
 #![forbid(unsafe_code)]
 
 mod command;

@@ -13,8 +13,8 @@ use std::sync::{Mutex, PoisonError};
 /// connection cannot take the port of a node while that node restarts.
 const PORTS: Range<u16> = 20_000..31_000;
 
-/// Number of consecutive ports that one lock covers. Locking blocks instead of single ports keeps
-/// the number of open file descriptors low in a process that starts thousands of nodes.
+/// Number of consecutive ports that one lock covers. Using one lock per block instead of one per
+/// port keeps the number of open file descriptors low in a process that starts thousands of nodes.
 const BLOCK_SIZE: u16 = 25;
 
 const BLOCKS: u16 = (PORTS.end - PORTS.start) / BLOCK_SIZE;
@@ -103,7 +103,11 @@ impl Allocator {
                 return Ok(());
             }
         }
-        let message = format!("no free port from {} to {}", PORTS.start, PORTS.end - 1);
+        let message = format!(
+            "failed to find a free port between {} and {}",
+            PORTS.start,
+            PORTS.end - 1
+        );
         Err(io::Error::new(ErrorKind::AddrInUse, message))
     }
 }
