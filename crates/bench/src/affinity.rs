@@ -1,11 +1,11 @@
 //! CPU affinity: runs the nodes and the load generator on separate processors.
 //!
-//! This isolates the cost of a feature on the nodes. A load generator that shared their processors
-//! would add its own part of the cost, such as client-side encryption.
+//! This isolates the cost that a feature has on the nodes. If the load generator shared their
+//! processors, its own work, such as client-side encryption, would be included in that cost.
 
 use std::io;
 
-/// The user of one half of the processors.
+/// Selects a half of the processors by what runs on it.
 #[derive(Clone, Copy)]
 pub(crate) enum Half {
     Nodes,

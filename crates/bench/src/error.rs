@@ -71,7 +71,7 @@ pub enum BenchError {
     /// A wait timed out.
     #[error("timed out after {waited:?} waiting for {what}")]
     Late {
-        /// The event that was awaited.
+        /// The event that the benchmark was waiting for.
         what: &'static str,
         /// The timeout.
         waited: std::time::Duration,

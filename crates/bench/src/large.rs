@@ -6,12 +6,12 @@
 //! ```
 //!
 //! Rows contain random bytes, so compression has no effect. The UPDATE shortens each row, so that
-//! VACUUM has to move the rows. Nodes use the default limits, except for those that such a
-//! transaction needs raised (see `flags`). Peak memory is measured from the start of the process,
-//! so the peak of a later statement includes the earlier statements.
+//! VACUUM has to move the rows. Nodes use the default limits, except where transactions of this
+//! size require higher ones (see `flags`). Peak memory is measured from the start of the process,
+//! so the peak reported for a later statement also covers the earlier statements.
 //!
-//! A statement that a node rejects as definitely not executed, for example after a leader change,
-//! is retried. The reported time is that of the last attempt.
+//! A statement is retried if a node rejects it without executing it, for example after a leader
+//! change. The reported time is that of the last attempt.
 //!
 //! There are no rounds: each statement runs once.
 

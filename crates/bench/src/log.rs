@@ -138,7 +138,7 @@ fn report(bench: &LogBench, rounds: Rounds<Round>) -> Report {
 }
 
 /// Target for the log's rate relative to the raw probe. With one entry in flight, the log waits for
-/// the disk like a raw write, and also for two threads to wake each other.
+/// the disk just as a raw write does, but it also has to wait for two threads to wake each other.
 const RAW_RATIO_MIN: f64 = 0.85;
 
 /// Target for the CPU time per 200-byte entry, with 64 entries in flight.

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Maximum ratio between the two probes of a round. A round that exceeds it is discarded.
 pub const PROBE_FACTOR_MAX: f64 = 3.0;
 
-/// The failure that a synced write survives.
+/// The kind of failure that a synced write survives.
 pub(crate) const DURABILITY: &str = "power loss (fdatasync)";
 
 const RAW_PATH: &str = "raw";

@@ -1,8 +1,8 @@
 //! Benchmark reports, formatted as a text table or as JSON.
 //!
-//! Each row holds one figure: its median and range over the rounds, the failure that an
-//! acknowledged operation survives and, optionally, a target and whether the median meets it. If a
-//! target does not apply to a run, the row gives the reason.
+//! Each row holds one figure: its median and range over the rounds, and the kind of failure that an
+//! acknowledged operation survives. A row may also have a target, and then shows whether the median
+//! meets it. If a target does not apply to a run, the row gives the reason.
 //!
 //! Row names identify figures in the JSON output, and scripts match them to compare two builds, so
 //! avoid rewording them.
@@ -43,7 +43,7 @@ impl fmt::Display for Target {
 pub struct Row {
     /// The name of the figure.
     pub name: String,
-    /// The failure that an acknowledged operation survives.
+    /// The kind of failure that an acknowledged operation survives.
     pub durability: &'static str,
     /// The unit of the values. `x` denotes a ratio within a round.
     pub unit: &'static str,
@@ -138,7 +138,7 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// The results of the stable rounds, and the numbers of the discarded rounds.
+/// The results of the stable rounds, and the round numbers of the discarded ones.
 pub(crate) struct Rounds<R> {
     stable: Vec<R>,
     left_out: Vec<usize>,
@@ -167,7 +167,7 @@ impl<R> Rounds<R> {
         self.stable.len()
     }
 
-    /// Returns the numbers of the discarded rounds.
+    /// Returns the round numbers of the discarded rounds.
     pub(crate) fn left_out(&self) -> &[usize] {
         &self.left_out
     }
@@ -213,8 +213,8 @@ pub struct Report {
     pub title: String,
     /// Number of rounds included in the figures.
     pub rounds: usize,
-    /// Numbers of the discarded rounds, in which the probes differed too much or the leader
-    /// changed.
+    /// The round numbers of the rounds that were discarded because the probes differed too much or
+    /// the leader changed.
     pub left_out: Vec<usize>,
     /// The figures.
     pub rows: Vec<Row>,

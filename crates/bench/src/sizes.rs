@@ -46,7 +46,8 @@ const ROW_BYTES: u64 = 400;
 const CHUNK_BYTES: usize = 1 << 20;
 const LEARNER_MAX: f64 = 1.5;
 const READY_MAX_S: f64 = 1.5;
-/// Target for the longest write latency in excess of the longest disk sync, in milliseconds.
+/// Target for the amount by which the longest write may exceed the longest disk sync, in
+/// milliseconds.
 const WAIT_MS_MAX: f64 = 100.0;
 
 /// Configuration of the backup and load benchmark.
@@ -196,7 +197,8 @@ async fn round(
     std::fs::remove_file(&copy).map_err(BenchError::Runtime)
 }
 
-/// Measures the time from kill -9 until the node is ready. For the leader, it includes an election.
+/// Measures the time from kill -9 until the node is ready. When the leader is killed, this time
+/// includes an election.
 async fn measure_restarts(bench: &SizesBench, nodes: &mut Nodes) -> Result<Vec<Row>, BenchError> {
     let mut rows = Vec::new();
     for (who, leader_offset) in [("a follower", 1), ("the leader", 0)] {

@@ -45,12 +45,13 @@ const APPLIED_PER_SECOND_MIN: f64 = 300_000.0;
 /// Target for the log bytes of page mode relative to statement mode.
 const BYTES_MAX: f64 = 1.0;
 
-/// Target for the bytes of page mode over statement mode, both compressed with lz4.
+/// Target for the log bytes of page mode relative to statement mode, when both are compressed with
+/// lz4.
 const COMPRESSED_MAX: f64 = 1.2;
 
 const TERM: Term = Term(1);
 
-/// An entry ID that is after every entry in the log.
+/// An entry ID that is greater than that of every entry in the log.
 const ALL: EntryId = EntryId {
     term: TERM,
     index: LogIndex(u64::MAX),

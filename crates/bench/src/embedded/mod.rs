@@ -31,7 +31,7 @@ pub struct EmbeddedBench {
     /// Duration of each slice of a round.
     pub slice: Duration,
     /// Minimum duration of each sync, including those of the raw probe. If `None`, the group commit
-    /// benchmark uses 1 ms, which its targets assume.
+    /// benchmark uses 1 ms, which is the value that its targets assume.
     pub sync_floor: Option<Duration>,
 }
 

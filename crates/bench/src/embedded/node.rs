@@ -116,8 +116,8 @@ fn report(bench: &EmbeddedBench, rounds: Rounds<Round>) -> Report {
     rounds.report(title, rows)
 }
 
-/// Number of entries that guarantees a reset point. Statement mode checkpoints only at reset
-/// points.
+/// Number of entries after which a reset point is guaranteed to have occurred. Statement mode
+/// checkpoints only at reset points.
 const RESET_ENTRIES: u32 = 64;
 
 /// File name of the copy of the base file.

@@ -278,8 +278,8 @@ impl Table {
             );
             self.nodes.execute_with_retries(&sql).await?;
             self.rows = last;
-            // Rows arrive faster than checkpoints write them, and a node rejects writes once
-            // gigabytes of changes are pending.
+            // Rows are inserted faster than checkpoints can write them, and a node rejects writes
+            // once gigabytes of changes are pending.
             self.wait_for_checkpoints().await?;
         }
         self.wait_for_checkpoints().await

@@ -31,7 +31,7 @@ pub(super) struct WriteProgress {
     last: Cell<Moment>,
     /// The longest period in which no client received an acknowledgement.
     pub(super) longest: Cell<Duration>,
-    /// Number of writes that failed directly after their client had moved to the next node.
+    /// Number of writes that failed immediately after the client had failed over to the next node.
     pub(super) errors: Cell<u64>,
     next: Cell<u64>,
     stop: Cell<bool>,

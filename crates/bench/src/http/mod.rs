@@ -43,7 +43,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// The failure that an acknowledged write survives.
+/// The kind of failure that an acknowledged write survives.
 pub(crate) const REPLICATED: &str = "power loss (fdatasync on 2 of 3 nodes)";
 
 /// One of the HTTP benchmarks. Each starts its own cluster.
@@ -78,7 +78,8 @@ pub enum Part {
 pub struct HttpBench {
     /// Path of the `sqlrep` binary that runs the nodes.
     pub program: PathBuf,
-    /// Path of another `sqlrep` binary. It is only named in the notice of [`Part::Releases`].
+    /// Path of another `sqlrep` binary. It is never run, and appears only in the notice that
+    /// [`Part::Releases`] reports.
     pub other: Option<PathBuf>,
     /// An empty directory on the disk under test.
     pub folder: PathBuf,
@@ -91,7 +92,8 @@ pub struct HttpBench {
     /// Duration of each slice of a round.
     pub slice: Duration,
     /// Minimum duration of each sync, in the nodes and the baselines. If `None`, writes are
-    /// measured with no floor, with 1 ms and with 4 ms, and the other parts with no floor.
+    /// measured three times: with no minimum, with 1 ms and with 4 ms. The other parts then run
+    /// with no minimum.
     pub sync_floor: Option<Duration>,
     /// Number of times the leader is killed.
     pub kills: usize,

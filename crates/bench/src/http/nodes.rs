@@ -322,8 +322,8 @@ impl Nodes {
         Some(largest as f64 / f64::from(1 << 20))
     }
 
-    /// Executes idempotent SQL, retrying while the cluster is unavailable. A new cluster may still
-    /// change its leader.
+    /// Executes idempotent SQL, retrying while the cluster is unavailable. Retries are needed
+    /// because a new cluster may still change its leader.
     pub(crate) async fn execute_with_retries(&self, sql: &str) -> Result<(), BenchError> {
         let tried = async {
             loop {

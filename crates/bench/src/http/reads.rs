@@ -53,7 +53,7 @@ impl ReadKind {
     }
 }
 
-/// The results of one node: the empty response, then each consistency level.
+/// The results for one node: the empty response, then each consistency level.
 struct Side {
     node: usize,
     empty: Load,
@@ -161,8 +161,8 @@ fn level_rows(
     ]
 }
 
-/// Returns the rows for the CPU time of the serving node, which rates do not show when the load
-/// generator and the nodes share processors.
+/// Returns the rows for the serving node's CPU time. Rates alone do not reveal this cost when the
+/// load generator and the nodes share processors.
 fn cpu(rounds: &Rounds<Round>) -> Vec<Row> {
     let row = |name: &str, value: &dyn Fn(&Round) -> Option<f64>| {
         rounds.optional_row(name, READ, "us", value)

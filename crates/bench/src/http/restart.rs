@@ -1,8 +1,8 @@
-//! Crash recovery with a large database, directly after a period of write load. Measures the time
-//! until a killed node is ready again, and the amount of log that it replays.
+//! Crash recovery with a large database, immediately after a period of write load. Measures the
+//! time until a killed node is ready again, and the amount of log that it replays.
 //!
-//! First a follower is killed, which rejoins an existing leader. Then all three nodes are killed at
-//! once, so that the time includes an election.
+//! First a follower is killed, so that it restarts while the cluster still has a leader. Then all
+//! three nodes are killed at once, so that the time includes an election.
 
 use super::load::{connections, load};
 use super::nodes::{NODES, Nodes};

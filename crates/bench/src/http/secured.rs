@@ -35,7 +35,7 @@ const USER_MIN: f64 = 0.95;
 /// Number of times that each variant runs within a slice.
 const TURNS: u32 = 12;
 
-/// The rates of one workload: open, over TLS, and with authentication.
+/// The rates of one workload in the three variants: unsecured, over TLS, and with authentication.
 type Rates = [f64; 3];
 
 struct Files {

@@ -32,8 +32,8 @@ const LATENCY_EXTRA_US: f64 = 600.0;
 
 const MEMORY_MIB_MAX: f64 = 100.0;
 
-/// Plain SQLite rate at and above which the disk is too fast for the target of five times that
-/// rate.
+/// If plain SQLite reaches this rate, the disk is so fast that the target of five times plain
+/// SQLite's rate does not apply.
 const PLAIN_PER_SECOND_MAX: f64 = 2000.0;
 
 struct Round {

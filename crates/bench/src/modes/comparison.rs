@@ -29,7 +29,7 @@ impl SubjectResult {
         self.figures.iter().find(|row| row.name == name)
     }
 
-    /// Returns the failure that an acknowledged request survives.
+    /// Returns the kind of failure that an acknowledged request survives.
     #[must_use]
     pub fn durability(&self) -> &'static str {
         self.figures.first().map_or("", |row| row.durability)
@@ -62,7 +62,7 @@ pub struct Comparison {
     pub conditions: String,
     /// Number of rounds included in the figures.
     pub rounds: usize,
-    /// Numbers of the discarded rounds.
+    /// The round numbers of the discarded rounds.
     pub left_out: Vec<usize>,
     /// The results of the baselines, followed by those of both modes for each number of clients.
     pub lines: Vec<SubjectResult>,
@@ -202,7 +202,7 @@ pub(super) fn format_clients(clients: usize) -> String {
 struct RatioRows<'a> {
     rounds: &'a Rounds<Round>,
     place: Deployment,
-    /// Whether the targets apply. They do only for single-row INSERTs and UPDATEs.
+    /// Whether the targets apply, which is the case only for single-row INSERTs and UPDATEs.
     applies: bool,
 }
 

@@ -50,7 +50,7 @@ use workload::tables;
 /// Both modes, in report order.
 pub(crate) const MODES: [Mode; 2] = [Mode::Statement, Mode::Page];
 
-/// Distance between the first job numbers of two slices. It exceeds the number of jobs in any
+/// Gap between the first job numbers of consecutive slices. It exceeds the number of jobs in any
 /// slice.
 pub(crate) const JOB_NUMBER_STRIDE: u64 = 1 << 32;
 

@@ -211,7 +211,7 @@ fn charts(out: &mut String, one: &Comparison) {
     );
     chart(
         out,
-        "Requests per sync of the leader",
+        "Requests per sync on the leader",
         &bars_of(one, &[name::GATHERED], None),
     );
     chart(
