@@ -24,7 +24,7 @@ impl Sampler {
         })
     }
 
-    /// Starts sampling the node, with the state that it has recovered.
+    /// Starts sampling the node. The first sample is the state that the node recovered at startup.
     pub(crate) fn attach(&self, admin: &Arc<dyn Admin>) {
         self.admin.get_or_init(|| Arc::downgrade(admin));
         self.sample();

@@ -31,7 +31,7 @@ struct Object {
     unix_ms: i64,
 }
 
-/// The contents of the store. As a [`Store`], a read-only view without faults.
+/// The contents of the store. Its [`Store`] implementation is a read-only view without faults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
     files: BTreeMap<FileId, Object>,
@@ -43,11 +43,11 @@ struct State {
     contents: Contents,
     /// Incremented whenever a file is added, changed or removed.
     version: u64,
-    /// The end of each node's outage.
+    /// The time at which each node's outage ends.
     outages: BTreeMap<u64, Duration>,
     unreliable_until: Duration,
     slow_until: Duration,
-    /// Uploads whose sender has timed out, with the time at which they arrive.
+    /// Uploads that are still in flight after their sender timed out, each with its arrival time.
     late: Vec<(Duration, FileId, Object)>,
     damaged: bool,
 }
@@ -87,12 +87,12 @@ impl Bucket {
         self.state().version
     }
 
-    /// Whether [`damage`](Self::damage) has destroyed data.
+    /// Returns whether [`damage`](Self::damage) has destroyed data.
     pub(crate) fn was_damaged(&self) -> bool {
         self.state().damaged
     }
 
-    /// Fails every request of `node` for `duration`.
+    /// Makes every request from `node` fail for `duration`.
     pub(crate) fn start_outage(&self, node: u64, duration: Duration) {
         let until = self.world.now() + duration;
         self.state().outages.insert(node, until);
@@ -155,7 +155,7 @@ impl Bucket {
         }
     }
 
-    /// Returns false if the file already exists.
+    /// Stores a file. Returns false if it already exists.
     fn create(&self, sender: &str, id: FileId, object: Object) -> bool {
         let mut state = self.state();
         let is_new = !state.contents.files.contains_key(&id);
@@ -257,7 +257,8 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Fails during an outage or by chance, and counts that as `effect`.
+    /// Fails during an outage, or at random while the store is unreliable. A failure increments the
+    /// counter `effect`.
     fn try_pass(&self, effect: &'static str) -> Result<(), BackupError> {
         let bucket = &self.bucket;
         let outage = bucket.state().outages.get(&self.node).copied();

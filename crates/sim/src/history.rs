@@ -166,8 +166,8 @@ impl Call {
 #[derive(Clone, Default)]
 pub(crate) struct History {
     calls: Arc<Mutex<Vec<Call>>>,
-    /// The calls whose effects a rewind of the cluster discarded. A simulation has at most one
-    /// rewind.
+    /// The calls whose effects were discarded by a *rewind*, which restores earlier copies of all
+    /// data directories. A simulation has at most one rewind.
     abandoned: Arc<OnceLock<Range<usize>>>,
 }
 
@@ -203,7 +203,7 @@ impl History {
     }
 
     /// Records that the cluster was rewound to the point at which the history had `length` calls.
-    /// No call may be in flight at either time.
+    /// No call may be in flight at that point or at the time of the rewind.
     pub(crate) fn rewind(&self, length: usize) {
         let set = self.abandoned.set(length..self.len());
         set.expect("a simulation has at most one rewind");

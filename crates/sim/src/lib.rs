@@ -82,15 +82,15 @@ pub const FAULTS: &[&str] = &faults::KINDS;
 /// The faults that clients cause, by their names in [`Report::counts`].
 pub const CLIENT_FAULTS: &[&str] = &[client::INTERNAL_ERRORS];
 
-/// The message of the panic that clients trigger on purpose in a node. It must equal the
-/// `expect` message in `crates/sql/src/writer/savepoints.rs`.
+/// The message of the panic that clients deliberately trigger in a node. It must equal the `expect`
+/// message in `crates/sql/src/writer/savepoints.rs`.
 pub const EXPECTED_PANIC: &str = "SQLite accepted the name, so the savepoint is open";
 
 /// The ways in which interactive transactions end, by their names in [`Report::counts`].
 pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 
-/// The names in [`Report::counts`] for backups, queued writes and loads: injected faults, completed
-/// operations and performed checks. A run of many seeds must increment every one.
+/// The [`Report::counts`] names for backups, queued writes and loads: injected faults, completed
+/// operations and performed checks. A run of many seeds must increment every one of these counters.
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &bucket::EFFECTS,

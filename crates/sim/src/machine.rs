@@ -125,11 +125,12 @@ pub(crate) struct SimulationConfig {
     /// The newest SQL rules that nodes support. Under the oldest rules, some statements cause
     /// internal errors.
     pub(crate) rules_max: Rules,
-    /// The `statements_max` setting, if it is low enough for a batch of queued writes to exceed it.
+    /// The `statements_max` setting, if this run lowers it so that a batch of queued writes can
+    /// exceed it.
     pub(crate) statements_max: Option<u32>,
     pub(crate) backup: Option<BackupConfig>,
-    /// Whether loads replace the whole database. Only the journal's clients run then, because the
-    /// checks of the other clients assume that their tables persist.
+    /// Whether loads replace the whole database. If so, only the journal clients run, because the
+    /// checks for the other clients assume that their tables persist.
     pub(crate) file_loads: bool,
 }
 
@@ -162,7 +163,7 @@ impl SimulationConfig {
             rules_max: *random.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4, Rules::V5]),
             statements_max: random.chance(25).then_some(20),
             backup: random.chance(75).then(|| BackupConfig::generate(&random)),
-            // Two consecutive seeds in ten: one in each mode.
+            // Two consecutive seeds out of every ten, so that both modes are covered.
             file_loads: seed % 10 >= 8,
         }
     }
@@ -282,7 +283,7 @@ impl Machine {
         }
     }
 
-    /// Replaces the data directory of a machine that is off.
+    /// Replaces the data directory with an earlier copy. The machine must be off.
     pub(crate) fn rewind(&self, copy: DiskCopy) {
         let mut state = self.state();
         (state.disk, state.corrupt_generation) = (copy.disk, copy.corrupt_generation);
@@ -314,7 +315,7 @@ impl Machine {
         self.state().read = true;
     }
 
-    /// Whether the journal's client has finished its last writes and its last read.
+    /// Returns whether the journal client has finished its final writes and its final read.
     pub(crate) fn journal_read(&self) -> bool {
         self.state().journal_read
     }
@@ -444,8 +445,8 @@ impl Machine {
         self.state().corrupt_generation
     }
 
-    /// Marks the process as failed, which is acceptable only after a disk fault. That includes a
-    /// corrupt page that no other node repairs in time.
+    /// Marks the process as failed, which is acceptable only after a disk fault. A corrupt page
+    /// that is not repaired from another node in time counts as such a fault.
     fn fail(&self, why: String) {
         self.note(&why);
         if self.disk().injected() == 0 && !self.disk_failed() {

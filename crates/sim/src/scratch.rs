@@ -8,7 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// Creates a temporary directory on the host, in memory if possible: restores sync their files.
+/// Creates a temporary directory on the host. It is placed in memory if possible, because restores
+/// sync their files.
 pub(crate) fn host_directory() -> TempDir {
     let mut builder = tempfile::Builder::new();
     builder.prefix("sqlrep-sim-");
@@ -29,7 +30,8 @@ pub(crate) struct ScratchDisk {
 }
 
 impl ScratchDisk {
-    /// Stores the scratch files under `directory`, which no earlier process may have used.
+    /// Creates a disk that stores its scratch files under `directory`. No earlier process may have
+    /// used that directory.
     pub(crate) fn new(simulated: SimulatedDisk, directory: &Path) -> Self {
         let host = RealDisk::open(directory).and_then(|host| {
             host.create_dir("tmp")?;

@@ -24,11 +24,12 @@ pub(crate) enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lineage {
     Current,
-    /// A rewind of the cluster has discarded the state.
+    /// The state was discarded when the data directories were replaced with earlier copies (a
+    /// *rewind*).
     Abandoned,
 }
 
-/// The recorded state of the cluster at the time when its data directories were copied.
+/// The recorded state of the cluster at the time its data directories were copied.
 pub(crate) struct SavedWorld {
     calls: usize,
     leaders: BTreeMap<u64, u64>,
@@ -178,7 +179,8 @@ impl World {
         }
     }
 
-    /// Returns `None` if no node ever applied a state with this checksum.
+    /// Returns the timeline of the state with this checksum, or `None` if no node ever applied such
+    /// a state.
     pub(crate) fn lineage(&self, checksum: u64) -> Option<Lineage> {
         let state = self.state();
         if state.checksums.values().any(|known| known.0 == checksum) {
@@ -197,7 +199,8 @@ impl World {
         }
     }
 
-    /// Forgets the terms and log indexes since `saved`, because the cluster will use them again.
+    /// Forgets the terms and log indexes recorded since `saved`, because the rewound cluster will
+    /// use them again.
     pub(crate) fn rewind(&self, saved: SavedWorld) {
         self.history.rewind(saved.calls);
         let mut state = self.state();

@@ -1,5 +1,5 @@
 //! The bank check: the balances in every read match exactly the transfers that the read lists, and
-//! the list includes every transfer that was acknowledged before the read.
+//! that list includes every transfer that was acknowledged before the read.
 
 use crate::client::{ACCOUNTS, BALANCE};
 use crate::history::{Call, CallResult, Operation};

@@ -1,12 +1,12 @@
-//! The unique ID check: an acknowledged insert is present exactly once, a rejected insert never,
-//! and an insert with an unknown outcome at most once.
+//! The unique ID check: an acknowledged insert is present exactly once, a rejected insert is never
+//! present, and an insert with an unknown outcome is present at most once.
 
 use crate::history::{Call, CallResult, Operation};
 use crate::world::World;
 use sqlrep_core::ReadLevel;
 use std::collections::BTreeMap;
 
-/// Checks every read of all ids.
+/// Checks every read of the ID table.
 pub(crate) fn check(world: &World, calls: &[Call]) {
     let mut writer: BTreeMap<u64, &Call> = BTreeMap::new();
     for call in calls {

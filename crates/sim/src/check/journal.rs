@@ -8,7 +8,7 @@ use crate::history::{Call, CallResult, JournalOp, Operation, Route};
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Counter of restores that had to contain at least one write.
+/// Name of the counter for restores that were required to contain at least one durable write.
 pub(crate) const DURABLE_RESTORES: &str = "restores checked for durable writes";
 
 struct Write<'a> {
@@ -37,15 +37,15 @@ struct View<'a> {
     call: &'a Call,
     ids: &'a [u64],
     is_restore: bool,
-    /// An index into the writes.
+    /// The index in `Journal::writes` of the view's base, if it has one.
     base: Option<usize>,
 }
 
 struct Journal<'a> {
     world: &'a World,
-    /// In the order in which they began.
+    /// The writes, in the order in which they began.
     writes: Vec<Write<'a>>,
-    /// The index of each id's write.
+    /// For each ID, the index of the write that inserted it.
     writer: BTreeMap<u64, usize>,
     views: Vec<View<'a>>,
 }
@@ -155,7 +155,8 @@ impl<'a> Journal<'a> {
         Ok(present)
     }
 
-    /// Writes appear in real-time order, and the writes of one queue in the order of submission.
+    /// Checks that writes appear in real-time order, and that the writes of one queue appear in the
+    /// order of submission.
     fn check_order(&self, present: &[usize]) -> Result<(), String> {
         let mut latest = None;
         let mut queues: BTreeMap<&str, usize> = BTreeMap::new();
@@ -176,7 +177,7 @@ impl<'a> Journal<'a> {
         Ok(())
     }
 
-    /// A write may be missing only if the view's base may have replaced it.
+    /// Checks that no write is missing, unless the view's base may have replaced it.
     fn check_complete(&self, view: &View<'_>, present: &BTreeSet<usize>) -> Result<(), String> {
         let mut any_due = false;
         for (index, write) in self.writes.iter().enumerate() {

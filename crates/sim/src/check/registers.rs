@@ -169,8 +169,8 @@ fn step(number: usize, call: &Call, register: u64, observed: &BTreeMap<u64, u128
     })
 }
 
-/// Searches for a linearization. On failure, returns the calls at which the longest attempt
-/// stopped.
+/// Searches for a linearization. On failure, returns the calls that could not be ordered next in
+/// the attempt that got furthest.
 fn linearize(steps: &[Step]) -> Result<(), Vec<usize>> {
     let mut steps = steps.to_vec();
     steps.sort_by_key(|step| (step.begun, step.call));
@@ -252,9 +252,9 @@ impl Search<'_> {
         (first, after.collect(), value)
     }
 
-    /// Returns the pending steps that may come next: those that expect the current value and that
-    /// no other pending step precedes in real time. The most promising step is last, and is tried
-    /// first.
+    /// Returns the pending steps that may come next. Such a step expects the current value, and no
+    /// other pending step precedes it in real time. The most promising step is placed last, so that
+    /// it is tried first.
     fn candidates(&mut self, value: u64) -> Vec<usize> {
         let first = self.first_pending();
         let mut limit = u128::MAX;

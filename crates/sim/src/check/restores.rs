@@ -1,4 +1,4 @@
-//! Restores the backup while the simulation runs, with the code of `sqlrep restore`.
+//! Restores the backup while the simulation runs, using the same code as `sqlrep restore`.
 //!
 //! Every restored file must be intact and have the checksum of a state that the cluster committed.
 //! Its journal goes into the history, where [`journal`](super::journal) checks it for writes that
@@ -24,7 +24,7 @@ const OLDER: &str = "restores of an older state";
 const AFTER_REWIND: &str = "restores after a rewind";
 const REPAIRED: &str = "damaged backups that were repaired";
 
-/// Counters of the kinds of restores that were checked.
+/// Names of the counters for each kind of restore that was checked.
 pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_REWIND, REPAIRED];
 
 /// Maximum time between two restores while the backup changes, in milliseconds.
@@ -56,7 +56,7 @@ pub(crate) struct Restores {
 }
 
 impl Restores {
-    /// Restores into `directory` on the host.
+    /// Creates a checker that restores into `directory` on the host.
     pub(crate) fn new(world: &World, bucket: &Bucket, directory: &Path) -> Self {
         let runtime = Builder::new_current_thread().enable_time().build();
         Self {
@@ -98,7 +98,7 @@ impl Restores {
         self.next = self.world.now() + self.random.millis(1, INTERVAL_MS);
         self.version = self.bucket.version();
         self.newest = None;
-        // A broken backup would fail every later check too.
+        // Report only the first problem, because a broken backup would fail every later check too.
         if let Err(problem) = self.check_newest()
             && !std::mem::replace(&mut self.failed, true)
         {

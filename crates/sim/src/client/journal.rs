@@ -31,7 +31,7 @@ const LONG_TEXT: &str = "long texts loaded";
 const FILE: &str = "files loaded";
 const FAILED_LOAD: &str = "loads that were rejected";
 
-/// Counters of the operations that this client completed.
+/// Names of the counters for the operations that this client completes.
 pub(crate) const COUNTERS: [&str; 7] = [
     DURABLE,
     QUEUED,
@@ -51,7 +51,7 @@ const LARGE_REPLY: usize = 400;
 /// Number of filler statements that make a SQL load run on a copy of the database.
 const LONG: usize = 1_100;
 
-/// Size of a file that is replicated in more than one part.
+/// Size of a file that is large enough to be replicated in more than one part.
 const LARGE_FILE_BYTES: usize = 5 << 19;
 
 /// Creates the HTTP API of one process.
@@ -283,7 +283,7 @@ impl JournalClient {
 
     async fn load_file(&mut self) -> CallResult {
         let id = self.world.unique();
-        // A part must fit into half a log segment for a full disk to be noticed in time.
+        // A part must fit into half a log segment, or a full disk would not be noticed in time.
         let is_large = !self.machine.shape.full_disks && self.random.chance(3);
         let words = if is_large { LARGE_FILE_BYTES / 8 } else { 8 };
         let ballast = (0..words).flat_map(|_| self.random.any().to_le_bytes());
@@ -331,7 +331,7 @@ impl JournalClient {
     }
 }
 
-/// Violates the NOT NULL constraint.
+/// A statement that violates the NOT NULL constraint.
 const INVALID: &str = "INSERT INTO journal (id) VALUES (NULL)";
 
 fn inserts(ids: &[u64]) -> Vec<String> {

@@ -38,8 +38,8 @@ const RETRIES: usize = 2;
 /// error.
 pub(crate) const INTERNAL_ERRORS: &str = "statements with an internal error";
 
-/// A statement that panics under the first version of the SQL rules, where it is tracked as
-/// releasing a savepoint that does not exist.
+/// A statement that causes a panic under version 1 of the SQL rules, which treats it as releasing a
+/// savepoint that does not exist.
 const PANICS: &str = "EXPLAIN RELEASE nowhere";
 
 pub(crate) struct Client {
@@ -329,8 +329,8 @@ impl Client {
     }
 
     /// Executes a write. Half of all writes have an idempotency key and are retried while their
-    /// outcome is unknown. Only a reply resolves that outcome, because a rejected retry says
-    /// nothing about the first attempt.
+    /// outcome is unknown. Only a reply settles the outcome, because a rejected retry says nothing
+    /// about the first attempt.
     async fn execute_with_retries(
         &self,
         sql: &[String],

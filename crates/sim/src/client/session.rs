@@ -114,7 +114,7 @@ impl Client {
         self.record_end(lent.call, &lent.operation, &result);
     }
 
-    /// Opens a session and runs its reads. The error is the result of the call.
+    /// Opens a session and runs its reads. On failure, returns the result to record for the call.
     async fn open_and_read(&self, operation: &Operation) -> Result<OpenSession, CallResult> {
         let begin = *self.random.pick(&[Begin::Deferred, Begin::Immediate]);
         let level = *self

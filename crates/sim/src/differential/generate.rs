@@ -24,7 +24,7 @@ const VERBS: [&str; 8] = [
     "INSERT OR FAIL INTO",
 ];
 
-/// Statements that are only ever explained, because sqlrep restricts or rejects running them.
+/// Statements that are only run under EXPLAIN, because sqlrep restricts or rejects them otherwise.
 const EXPLAINED_ONLY: [&str; 8] = [
     "RELEASE s",
     "ROLLBACK TO s",

@@ -141,9 +141,9 @@ fn request(generator: &Generator, number: u64, foreign_keys: bool) -> (Vec<Strin
     }
 }
 
-/// Returns whether sqlrep rejected the largest rowid. After that rowid, SQLite chooses rowids
-/// randomly (safety rule 34: random numbers), so the two databases diverge. Page mode does not
-/// reject it and also chooses random rowids.
+/// Returns whether sqlrep rejected the largest rowid. Once a table has that rowid, SQLite chooses
+/// rowids randomly (safety rule 34: random numbers), so the two databases diverge. Page mode
+/// accepts the largest rowid, and then also chooses rowids randomly.
 fn is_rejected_rowid(ours: &[StatementResult]) -> bool {
     let rule = |result: &StatementResult| match result {
         StatementResult::Error(message) => {
@@ -154,9 +154,9 @@ fn is_rejected_rowid(ours: &[StatementResult]) -> bool {
     ours.iter().any(rule)
 }
 
-/// Returns whether the results are equal. Two cases are compared only by kind: a statement that
-/// changes no rows repeats the counts of an earlier statement, and EXPLAIN output contains page
-/// numbers.
+/// Returns whether the results are equal. In two cases only the kind of result is compared: for a
+/// statement that changes no rows, whose counts are left over from an earlier statement, and for
+/// EXPLAIN, whose output contains page numbers.
 fn same(sql: &[String], theirs: &[StatementResult], ours: &[StatementResult]) -> bool {
     let counts = |sql: &str| {
         let verbs = ["INSERT", "REPLACE", "UPDATE", "DELETE"];

@@ -32,7 +32,8 @@ pub(crate) const KINDS: [&str; 7] = [OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, 
 const FAILOVER_PAUSE: Duration = Duration::from_secs(2);
 
 enum Rewind {
-    /// The directories are copied at this time, or as soon as the cluster has formed.
+    /// The directories will be copied at this time, or once the cluster has formed if that is
+    /// later.
     CopyAt(Duration),
     RestoreAt(Duration, Vec<DiskCopy>, SavedWorld),
 }
@@ -222,7 +223,8 @@ impl Faults {
             machine.rewind(disk);
         }
         self.world.rewind(world);
-        // A real operator takes longer to restore the directories than any upload stays in flight.
+        // Deliver all late uploads, because in reality restoring the directories takes longer than
+        // any upload stays in flight.
         self.bucket.deliver(Duration::MAX);
         self.report(REWIND, "all data directories are replaced by their copies");
         // During an outage, the log may grow past the index that the backup has reached.

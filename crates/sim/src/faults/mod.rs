@@ -366,8 +366,8 @@ impl Faults {
         self.world.count("lost disk");
     }
 
-    /// Shuts a node down gracefully, or only transfers its leadership. A node that does not shut
-    /// down in time is killed, as an operator would do.
+    /// Shuts a node down gracefully, or only transfers its leadership. Like an operator, it kills a
+    /// node that does not shut down in time.
     fn restart(&mut self, node: u64) {
         if self.random.chance(30) {
             return self.machine(node).send_command(ProcessCommand::StepDown);
