@@ -484,7 +484,8 @@ impl Admin for NodeService {
 
     async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), AdminError> {
         let members = self.member.status().members;
-        // A node that is unknown here may still be a member, so let the leader decide.
+        // A node that is missing from the local membership may still be a member, so let the leader
+        // decide.
         let node = find_member(&members, node).unwrap_or(node);
         self.member
             .remove(node, wait_max)

@@ -68,7 +68,7 @@ impl Authorizer {
         ))
     }
 
-    /// Returns the response that rejects `request` if it needs an authorization that `from` lacks.
+    /// Returns a rejection if `request` requires authorization and `from` is not authorized.
     pub(crate) async fn rejection(
         &self,
         from: NodeId,

@@ -24,7 +24,8 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Sets the replication mode. It is required for an empty data directory, which then stores it.
+    /// Sets the replication mode. The mode is required on the first start, and is then stored in
+    /// the data directory.
     pub fn mode(self, mode: Mode) -> Self {
         self.with(|options| options.mode = Some(mode))
     }

@@ -6,7 +6,7 @@ use sqlrep_raft_log::LogError;
 use sqlrep_store::StoreError;
 use std::io;
 
-/// An error from starting or checking a node. Each message says what was found or what to do.
+/// An error from starting or checking a node. Each message describes the problem or how to fix it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {

@@ -20,20 +20,21 @@ const MARK: &str = "left";
 const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
 const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
 
-/// The file with the Raft addresses of the cluster that the node has left, one per line.
+/// The file that lists the Raft addresses of the node's former cluster, one per line.
 const REJOIN: &str = "rejoin";
 
 /// Maximum size of the `rejoin` file: enough for the largest cluster with the longest addresses.
 const REJOIN_BYTES_MAX: u64 = 256 << 10;
 
-/// Stores the addresses through which the next start rejoins. Must be called before [`empty`].
+/// Stores the addresses through which the node rejoins on its next start. Must be called before
+/// [`empty`].
 pub(crate) fn save_members(disk: &dyn Disk, addresses: &[String]) -> Result<(), NodeError> {
     let lines: String = addresses.iter().flat_map(|one| [one, "\n"]).collect();
     replace(disk, REJOIN, lines.as_bytes())
 }
 
-/// Returns the addresses of the cluster that the node has left, or an empty list if it has not left
-/// one. The addresses are deleted once the node belongs to a `cluster` again.
+/// Returns the member addresses of the node's former cluster, or an empty list if the node has not
+/// left a cluster. The addresses are deleted once the node belongs to a `cluster` again.
 pub(crate) fn former_members(
     disk: &dyn Disk,
     cluster: ClusterId,

@@ -159,7 +159,7 @@ impl sqlrep_replica::Mode for Machine {
         either!(kind of self, it => it.set_settings(&settings.sql));
         let memory = sqlrep_replica::Mode::replica(self).sql_memory();
         memory.configure(settings.write_memory_bytes_max);
-        // The membership watcher reports a conflict in an immutable setting.
+        // If an immutable setting conflicts, the membership watcher reports the conflict.
         if self.shared_settings.get().allows(&settings) {
             self.shared_settings.set(settings);
         }

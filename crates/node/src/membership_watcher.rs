@@ -15,7 +15,7 @@ use tokio::sync::watch;
 /// Interval between attempts to update the identity file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Applies changes of the cluster's ID, members and settings to this node.
+/// Updates this node when the cluster's ID, members or settings change.
 pub(crate) struct MembershipWatcher {
     pub(crate) membership: watch::Receiver<Arc<Cluster>>,
     pub(crate) tcp: Option<Arc<TcpTransport>>,
@@ -120,8 +120,8 @@ pub(crate) async fn join_cluster(
     });
 }
 
-/// Describes why this node failed to join. `core` treats settings as opaque, so a differing setting
-/// is identified here.
+/// Describes why this node failed to join. `core` treats settings as opaque, so this function has
+/// to work out which setting differs.
 fn describe_join_error(settings: &StoredSettings, error: &MemberError) -> String {
     let named = match error {
         MemberError::Disagrees {

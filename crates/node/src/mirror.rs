@@ -93,7 +93,7 @@ impl MirrorWorker {
             }
             return true;
         };
-        // Reopening the mirror compares all of its pages.
+        // Close the mirror, so that the next update reopens it and compares all of its pages.
         self.mirror = None;
         let why = error.to_string();
         if self.failed.as_ref() != Some(&why) {

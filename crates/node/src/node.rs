@@ -64,14 +64,14 @@ pub struct Node {
     pub(crate) log: Arc<RaftLog>,
     pub(crate) env: Env,
     pub(crate) join_state: watch::Receiver<JoinState>,
-    /// Fatal failures of the log, and of the cluster settings check.
+    /// Receivers for fatal failures, one from the log and one from the cluster settings check.
     pub(crate) failed: [watch::Receiver<Option<Failure>>; 2],
     pub(crate) raft_address: String,
     pub(crate) tasks: JoinSet<()>,
     pub(crate) backup: Option<BackupThread>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lock: Box<dyn Send + Sync>,
-    /// Whether the node has left its cluster, so that stopping empties the data directory.
+    /// Whether the node has left its cluster. If so, stopping the node empties the data directory.
     pub(crate) left: AtomicBool,
     /// Whether the node's options would make it form a new cluster on an empty directory.
     pub(crate) forms_alone: bool,
@@ -146,7 +146,11 @@ impl Node {
         };
         tokio::time::timeout(wait_max, serve)
             .await
-            .unwrap_or_else(|_| Err(NodeError::refused(format!("not ready after {wait_max:?}"))))
+            .unwrap_or_else(|_| {
+                Err(NodeError::refused(format!(
+                    "the node is not ready after {wait_max:?}"
+                )))
+            })
     }
 
     /// Executes and replicates a write request.
@@ -252,11 +256,14 @@ impl Node {
         })
     }
 
-    /// Removes this node from the cluster. A subsequent [`stop`](Self::stop) empties the data
-    /// directory, so that a later start joins as a new member.
+    /// Removes this node from the cluster. After a successful removal, [`stop`](Self::stop) empties
+    /// the data directory, so that the node joins as a new member on its next start.
     ///
-    /// Returns `false` if the node could not leave within `wait_max`, in which case it remains a
-    /// member. The last voter cannot leave, nor can a voter whose removal would leave no reachable
+    /// Returns `false` if the removal was rejected or was not confirmed within `wait_max`. The node
+    /// then keeps its data. A removal that timed out may still commit, so `false` does not
+    /// guarantee that the node remains a member.
+    ///
+    /// The last voter cannot leave, nor can a voter whose removal would leave no reachable
     /// majority.
     pub async fn leave(&self, wait_max: Duration) -> bool {
         let node = self.service.info.node;
@@ -266,7 +273,8 @@ impl Node {
                 tracing::warn!(
                     %node,
                     %error,
-                    "failed to leave the cluster; this node remains a member"
+                    "failed to leave the cluster; this node keeps its data and may still be a \
+                     member"
                 )
             }
         }

@@ -174,7 +174,7 @@ pub(crate) fn check_no_data(disk: &dyn Disk) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Upper bound of generated node IDs, which have at most eight digits so that they are easy to
+/// Upper bound for generated node IDs. They have at most eight digits so that they are easy to
 /// type.
 const GENERATED_ID_LIMIT: u64 = 100_000_000;
 
@@ -187,7 +187,8 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
     let random = || env.entropy.next() | 1;
     let name = NodeId::new(random() % GENERATED_ID_LIMIT).expect("the ID is far below 2^63");
     let name = options.node_id.unwrap_or(name);
-    // A transport supplied by the application is bound to the exact ID that it configured.
+    // A transport supplied by the application expects exactly the ID that the application
+    // configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);
     let has_links = matches!(network, Some(Net::Links(_)));
     Ok(Identity {
@@ -290,9 +291,9 @@ fn log(
 
 /// Fails if the directory belongs to a cluster member but its log is missing.
 ///
-/// Without its vote, the node could vote twice in one term, and the cluster would count on entries
-/// that it acknowledged but no longer has (safety rule 6: two slots). A database with applied
-/// entries, or a stored cluster ID, proves that the node was a member.
+/// A node that has lost its vote could vote twice in one term. The cluster would also rely on
+/// entries that the node acknowledged but no longer has (safety rule 6: two slots). A database with
+/// applied entries, or a stored cluster ID, proves that the node was a member.
 fn check_log_present(
     log: &dyn LogStore,
     machine: &impl StateMachine,
@@ -305,7 +306,7 @@ fn check_log_present(
         Some(held) => format!("db/ contains entries up to {}", held.index),
         None if identity.cluster.0 != 0 => {
             let Identity { node, cluster, .. } = identity;
-            format!("this is node {node} of cluster {cluster}")
+            format!("the directory belongs to node {node} of cluster {cluster}")
         }
         None => return Ok(()),
     };

@@ -98,8 +98,8 @@ impl fmt::Debug for Platform {
     }
 }
 
-/// Authenticates and authorizes nodes that want to join the cluster, where certificates are not
-/// used for that.
+/// Authenticates and authorizes joining nodes in clusters that do not use certificates for this
+/// purpose.
 #[async_trait]
 pub trait JoinAuthorizer: fmt::Debug + Send + Sync {
     /// Returns the credentials that this node presents when it joins a cluster. They may be empty.
@@ -109,10 +109,10 @@ pub trait JoinAuthorizer: fmt::Debug + Send + Sync {
     /// The error message is sent to that node.
     async fn admits(&self, pass: &[u8], voter: bool) -> Result<(), String>;
 
-    /// Returns a proof for the node `to` that this node authorizes its clients by the same rules. A
-    /// read replica may forward writes and cluster changes only with such a proof, or with
-    /// credentials that admit a voter. The proof must be useless at any other node. The default
-    /// implementation returns no proof.
+    /// Returns a proof, addressed to the node `to`, that both nodes authorize their clients by the
+    /// same rules. A read replica may forward writes and cluster changes only if it has such a
+    /// proof, or credentials that would let it join as a voter. The proof must not be valid for any
+    /// other recipient. The default implementation returns no proof.
     fn prove(&self, to: NodeId) -> Vec<u8> {
         let _ = to;
         Vec::new()
@@ -157,11 +157,11 @@ pub struct NodeOptions {
     pub bootstrap_expect: Option<u32>,
     /// Whether the node joins as a voter rather than as a read replica.
     pub voter: bool,
-    /// Time after which the leader removes an unresponsive voter. The default, `None`, never
-    /// removes it.
+    /// Time after which the leader removes an unresponsive voter. With the default, `None`, voters
+    /// are never removed automatically.
     pub reap_voter_after: Option<Duration>,
-    /// Time after which the leader removes an unresponsive read replica. The default, `None`, never
-    /// removes it.
+    /// Time after which the leader removes an unresponsive read replica. With the default, `None`,
+    /// read replicas are never removed automatically.
     pub reap_learner_after: Option<Duration>,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default.
     pub cluster_settings: BTreeMap<String, String>,
@@ -178,14 +178,15 @@ pub struct NodeOptions {
     /// Maximum total size in bytes of the writes queued on the leader. A larger write is admitted
     /// on its own. Defaults to 32 MiB.
     pub queue_bytes_max: usize,
-    /// Maximum total size in bytes of in-flight requests to other nodes, and of those from each
-    /// other node. A larger request is admitted on its own. Defaults to 32 MiB.
+    /// Maximum total size in bytes of this node's in-flight requests to other nodes. The same limit
+    /// applies to the incoming requests from each node. A larger request is admitted on its own.
+    /// Defaults to 32 MiB.
     pub client_bytes_max: usize,
     /// Maximum total size in bytes of the rows buffered by all concurrent queries. Defaults to 64
     /// MiB, the maximum result size of one query.
     pub read_bytes_max: u64,
-    /// Memory limit in bytes for SQLite across all queries and sessions. A write may use the same
-    /// amount in addition, unless another member has less or the cluster setting
+    /// Memory limit in bytes for SQLite across all queries and sessions. A write has a separate
+    /// limit of the same size, unless another member has a lower limit or the cluster setting
     /// `write_memory_bytes_max` is set. Defaults to 1 GiB.
     pub sql_memory_bytes_max: u64,
     /// Maximum size in bytes of the spill file for page images. Defaults to 4 GiB.
@@ -229,9 +230,9 @@ pub struct NodeOptions {
     /// Timeout for forming or joining a cluster. Defaults to ten years, which is effectively
     /// unlimited.
     pub enter_wait_max: Duration,
-    /// Time that a node with an empty directory waits before it forms a cluster by itself. If a
-    /// cluster that it belonged to contacts it during that time, it rejoins that cluster or refuses
-    /// to start. Defaults to 1.5 s. There is no wait on port 0 or with [`Net::Links`].
+    /// Time that a node with an empty directory waits before it forms a cluster by itself. If its
+    /// former cluster contacts it during that time, the node rejoins that cluster or refuses to
+    /// start. Defaults to 1.5 s. The node does not wait if it uses port 0 or [`Net::Links`].
     pub rejoin_wait: Duration,
     /// Minimum duration of each disk sync, for simulating a slow disk on a fast one. The default,
     /// `None`, adds no delay.
@@ -247,17 +248,17 @@ pub struct NodeOptions {
     pub mirror: Option<PathBuf>,
     /// The cluster's continuous backup, which the leader keeps up to date. Defaults to `None`.
     pub backup: Option<ContinuousBackup>,
-    /// The owners whose backup this cluster may replace at the destination of `backup`. Empty by
-    /// default.
+    /// The owners whose existing backup at the `backup` destination this cluster may replace. Empty
+    /// by default.
     pub backup_takeover: Vec<sqlrep_backup::Owner>,
     /// A replacement for the host's clock. It is ignored if `surroundings` is set. Defaults to
     /// `None`.
     pub clock: Option<Arc<dyn Clock>>,
     /// A replacement for the host's disk, network and clock. Defaults to `None`.
     pub surroundings: Option<Platform>,
-    /// The host directory under which the disk of `surroundings` stores `tmp/scratch-*`. If
-    /// `surroundings` is set, loading a file or a long SQL script fails without it, because SQLite
-    /// opens these files by path.
+    /// The host directory in which the `surroundings` disk stores `tmp/scratch-*`. SQLite opens
+    /// these files by path, so if `surroundings` is set, this directory is required to load a file
+    /// or a long SQL script.
     pub scratch_directory: Option<PathBuf>,
 }
 
@@ -421,7 +422,8 @@ impl NodeOptions {
 mod tests {
     use super::*;
 
-    /// Rule 17: log retention is configurable, and the limit for lagging nodes is never below it.
+    /// Rule 17: log retention is configurable, and the limit for lagging nodes is never below the
+    /// normal retention size.
     #[test]
     fn retention_options_are_passed_to_core() {
         let standard = NodeOptions::new("x");

@@ -43,8 +43,8 @@ pub(crate) enum PeerRequest {
         urgent: bool,
         wait_max: Duration,
     },
-    /// Requests the address of the one protocol that older releases advertise. See
-    /// [`crate::advertised`].
+    /// Requests the dqlite address, which is the only protocol address that older releases
+    /// advertise. See [`crate::advertised`].
     LegacyAddress,
     /// Requests the address at which the node serves clients of `protocol`.
     Address {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 /// Maximum time that a health check waits for a current result.
 const WAIT_MAX: Duration = Duration::from_millis(15);
 
-/// A probe query that takes this long makes the node unready, because its disk is unresponsive.
+/// A probe query that takes this long indicates an unresponsive disk, and makes the node unready.
 const QUERY_MAX: Duration = Duration::from_secs(10);
 
 /// A leader counts as alive if its last message is at most this old: two heartbeat intervals of the
@@ -32,11 +32,11 @@ pub(crate) struct Probes {
     /// The worker for probe queries, started by the first check.
     reader: OnceLock<Actor<LocalReader>>,
     database: Arc<Check>,
-    /// The check of the most recent leader.
+    /// The most recent leader and the check that probes it.
     leader: Mutex<Option<(NodeId, Arc<Check>)>>,
 }
 
-/// A check that runs at most once at a time, however many callers wait for it.
+/// A check with at most one run in progress, regardless of how many callers wait for it.
 #[derive(Default)]
 struct Check(watch::Sender<State>);
 
@@ -155,14 +155,14 @@ impl NodeService {
         };
         let state = check.wait(wait_max).await;
         if state.running_since.is_some() && !is_alive {
-            return Err(format!("no response within {wait_max:?}"));
+            return Err(format!("the leader did not respond within {wait_max:?}"));
         }
         state.error.map_or(Ok(()), Err)
     }
 }
 
 impl Probes {
-    /// Returns the check of `leader`. The results of a previous leader don't carry over.
+    /// Returns the check that probes `leader`. Results for a previous leader are discarded.
     fn leader_check(&self, leader: NodeId) -> Arc<Check> {
         let mut current = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         current.take_if(|(checked, _)| *checked != leader);

@@ -1,9 +1,10 @@
 //! Negotiates features between releases, so that a cluster can be upgraded one node at a time. A
 //! cluster uses only the SQL execution rules that all of its members support.
 //!
-//! A node announces its newest rules in the handshake, as a suffix of its release:
-//! `v0.1.0+rules.2`. A release without that suffix supports only version 1. So does a member that
-//! has not connected since this node started, unless the log already contains newer rules.
+//! In the handshake, a node announces the newest rules that it supports as a suffix of its release
+//! string: `v0.1.0+rules.2`. A release without that suffix supports only version 1. The same is
+//! assumed of a member that has not connected since this node started, unless the log already
+//! contains newer rules.
 
 use crate::RELEASE;
 use crate::machine::{Kind, Machine, Member};
@@ -60,9 +61,9 @@ impl NodeService {
         })
     }
 
-    /// Fails if a member runs an earlier release, which an entry containing `what` would put out of
-    /// service. A member that has not connected since this node started is assumed to run this
-    /// release.
+    /// Fails if a member runs an earlier release that cannot apply an entry containing `what`. Such
+    /// an entry would take the member out of service. A member that has not connected since this
+    /// node started is assumed to run this release.
     pub(crate) fn check_members_support(&self, what: &str) -> Result<(), String> {
         let Some(tcp) = &self.info.tcp else {
             return Ok(());
@@ -82,8 +83,8 @@ impl NodeService {
     }
 }
 
-/// Lets the state machine look up the rules that all members support whenever this node is the
-/// leader. Without handshakes, all members are assumed to run this release.
+/// Lets the state machine, while this node is the leader, look up the rules that all members
+/// support. Without handshakes, all members are assumed to run this release.
 pub(crate) fn follow(
     machine: &Machine,
     own: Rules,

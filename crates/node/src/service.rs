@@ -114,8 +114,8 @@ impl NodeService {
         }
     }
 
-    /// Runs a query on this node. The inner `Err` holds the leader's ID if only the leader may run
-    /// it.
+    /// Runs a query on this node. If only the leader may run the query, the inner `Err` holds the
+    /// leader's ID.
     pub(crate) async fn query_locally(
         &self,
         request: &Request,

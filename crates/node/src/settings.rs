@@ -30,8 +30,8 @@ pub struct ClusterSettings {
     #[serde(default = "key_retention_entries")]
     pub key_retention_entries: u64,
     /// Size budget in bytes for idempotency keys and their replies. Keys are kept beyond the
-    /// retention period while they fit. If the keys within the retention period take four times
-    /// this size, new keys are temporarily rejected.
+    /// retention period as long as they fit in the budget. If the keys within the retention period
+    /// reach four times this size, new keys are temporarily rejected.
     #[serde(default = "key_table_bytes")]
     pub key_table_bytes: u64,
     /// The settings and limits for SQL execution.
@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(names, ["foreign_keys", "page_bytes"]);
     }
 
-    /// A cluster formed before this setting existed uses UTC, and its nodes must be able to read
-    /// the encoding of UTC.
+    /// A cluster formed before this setting existed uses UTC, and its nodes must still be able to
+    /// decode settings that specify UTC.
     #[test]
     fn local_time_is_a_string_and_is_omitted_for_utc() {
         let standard = ClusterSettings::default();

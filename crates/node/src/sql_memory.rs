@@ -1,5 +1,5 @@
-//! Finds the smallest SQL memory budget among the members. It limits writes unless the cluster
-//! setting `write_memory_bytes_max` is set.
+//! Finds the smallest SQL memory budget among the members. That budget is the memory limit for
+//! writes, unless the cluster setting `write_memory_bytes_max` is set.
 //!
 //! A node announces its budget in the handshake, as part of its release string:
 //! `v0.1.0+loads+memory.33554432+rules.5`. Members that announce no budget are ignored.
@@ -21,7 +21,7 @@ fn parse(release: &str) -> Option<u64> {
     rest.split('+').next()?.parse().ok()
 }
 
-/// Makes the write limit of `replica` follow the members' announcements.
+/// Makes `replica` derive its write memory limit from the budgets that the members announce.
 pub(crate) fn follow(replica: &Replica, member: &Member, tcp: Option<&Arc<TcpTransport>>) {
     let Some(tcp) = tcp.map(Arc::downgrade) else {
         return;

@@ -467,7 +467,7 @@ async fn listen(
     };
     let listener = sockets.listen(address).await.map_err(listen_error)?;
     let tcp = TcpTransport::with_sockets(sockets, listener, identity, limits);
-    // The cluster ID is known from the identity file, but the members only once the log is read.
+    // The cluster ID comes from the identity file. The members are unknown until the log is read.
     tcp.set_cluster(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)
 }
@@ -485,7 +485,8 @@ mod tests {
             .await;
         let error = peer::decode_response(node, &response).unwrap_err();
         assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
-        // That is safe to retry, whereas an undecodable response may mean that the request ran.
+        // An unreachable node is safe to retry, whereas an undecodable response may mean that the
+        // request ran.
         assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
         let error = peer::decode_response(node, &[2, 1]).unwrap_err();
         assert_eq!(error, PeerError::Mismatch { node });

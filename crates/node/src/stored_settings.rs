@@ -1,8 +1,8 @@
-//! The cluster settings as they are stored and replicated: [`ClusterSettings`], and the settings
-//! that were added after it was released.
+//! The cluster settings as they are stored and replicated: [`ClusterSettings`], plus the settings
+//! that were added after that struct was released.
 //!
 //! Applications build `ClusterSettings` as a struct literal, so it can't gain fields. An added
-//! setting is omitted from the JSON while it has its default, and earlier releases ignore it.
+//! setting is omitted from the JSON if it has its default value, and earlier releases ignore it.
 
 use crate::settings::differences;
 use crate::{ClusterSettings, Difference, NodeError};
@@ -18,7 +18,7 @@ const WRITE_MEMORY: &str = "write_memory_bytes_max";
 pub(crate) struct StoredSettings {
     #[serde(flatten)]
     base: ClusterSettings,
-    /// The memory that SQLite may use for one write. 0 selects the smallest budget among the
+    /// Memory limit in bytes for SQLite during one write. 0 selects the smallest budget among the
     /// members.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) write_memory_bytes_max: u64,
@@ -84,7 +84,7 @@ impl StoredSettings {
                 ));
             }
         };
-        // Prefer a setting that can't be changed.
+        // If several settings differ, prefer to report an immutable one.
         let fixed = differences.iter().find(|one| one.is_fixed());
         let first = fixed.or(differences.first())?;
         Some(format!(

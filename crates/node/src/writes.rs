@@ -1,5 +1,6 @@
-//! The node's part of the write path. It checks limits before a write is proposed, and retries a
-//! request with an idempotency key if its log entry had no capacity left to start it.
+//! The node's part of the write path. It checks limits before a write is proposed. It also retries
+//! a request with an idempotency key that was not started because its log entry had run out of
+//! capacity.
 
 use crate::service::{NodeService, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};

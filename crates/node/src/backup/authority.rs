@@ -67,7 +67,7 @@ pub(super) async fn cluster_id(member: &Member) -> ClusterId {
     member.cluster()
 }
 
-/// Stores the operator's permission at the destination, where any leader finds it.
+/// Stores the operator's takeover permission at the destination, so that any leader can find it.
 pub(super) async fn publish_takeover(member: Member, store: Arc<dyn Store>, owners: Vec<Owner>) {
     let successor = cluster_id(&member).await.0;
     let publish = async || match Provenance::read(&store).await?.owner {
@@ -113,8 +113,8 @@ impl BackupManager {
         if is_survivor || self.takeover.contains(&predecessor) || grant.is_stored(store).await? {
             return Ok(Some(grant));
         }
-        // The backup's newest state was restored to a file and loaded into this cluster. That is
-        // known only in memory, so store a grant.
+        // The backup's newest state was restored to a file and loaded into this cluster. This fact
+        // is recorded only in memory, so store a grant to make it durable.
         let stamp = provenance.stamp;
         if stamp.is_some_and(|(_, stamp)| self.tracker.had_checksum(stamp.checksum)) {
             grant.store(store).await?;

@@ -65,8 +65,8 @@ impl BackupChain {
         }
     }
 
-    /// Returns the backed-up log index, or `None` until the destination has a state of this cluster
-    /// that can be extended.
+    /// Returns the backed-up log index, or `None` if the destination does not yet hold a state of
+    /// this cluster that can be extended.
     pub(super) fn index(&self) -> Option<LogIndex> {
         self.index.map(LogIndex)
     }
@@ -86,7 +86,7 @@ impl BackupChain {
         self.index.is_none() && self.txid(index(&tracker.since(None).0)) <= self.newest()
     }
 
-    /// Returns whether a file that ends at `txid` with this stamp can belong to this history.
+    /// Returns whether a file that ends at `txid` and has this stamp can belong to this chain.
     pub(super) fn contains(&self, txid: Txid, stamp: Stamp, tracker: &Tracker) -> bool {
         stamp.cluster == self.cluster.0
             && txid == self.txid(stamp.index)

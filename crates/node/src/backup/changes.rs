@@ -8,7 +8,7 @@
 use roaring::RoaringBitmap;
 use std::collections::VecDeque;
 
-/// Number of spans of equal rank at which the two oldest are merged.
+/// When this many spans have the same rank, the two oldest are merged.
 const MERGE_THRESHOLD: usize = 4;
 
 struct Span {

@@ -24,12 +24,12 @@ const LEGACY: u64 = 1;
 pub struct Lineage(pub ClusterId);
 
 impl Lineage {
-    /// Returns the id of a new, unrelated cluster.
+    /// Returns the ID for a new, unrelated cluster.
     pub(crate) fn new_cluster(random: u64) -> ClusterId {
         ClusterId((random | NONZERO) & !LEGACY)
     }
 
-    /// Returns the id under which a survivor of this cluster continues.
+    /// Returns the ID for a new survivor of this cluster.
     pub(crate) fn new_survivor(self, random: u64) -> ClusterId {
         let inherited = self.0.0 & (FAMILY | LEGACY);
         let generation = u64::from(self.generation().wrapping_add(1)) << GENERATION_SHIFT;

@@ -187,7 +187,8 @@ impl BackupManager {
         }
         let next = self.shared.index().map_or(1, |index| index.0 + 1);
         let request = PeerRequest::BackedUp {
-            // After a failure, request the status immediately, because the failure may be resolved.
+            // After a failure, ask the leader to respond immediately, because the failure may have
+            // been resolved.
             index: LogIndex(if self.shared.is_failing() { 0 } else { next }),
             urgent: false,
             wait_max: LONG_POLL_MAX,

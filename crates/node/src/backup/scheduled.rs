@@ -1,4 +1,4 @@
-//! Support for scheduled uploads of the whole database, which the application drives.
+//! Support for scheduled uploads of the whole database. The application schedules and runs them.
 
 use super::authority::confirm_leadership;
 use crate::Node;
@@ -13,7 +13,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// This node isn't the leader, or no majority responds within ten seconds.
+    /// Fails if this node isn't the leader, or if no majority responds within ten seconds.
     pub fn confirm_leadership(&self) -> BoxFuture<'_, Result<Term, BackupError>> {
         let member = &self.service.member;
         Box::pin(confirm_leadership(member, ReadLevel::Linearizable))

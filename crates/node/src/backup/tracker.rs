@@ -19,8 +19,8 @@ struct History {
     changes: Changes,
     state: Arc<Pin>,
     /// The log index and checksum of states that the destination is likely to contain, oldest
-    /// first. They are kept longer than the store's own checksums, which a long outage would
-    /// displace.
+    /// first. The store keeps only recent checksums, which would not be enough after a long outage
+    /// of the destination.
     milestones: VecDeque<(u64, u64)>,
 }
 
@@ -41,7 +41,7 @@ pub(super) enum Ancestry {
     /// This node had the same database at the given log index, which is at or after the stamp's
     /// index.
     Equal(u64),
-    /// This node had another database at the stamp's index, or hasn't reached that index.
+    /// This node had a different database at the stamp's index, or hasn't reached that index.
     Diverged,
     /// This node no longer knows its checksum at the stamp's index.
     Unknown,

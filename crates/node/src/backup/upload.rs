@@ -62,8 +62,8 @@ impl BackupManager {
         let writer = Writer::resume(store.clone()).await?;
         let provenance = Provenance::read(store).await?;
         let grant = self.authorize(cluster, &provenance).await?;
-        // The order matters: after this confirmation, a file that was listed before it and is ahead
-        // of this node's state can't come from a newer leader.
+        // The order matters. Leadership is confirmed after the files were listed, so a listed file
+        // that is ahead of this node's state can't have come from a newer leader.
         confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         if let Some(damage) = writer.damage().filter(|_| grant.is_none()) {
             self.shared.report_damage(damage, None);
@@ -145,7 +145,7 @@ impl BackupManager {
         sleep(remaining.max(POLL_MIN)).await;
     }
 
-    /// Reports a broken chain, which wakes the upload loop.
+    /// Checks for a broken chain and reports it, which wakes the upload loop.
     fn monitor(&self, compactor: &mut Compactor, chain: &BackupChain) {
         if chain.index().is_some()
             && let Some(damage) = compactor.poll_damage(chain.newest(), self.now_ms())
@@ -170,7 +170,7 @@ impl BackupManager {
                 "took over the backup destination"
             );
             if let Err(error) = grant.remove(store).await {
-                tracing::warn!(%error, "failed to delete the used takeover permission");
+                tracing::warn!(%error, "failed to delete the takeover permission after use");
             }
         }
     }

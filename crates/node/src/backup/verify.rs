@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The file at the destination that records the last verification for the next leader.
+/// The file at the destination that records the last verification, so that the next leader knows
+/// about it.
 const RECORD_FILE: &str = "sqlrep-proof.json";
 
 /// Delay before a failed verification is retried, unless the verification interval is shorter.
@@ -64,7 +65,7 @@ impl Verifier {
             let what = format!("{}: {problem}", self.store.name());
             VerifyError::from(BackupError::Unknown { what })
         };
-        // The upload loop keeps adding files, so the plan and its stamp are found by TXID.
+        // The upload loop keeps adding files, so look up the stamp by the plan's TXID.
         let plan = Plan::find(&self.store, Goal::Newest).await?;
         let txid = plan.txid;
         if txid < self.chain.newest() {

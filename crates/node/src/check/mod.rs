@@ -310,8 +310,8 @@ fn check_consistency(
         (Verdict::Damaged, text)
     } else if last < held && found.generation == Some(1) {
         let text = format!(
-            "the log ends at entry {last}, but the database was written at entry {held}: the end \
-             of the log is lost"
+            "the log ends at entry {last}, but the database is at entry {held}: the end of the \
+             log is lost"
         );
         (Verdict::Damaged, text)
     } else if last < held {

@@ -15,8 +15,8 @@ use std::path::Path;
 /// A description of each page's owner, by page number.
 type Owners = BTreeMap<u32, String>;
 
-/// Offset in page 1 of the first freelist trunk page number (<https://sqlite.org/fileformat2.html>,
-/// section 1.3).
+/// Offset of the header field that holds the page number of the first freelist trunk page
+/// (<https://sqlite.org/fileformat2.html>, section 1.3).
 const FREELIST_AT: u64 = 32;
 
 /// Returns the owners of the damaged pages, where they can be determined.

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | a SQLite file, optionally gzipped | replaces the database |
 //! | SQL text that fits in a request (see `request`) | runs as one ordinary transaction |
-//! | other SQL text | runs on a copy, which replaces the database unless it was written meanwhile |
+//! | other SQL text | runs on a copy, which replaces the database if that has not changed |
 //!
 //! # Invariants
 //!
@@ -29,7 +29,7 @@ use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
 use tokio::sync::oneshot;
 
-/// Maximum size of the SQL that is loaded as a request, which every node holds in memory.
+/// Maximum size of SQL text that is loaded as a request. Every node holds the request in memory.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
 
 /// Number of bytes of an upload that are buffered for one write. A client's chunks may be too small
@@ -46,7 +46,8 @@ struct Upload {
 /// A database that is ready to replace the cluster's database.
 struct Replacement {
     chunks: DatabaseChunks,
-    /// The checksum of the state that it was derived from, or `None` for an uploaded SQLite file.
+    /// The checksum of the state that this database was derived from, or `None` for an uploaded
+    /// SQLite file.
     base: Option<u64>,
     statements: Option<u64>,
 }
@@ -107,7 +108,8 @@ impl NodeService {
         })
     }
 
-    /// Replaces the database with a compacted copy of itself, unless it is written in the meantime.
+    /// Replaces the database with a compacted copy of itself. Fails if the database is modified in
+    /// the meantime.
     pub(super) async fn replace_with_compacted_copy(&self) -> Result<(), FileError> {
         let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
         let (scratch, replica) = (self.info.scratch.clone(), self.info.replica.clone());
@@ -157,8 +159,8 @@ impl NodeService {
     }
 }
 
-/// Returns the entry that committed a text's request, or `None` if the request certainly changed
-/// nothing (invariant 2).
+/// Returns the entry that committed the script's request, or `None` if the request certainly
+/// changed nothing (invariant 2).
 fn committed_at(result: Result<Response, WriteError>) -> Result<Option<EntryId>, FileError> {
     match result {
         Ok(Response { reply, entry, .. }) => {
@@ -182,7 +184,7 @@ fn committed_at(result: Result<Response, WriteError>) -> Result<Option<EntryId>,
     }
 }
 
-/// Runs SQL text on a copy under the memory limit of a write.
+/// Runs SQL text on a copy, subject to the memory limit for writes.
 fn within_memory<T>(
     limit: u64,
     run: impl FnOnce() -> Result<T, FileError>,
@@ -216,7 +218,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Returns whether the upload is a SQLite file, and decompresses it if it is a gzipped one.
+    /// Returns whether the upload is a SQLite file. A gzipped SQLite file is decompressed.
     fn is_file(&mut self) -> Result<bool, FileError> {
         let mut plain = Vec::new();
         let begin = self.file.cursor().take(MAGIC_BYTES).read_to_end(&mut plain);
@@ -227,7 +229,7 @@ impl Upload {
         let mut decompressed = Vec::new();
         let decoder = MultiGzDecoder::new(self.file.cursor());
         let begin = decoder.take(MAGIC_BYTES).read_to_end(&mut decompressed);
-        // Anything else is treated as SQL text, whose parser reports any errors.
+        // Anything else is treated as SQL text, and the SQL parser reports any errors.
         if begin.is_err() || decompressed != validate::MAGIC {
             return Ok(false);
         }

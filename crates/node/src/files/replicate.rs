@@ -26,8 +26,8 @@ const STEP_MAX: Duration = Duration::from_secs(30);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Maximum number of retries after an unknown outcome if the leader does not know the load. The
-/// leader may still be applying the entries of its predecessor.
+/// Maximum number of retries when the outcome is unknown and the leader has no record of the load.
+/// The leader may still be applying its predecessor's entries.
 const RECHECKS_MAX: u32 = 40;
 
 /// A step of a load, as sent to the leader.
@@ -81,8 +81,7 @@ impl Attempts {
             // A conflict is decided in the log, so it applies to every attempt.
             WriteError::Conflict => Next::Fail(FileError::Conflict),
             WriteError::Failed { .. } if self.unknown.is_none() => Next::Restart,
-            // A leader that has restarted or seen another load since has forgotten the outcome of
-            // this load.
+            // A leader forgets the outcome of a load when it restarts or sees another load.
             WriteError::Failed { .. } if self.rechecks < RECHECKS_MAX => {
                 self.rechecks += 1;
                 Next::Retry
@@ -95,7 +94,7 @@ impl Attempts {
         }
     }
 
-    /// Returns the outcome of the load if no more attempts are made because of `error`.
+    /// Returns the error to report when the load is abandoned because of `error`.
     fn give_up(&self, error: FileError) -> FileError {
         let unknown = |cause: &WriteError| FileError::Unknown(cause.to_string());
         self.unknown.as_ref().map_or(error, unknown)
@@ -309,7 +308,7 @@ mod tests {
         WriteError::Failed { what }
     }
 
-    /// Returns the responses after which the step may have been executed.
+    /// Returns the responses that leave it unknown whether the step was executed.
     fn lost_responses() -> [Result<PeerResponse, PeerError>; 4] {
         let (node, cause) = (NodeId::new(2).unwrap(), "reset".to_owned());
         let waited = STEP_MAX;

@@ -23,7 +23,7 @@ enum Kind {
     Savepoint,
     ForeignKeys(bool),
     DeferForeignKeys(bool),
-    /// A pragma that a request either rejects or treats like a script does.
+    /// A pragma that a request either rejects or handles in the same way as a script.
     Pragma,
     Other,
 }
@@ -34,7 +34,8 @@ enum Kind {
 pub(super) fn convert(text: impl Read, enforced: bool, bytes_max: u64) -> Option<(Request, u64)> {
     let mut groups: Vec<Statement> = Vec::new();
     let (mut count, mut bytes, mut in_transaction) = (0, 0, false);
-    // A savepoint outside of BEGIN starts a transaction too, whose end isn't tracked here.
+    // A savepoint outside of BEGIN also starts a transaction, and the end of that transaction isn't
+    // tracked here.
     let mut had_savepoint = false;
     // The current setting, and the setting under which all statements so far have run.
     let (mut foreign_keys, mut used) = (enforced, None);

@@ -40,7 +40,7 @@ impl NodeService {
             Some(Outcome::Failed(error)) => Err(failed(error)),
             _ => match self.replace_with_compacted_copy().await {
                 Err(FileError::Conflict) => Err(failed(
-                    "the database was written during the VACUUM; give every table a primary key \
+                    "the database was modified during the VACUUM; give every table a primary key \
                      or an index so that VACUUM can run between writes without changing rowids",
                 )),
                 result => result,

@@ -48,7 +48,7 @@ pub struct Suspect {
     pub requests: Vec<Request>,
 }
 
-/// Returns the entry that the last start was replaying when it exited, or `None` if its replay
+/// Returns the entry that the node was replaying when it last exited, or `None` if the replay
 /// completed.
 ///
 /// # Errors
@@ -98,8 +98,8 @@ pub fn skip_entry(directory: &Path, index: LogIndex) -> Result<Suspect, NodeErro
     Ok(Suspect { id, requests })
 }
 
-/// Makes the state machine skip the recorded entries, and record each entry that it replays. `last`
-/// is the newest entry that was in the log when it was opened.
+/// Makes the state machine skip the entries that are marked to be skipped, and record each entry
+/// that it replays. `last` is the newest entry that was in the log when the log was opened.
 pub(crate) fn follow(
     disk: &Arc<dyn Disk>,
     machine: &Machine,

@@ -35,7 +35,8 @@ pub struct Survivor {
     pub clusters: [ClusterId; 2],
     /// The last entry in the node's log. Any acknowledged writes after it are lost.
     pub last: Option<EntryId>,
-    /// The leader's timestamp of the newest write that the node has, or `None` if it has none.
+    /// The timestamp that the leader assigned to this node's newest write, or `None` if the node
+    /// has no writes.
     pub written: Option<UnixMillis>,
 }
 
@@ -150,7 +151,7 @@ fn recover(
     Ok((survivor, identity))
 }
 
-/// Information about the node found in its data directory.
+/// Information about the node, as found in its data directory.
 struct LastKnown {
     /// The timestamp of the newest write.
     written: Option<UnixMillis>,

@@ -87,7 +87,7 @@ impl SessionContext {
         }
     }
 
-    /// Fails if this node is quarantined, in which case it must not expose its state any further.
+    /// Fails if this node is quarantined, because a quarantined node must not expose its state.
     pub(super) async fn check_trusted(&self) -> Result<(), SessionError> {
         let pending = self.member.permit(ReadLevel::None, ReadBound::default());
         match pending.await {

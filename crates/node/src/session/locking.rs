@@ -74,8 +74,8 @@ impl LockingTransaction {
         Ok(begun)
     }
 
-    /// Runs `request` on a reader if possible. Otherwise the inner `Err` means that it needs the
-    /// writer, and holds the version that the transaction has read, if any.
+    /// Runs `request` on a reader if possible. If the request needs the writer, returns an inner
+    /// `Err` with the version that the transaction has read, if any.
     async fn read(
         &mut self,
         request: &Request,
@@ -98,8 +98,8 @@ impl LockingTransaction {
         }
     }
 
-    /// Waits for the writer. After an error the transaction can still read, unless the error ends
-    /// it.
+    /// Waits for the writer. After an error, the transaction can still read, unless the error ended
+    /// the transaction.
     async fn reserve_writer(
         &mut self,
         base: Option<u64>,

@@ -83,8 +83,8 @@ impl OptimisticTransaction {
         })
     }
 
-    /// Takes the open transaction, beginning it if it was deferred. After an error it is still
-    /// deferred.
+    /// Takes the open transaction, beginning it first if it was deferred. If beginning fails, the
+    /// transaction stays deferred.
     async fn take_open(&mut self) -> Result<Box<Open>, SessionError> {
         if let State::Deferred = self.state {
             return open(&self.context, &self.options).await;

@@ -106,7 +106,7 @@ impl ReadTransaction {
         }
     }
 
-    /// Returns the store's number of the pinned version.
+    /// Returns the store's version number for the pinned version.
     pub(super) fn version(&self) -> u64 {
         self.version.pin.end().version.0
     }

@@ -1,9 +1,9 @@
-//! Determines the outcome of a COMMIT after its response or its node was lost.
+//! Determines the outcome of a COMMIT after its response was lost or the session's node failed.
 //!
-//! The entry that commits carries an idempotency key, so the log can answer this: a request without
-//! effect is written under the same key. If that succeeds, the transaction was not committed and
-//! never will be, because its key is taken. Otherwise the COMMIT is in the log, and its stored
-//! reply shows whether it succeeded or had a conflict.
+//! The COMMIT's log entry carries an idempotency key, so the outcome can be determined from the log
+//! by writing a no-op request under the same key. If that write succeeds, the transaction was not
+//! committed and never will be, because its key is taken. Otherwise the COMMIT is in the log, and
+//! its stored reply shows whether it succeeded or had a conflict.
 
 use crate::WRITE_WAIT_MAX;
 use crate::machine::Member;
@@ -69,8 +69,8 @@ const fn is_key_taken(error: &SessionError) -> bool {
     )
 }
 
-/// Determines the outcome of the COMMIT with `key`. `lost` is the original error, which is returned
-/// if it was definite and the transaction did not commit.
+/// Determines the outcome of the COMMIT with `key`. `lost` is the original error. It is returned
+/// unchanged if it was unambiguous and the transaction did not commit.
 pub(super) async fn resolve(
     member: &Member,
     session: SessionId,

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// Extra time to wait for a response from a session's node, beyond the session's own timeout.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Delay before retrying to open a session on the leader.
+/// Delay between attempts to open a session on the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A call to a session on another node.
@@ -179,7 +179,8 @@ impl NodeService {
                 Err(SessionError::Write(WriteError::NotLeader { .. } | WriteError::NotDone))
                     if Instant::now() < until =>
                 {
-                    // The node is no longer the leader, or does not know yet that it is.
+                    // The node is no longer the leader, or does not yet know that it has been
+                    // elected.
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 opened => return opened,

@@ -35,7 +35,7 @@ pub(super) struct SessionTask {
     pub(super) until: Instant,
 }
 
-/// Returns a closure that sends `what`. It does nothing if the client has disconnected.
+/// Returns a closure that sends `what`. The closure does nothing if the client has disconnected.
 fn respond_with<T: Send + 'static>(to: Sender<T>, what: Result<T, SessionError>) -> FinalResponse {
     Box::new(move || drop(to.send(what)))
 }

@@ -1,4 +1,4 @@
-//! Tests on a paused clock of how sessions end, and of what is remembered afterwards.
+//! Tests of how sessions end and what is remembered afterwards. They run on a paused clock.
 
 use super::super::transaction::RunResult;
 use super::*;
