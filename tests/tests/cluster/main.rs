@@ -2,6 +2,7 @@
 //! stop and add nodes. The fault tests then verify that every acknowledged write is present exactly
 //! once, that no rejected write is present, and that all databases are byte-identical.
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
 
 mod address_changes;
 mod admission;
