@@ -8,20 +8,20 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The options, or a configuration file that they were read from, are invalid.
+    /// The options or a configuration file are invalid.
     #[error("{0}")]
     Options(String),
     /// The operating system failed to provide threads or signal handlers.
     #[error("failed to set up the runtime or signal handlers: {0}")]
     Runtime(#[source] io::Error),
-    /// An address for clients could not be bound.
+    /// The server failed to bind an address for clients.
     #[error("failed to listen on {address} for {protocol} clients: {source}")]
     Listen {
         /// `http`, or the name of a registered protocol.
         protocol: &'static str,
         /// The configured `host:port`.
         address: String,
-        /// The error of the operating system.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Starting would replace the data of an rqlite cluster with an empty or outdated database. The
@@ -50,7 +50,8 @@ impl ServerError {
     pub fn retry(&self) -> Retry {
         match self {
             Self::Runtime(_) | Self::Listen { .. } => Retry::Safe,
-            // The initial database is only ever loaded into an empty cluster.
+            // A retry is safe, because the initial database is only ever loaded into an empty
+            // cluster.
             Self::Seed { .. } => Retry::Safe,
             Self::Node(error) => error.retry(),
             // A new process replays the log, and may still commit the writes that were in flight.

@@ -1,6 +1,6 @@
-//! Authorization of joining nodes by user credentials, with rqlite's permissions.
+//! Authorizes joining nodes by their user credentials, with the same permissions as rqlite.
 //!
-//! It protects clusters whose nodes don't authenticate each other with certificates.
+//! This protects clusters whose nodes don't authenticate each other with certificates.
 
 use crate::error::ServerError;
 use async_trait::async_trait;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct UserJoinAuthorizer {
     users: Arc<Users>,
-    /// The credentials that this node presents when it joins. `None` joins anonymously.
+    /// The credentials that this node presents when it joins. With `None`, it joins anonymously.
     credentials: Option<Credentials>,
     /// Whether every peer has presented a trusted certificate, and so needs no credentials.
     trusts_peers: bool,
 }
 
 impl UserJoinAuthorizer {
-    /// Fails if `join_as` is not one of `users`.
+    /// Creates the authorizer. Fails if `join_as` is not one of `users`.
     pub(crate) fn new(
         users: Arc<Users>,
         join_as: Option<&str>,

@@ -1,8 +1,8 @@
 //! A complete sqlrep server: a node, its client protocols and its background tasks.
 //!
 //! [`run`] starts everything that [`ServerOptions`] describes, calls the application, and shuts
-//! down gracefully when the application returns. `sqlrep node` is a command line on top of this
-//! function, and `examples/embedded_server.rs` is a minimal program that uses it.
+//! down gracefully when the application returns. `sqlrep node` is a command-line wrapper around
+//! this function, and `examples/embedded_server.rs` is a minimal program that uses it.
 //!
 //! | Concern | Entry point |
 //! | --- | --- |
@@ -10,12 +10,12 @@
 //! | Client protocols other than HTTP | [`Protocol`], [`ServerOptions::register`], [`Dqlite`] |
 //! | Initial database of a new cluster | [`Seed`] |
 //! | Scheduled full backups and VACUUM | [`AutoBackup`], [`ServerOptions::vacuum_interval`] |
-//! | Division of a memory limit | [`MemoryLimit`] |
+//! | Memory limits | [`MemoryLimit`] |
 //! | Authorization of joining nodes | [`ServerOptions::join_as`] |
-//! | Export of metrics | [`MetricsExporter`] |
+//! | Metrics export | [`MetricsExporter`] |
 //!
 //! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed
-//! a node without any listener for clients, use `sqlrep-node` directly.
+//! a node that doesn't listen for clients, use `sqlrep-node` directly.
 #![forbid(unsafe_code)]
 
 mod auto_backup;

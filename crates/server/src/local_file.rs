@@ -26,7 +26,7 @@ pub struct LocalFile {
 }
 
 impl LocalFile {
-    /// Opens `path`, and may block for as long as it takes to copy the file.
+    /// Opens `path`. This call may block for as long as it takes to copy the file.
     ///
     /// A database in WAL mode is copied to a temporary file, so that the content includes its
     /// write-ahead log. Any other database stays locked against writers until the result is
@@ -48,7 +48,8 @@ impl LocalFile {
         }
         let copy = NamedTempFile::new()?;
         copy_database(path, copy.path()).map_err(io::Error::other)?;
-        // The name of the copy is removed on return, and its data when this handle is closed.
+        // The copy is unlinked when this function returns, but its data remains until this handle
+        // is closed.
         let file = copy.reopen()?;
         Ok(Self { file, _lock: None })
     }
@@ -60,7 +61,7 @@ impl LocalFile {
     }
 }
 
-/// Returns whether `file` is the database in a data directory of rqlited.
+/// Returns whether `file` is the database in an rqlited data directory.
 pub(crate) fn is_rqlite_database(file: &Path) -> bool {
     file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
 }

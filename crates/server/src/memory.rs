@@ -74,7 +74,8 @@ impl MemoryLimit {
         options.body_bytes_max = self.share_usize(1);
     }
 
-    /// Returns the part of the HTTP API's memory that all registered protocols get together.
+    /// Returns the share of the HTTP API's memory that is set aside for all registered protocols
+    /// together.
     pub(crate) fn protocol_bytes(self) -> usize {
         self.share_usize(4)
     }

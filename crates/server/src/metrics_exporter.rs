@@ -1,4 +1,4 @@
-//! Periodic export of the metrics of `/metrics` to an OpenTelemetry collector.
+//! Periodically exports the metrics that `/metrics` reports to an OpenTelemetry collector.
 
 use sqlrep_env::Env;
 use sqlrep_node::Node;
@@ -13,7 +13,7 @@ pub struct MetricsExporter {
 }
 
 impl MetricsExporter {
-    /// Returns an exporter that sends to `collector` at every `interval`, which must not be zero.
+    /// Returns an exporter that sends to `collector` once per `interval`, which must not be zero.
     #[must_use]
     pub fn new(collector: Collector, interval: Duration) -> Self {
         Self {

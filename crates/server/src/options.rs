@@ -32,15 +32,16 @@ pub enum Seed {
         /// cluster backs up to the same location, so that its first start needs no special options.
         may_be_empty: bool,
     },
-    /// A full backup, as configured by rqlite's file for automatic restore.
+    /// A full backup, specified by a file in rqlite's automatic restore format.
     AutoRestore(Box<AutoRestore>),
 }
 
-/// The configuration of a server. The same options start and restart it.
+/// The configuration of a server. The same options can be used for the first start and for
+/// restarts.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerOptions {
-    /// The options of the node. If its advertised HTTP address is empty, the bound address is used.
+    /// The node's options. If its advertised HTTP address is empty, the bound address is used.
     pub node: NodeOptions,
     /// The `host:port` on which the HTTP API listens. Default: a free port on 127.0.0.1.
     pub http_address: String,
@@ -99,8 +100,8 @@ impl ServerOptions {
         }
     }
 
-    /// Derives the memory limits in `node` and `http`, and those of registered protocols, from one
-    /// total. To override a single limit, set it after this call.
+    /// Derives the memory limits of `node`, `http` and the registered protocols from one total. To
+    /// override a single limit, set it after this call.
     pub fn limit_memory(&mut self, memory: MemoryLimit) {
         memory.apply_to_node(&mut self.node);
         memory.apply_to_http(&mut self.http);
@@ -137,8 +138,8 @@ impl ServerOptions {
         Ok(())
     }
 
-    /// Moves the memory for registered protocols out of the HTTP API's limit. Returns the amount
-    /// for each protocol, or `None` if there is nothing to divide.
+    /// Subtracts the memory for registered protocols from the HTTP API's limit. Returns the amount
+    /// for each protocol, or `None` if no memory limit is set or no protocol is registered.
     pub(crate) fn reserve_protocol_memory(&mut self) -> Option<usize> {
         let total = self.memory?.protocol_bytes();
         let each = total.checked_div(self.protocols.len())?;

@@ -27,8 +27,9 @@ pub trait Protocol: fmt::Debug + Send + Sync {
 
     /// Starts serving clients on `socket`, by passing it to [`Listener::start`].
     ///
-    /// The server calls this once the initial database is loaded, in the context of the runtime
-    /// that serves clients, so `tokio::spawn` puts tasks on that runtime. It must not block.
+    /// The server calls this method once the initial database is loaded. The call is made in the
+    /// context of the runtime that serves clients, so `tokio::spawn` puts tasks on that runtime.
+    /// The method must not block.
     fn start(&self, socket: TcpListener, context: ProtocolContext) -> Listener;
 }
 

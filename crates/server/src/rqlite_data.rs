@@ -1,4 +1,5 @@
-//! Checks that keep a node from replacing rqlite with an empty or outdated database.
+//! Checks that prevent a node from replacing an rqlite node's data with an empty or outdated
+//! database.
 //!
 //! sqlrep can't read rqlite's Raft log, so it can't tell which node of an rqlite cluster has the
 //! newest data. The operator chooses one `db.sqlite` with `--init-from`. rqlite's files are never
@@ -23,7 +24,7 @@ pub fn is_initialized(directory: &Path) -> bool {
 /// Returns the name of a file in `directory` that belongs to rqlited.
 fn find_rqlite_file(directory: &Path) -> Option<&'static str> {
     let has = |name: &str| directory.join(name).exists();
-    // A file of this name may also be a node's own `--mirror`.
+    // A file with this name may instead be a sqlrep node's own `--mirror`.
     let database = (has(DATABASE) && !has("db.sqlite-mirror")).then_some(DATABASE);
     RAFT_FILES.into_iter().find(|name| has(name)).or(database)
 }
@@ -59,7 +60,7 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
     let Some(file) = init_from.filter(|file| is_rqlite_database(file)) else {
         return Ok(());
     };
-    // If every node had its own copy, the fastest node would decide which writes survive.
+    // If every node loaded its own copy, the fastest node would decide which writes survive.
     if !node.join.is_empty() || node.bootstrap_expect.is_some_and(|nodes| nodes > 1) {
         let steps = migration_steps(file.parent().unwrap_or(directory));
         return Err(ServerError::RqliteData(format!(
@@ -70,8 +71,8 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
     }
     tracing::warn!(
         file = %file.display(),
-        "importing the database of a single rqlite node; writes that this node had not applied \
-         are not included, so it should be the last leader"
+        "importing the database of a single rqlite node; writes that it had not applied are \
+         not included, so use the database of the last leader"
     );
     Ok(())
 }

@@ -25,10 +25,12 @@ impl Runtimes {
     }
 
     /// Runs `main` on the calling thread, then shuts both runtimes down. Tasks that `main` spawns
-    /// run on the Raft runtime, unless it uses the handle of the client runtime that it is given.
+    /// run on the Raft runtime, unless they are spawned through the client runtime handle that
+    /// `main` receives.
     pub(crate) fn run<T>(self, main: impl AsyncFnOnce(&Handle) -> T) -> T {
         let result = self.raft.block_on(Box::pin(main(self.clients.handle())));
-        // Waiting could hang: a read of standard input, for example, may still block a thread.
+        // Do not wait for the runtimes, which could hang: a read of standard input, for example,
+        // may still be blocking a thread.
         self.clients.shutdown_background();
         self.raft.shutdown_background();
         result

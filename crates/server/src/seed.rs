@@ -1,7 +1,7 @@
-//! Loading the initial database of a new cluster.
+//! Loads the initial database of a new cluster.
 //!
-//! Several founding nodes may try at the same time. The load only succeeds on an empty database, so
-//! at most one of them wins.
+//! Several initial members may try to load it at the same time. The load only succeeds on an empty
+//! database, so at most one of them wins.
 
 use crate::error::ServerError;
 use crate::local_file::LocalFile;
@@ -21,10 +21,10 @@ use tempfile::NamedTempFile;
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Delay between two attempts to load.
+/// Delay between load attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Timeout of one wait for the node to become ready. The wait is repeated indefinitely.
+/// Timeout for each wait for the node to become ready. The wait is repeated indefinitely.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads a file in chunks on the blocking thread pool. Holds `None` after the end of the file.
@@ -72,7 +72,8 @@ impl Fetched<'_> {
         }
     }
 
-    /// Allows the cluster that has loaded this file to back up to the file's origin.
+    /// Allows the cluster that loaded this file to write its own backups to the location that the
+    /// file came from.
     async fn inherit_destination(&self, node: &Node, options: &ServerOptions) {
         let source = match self {
             Self::File(_) => return,
@@ -93,8 +94,8 @@ fn seed_error(seed: &Seed, source: impl Into<Box<dyn Error + Send + Sync>>) -> S
     ServerError::Seed { seed, source }
 }
 
-/// Returns `None` if the cluster starts with an empty database. A continuous backup is restored
-/// into `directory`.
+/// Makes the seed available as a local file. A continuous backup is restored into `directory`.
+/// Returns `None` if the cluster should start with an empty database.
 async fn fetch<'a>(seed: &'a Seed, directory: &Path) -> Result<Option<Fetched<'a>>, ServerError> {
     match seed {
         Seed::File(file) => Ok(Some(Fetched::File(file))),

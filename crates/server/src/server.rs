@@ -39,8 +39,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// `application` is called once the server accepts clients. The node may not have joined a cluster
 /// yet; [`Node::ready`] waits for that. The server shuts down gracefully when `application`
-/// returns. With [`ServerOptions::stop_on_signal`], a signal cancels `application` and does the
-/// same.
+/// returns. With [`ServerOptions::stop_on_signal`], a signal cancels `application` and also starts
+/// a graceful shutdown.
 ///
 /// `application` runs on the calling thread together with the scheduled tasks, so it should not
 /// block. Tasks that it starts with `tokio::spawn` share one thread with Raft; use
@@ -48,10 +48,11 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 ///
-/// Returns the error of `application`, after a graceful shutdown in which the node stays a member
-/// even with [`ServerOptions::leave_on_stop`]. Returns a [`ServerError`] if the server can't start
-/// or the node fails. A node that was already started is not shut down in that case, so the process
-/// should exit.
+/// If `application` fails, the server shuts down gracefully and returns that error. The node then
+/// stays a member even with [`ServerOptions::leave_on_stop`].
+///
+/// Returns a [`ServerError`] if the server can't start or the node fails. A node that was already
+/// started is not shut down in that case, so the process should exit.
 ///
 /// # Panics
 ///
@@ -66,7 +67,7 @@ pub fn run<E: From<ServerError>>(
     runtimes.run(async |clients| serve(options, clients, application).await)
 }
 
-/// A running server, as [`run`] passes it to the application.
+/// A running server. [`run`] passes it to the application.
 pub struct Server {
     node: Node,
     http: sqlrep_http_api::Server,
@@ -204,14 +205,14 @@ async fn serve<E: From<ServerError>>(
 /// The bound sockets of all client protocols.
 struct Sockets {
     http: TcpListener,
-    /// In the order of registration.
+    /// The sockets of the registered protocols, in the order of registration.
     protocols: Vec<TcpListener>,
     /// The bound address of each registered protocol, by name.
     addresses: BTreeMap<&'static str, SocketAddr>,
 }
 
 impl Sockets {
-    /// Binds all sockets, and fills in the advertised addresses that `options` leaves open.
+    /// Binds all sockets, and fills in the advertised addresses that `options` leaves unset.
     async fn bind(options: &mut ServerOptions, clients: &Handle) -> Result<Self, ServerError> {
         let (http, bound) = bind(clients, HTTP, &options.http_address).await?;
         if options.node.http_advertised.is_empty() {
@@ -264,7 +265,7 @@ async fn start_node(options: &ServerOptions) -> Result<Node, ServerError> {
     Ok(Node::start(node).await?)
 }
 
-/// Never returns if the server doesn't handle signals.
+/// Waits for a shutdown signal. Never returns if the server doesn't handle signals.
 async fn wait_for_signal(signals: &mut Option<Signals>) {
     match signals {
         Some(signals) => signals.stop().await,
@@ -280,7 +281,7 @@ async fn wait_for_join_error(node: &Node) -> NodeError {
     }
 }
 
-/// Runs VACUUM at every interval while this node is the leader. Never returns.
+/// Runs VACUUM once per interval while this node is the leader. Never returns.
 async fn run_auto_vacuum(node: &Node, interval: Duration) {
     let admin = node.admin();
     loop {

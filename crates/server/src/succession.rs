@@ -12,9 +12,9 @@ use tokio::time::sleep;
 const ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Records the cluster as the successor at each of its backup destinations that it was restored
-/// from. `source` is the backup of `--restore-from` with its owner at the time of the restore, or
-/// `None` for `--auto-restore`.
+/// Records the cluster as the successor at every backup destination that it was restored from. With
+/// `--restore-from`, `source` holds the backup and its owner at the time of the restore. With
+/// `--auto-restore`, it is `None`.
 pub(crate) async fn record(
     cluster: ClusterId,
     options: &ServerOptions,
@@ -75,7 +75,8 @@ impl RestoredBackup {
         Ok(())
     }
 
-    /// One destination can have several names, for example through a symbolic link.
+    /// Returns whether `other` is the same backup. Comparing names is not enough, because one
+    /// destination can have several names, for example through a symbolic link.
     async fn is_same_backup(&self, other: &Arc<dyn Store>) -> Result<bool, BackupError> {
         if self.store.name() == other.name() {
             return Ok(true);

@@ -1,8 +1,8 @@
 //! The system clock, with alarms based on Linux's timerfd for a node's periodic work.
 //!
 //! A tokio timer that is more than 64 ms away wakes its thread twice: the first wakeup only moves
-//! the timer to the finest level of the timer wheel. Wakeups are most of the CPU cost of an idle
-//! node, and a timerfd needs only one.
+//! the timer to the finest level of the timer wheel. Wakeups account for most of the CPU use of an
+//! idle node, and a timerfd needs only one.
 //!
 //! Invariant: an alarm always fires, and never early. If the kernel can't provide a timerfd, a
 //! tokio timer is used instead.

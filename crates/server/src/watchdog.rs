@@ -31,7 +31,7 @@ struct Shared {
 
 struct Watchdog {
     shared: Arc<Shared>,
-    /// Whether the watchdog slept before this turn, rather than waiting for one interval.
+    /// Whether the watchdog was asleep before this turn, as opposed to waiting for one interval.
     slept: bool,
 }
 
@@ -126,7 +126,7 @@ mod tests {
                 released.recv().unwrap();
             }
         });
-        // Repeated, because the stall needs the other thread to be parked already.
+        // Repeat the test, because the stall occurs only if the other thread is already parked.
         for round in 0..20 {
             query.write_all(&[round]).unwrap();
             blocked.recv_timeout(LIMIT).unwrap();

@@ -1,5 +1,5 @@
-//! Scheduled full backups and the restore from such a backup, configured by rqlite's JSON files.
-//! The backup is a single file in a bucket or a directory.
+//! Scheduled full backups, and restoring from such a backup. Both are configured by JSON files in
+//! rqlite's format. The backup is a single file in a bucket or a directory.
 //!
 //! Only the leader uploads, and only if the database has changed since its last upload.
 
@@ -114,7 +114,8 @@ fn parse_location(
         },
     };
     let credentials = take("credentials_path");
-    // Ignored. Google's own clients require it, but the service account key identifies the project.
+    // `project_id` is ignored. Google's own clients require it, but the service account key already
+    // identifies the project.
     take("project_id");
     let mut settings = vec![("type", kind.to_owned()), ("path", directory)];
     let keys = [
@@ -175,7 +176,7 @@ impl AutoBackup {
         Ok(!self.timestamp && self.destination.location()? == restore.source.location()?)
     }
 
-    /// Returns the cluster that the marker at the destination names.
+    /// Returns the owner that is recorded in the marker at the destination.
     pub(crate) async fn owner(&self) -> Result<Option<Owner>, BackupError> {
         let marker = self.destination.marker().await?;
         Ok(marker.map(|marker| Owner::Cluster(marker.cluster)))

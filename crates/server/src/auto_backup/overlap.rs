@@ -1,4 +1,4 @@
-//! Measures how much of an existing upload the cluster's database contains.
+//! Measures how much of an existing upload's data is present in the cluster's database.
 //!
 //! The comparison is by rows, because `VACUUM`, a load and rqlite all change the bytes of a file.
 
@@ -11,14 +11,14 @@ use tempfile::NamedTempFile;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// The comparison of one table of the upload.
+/// The result of comparing one table of the upload with the cluster's database.
 #[derive(Clone, Copy, Debug)]
 struct Table {
     /// Whether the cluster has the table with all of its columns.
     exists: bool,
     upload_rows: i64,
     cluster_rows: i64,
-    /// Rows of the upload that the cluster has unchanged.
+    /// Number of the upload's rows that are present unchanged in the cluster.
     shared_rows: i64,
 }
 
@@ -27,7 +27,8 @@ struct Table {
 pub(super) struct Overlap(Vec<Table>);
 
 impl Overlap {
-    /// Compares an upload, which may be compressed, with a copy of the cluster's database. Blocks.
+    /// Compares an upload, which may be compressed, with a copy of the cluster's database. This
+    /// call blocks.
     pub(super) fn measure(
         upload: &Path,
         cluster: &Path,
@@ -53,8 +54,9 @@ impl Overlap {
         self.0.iter().all(is_kept)
     }
 
-    /// Returns whether the cluster has most of the rows unchanged. No table may have shrunk by more
-    /// than half, so that rows seeded by an application's migrations don't outweigh a lost table.
+    /// Returns whether most of the upload's rows are present unchanged in the cluster. In addition,
+    /// no table may have shrunk by more than half, so that rows seeded by an application's
+    /// migrations don't outweigh a lost table.
     pub(super) fn is_majority(&self) -> bool {
         let sum = |rows: fn(&Table) -> i64| self.0.iter().map(rows).sum::<i64>();
         let has_shrunk = |table: &Table| table.cluster_rows * 2 < table.upload_rows;
@@ -62,13 +64,13 @@ impl Overlap {
             && !self.0.iter().any(has_shrunk)
     }
 
-    /// Returns whether the cluster has any of the tables.
+    /// Returns whether the cluster has any of the upload's tables.
     pub(super) fn shares_a_table(&self) -> bool {
         self.0.iter().any(|table| table.exists)
     }
 }
 
-/// Returns `None` if the file isn't compressed.
+/// Decompresses a file into a temporary file. Returns `None` if the file isn't compressed.
 fn decompress(path: &Path) -> io::Result<Option<NamedTempFile>> {
     let mut file = BufReader::new(std::fs::File::open(path)?);
     if !file.fill_buf()?.starts_with(&GZIP_MAGIC) {
@@ -79,7 +81,8 @@ fn decompress(path: &Path) -> io::Result<Option<NamedTempFile>> {
     Ok(Some(plain))
 }
 
-/// With `immutable`, SQLite creates no files next to a database that is in WAL mode.
+/// Returns a URI with the `immutable` option, which keeps SQLite from creating files next to a
+/// database that is in WAL mode.
 fn immutable_uri(path: &Path) -> String {
     let path = path.display().to_string().replace('%', "%25");
     let path = path.replace('?', "%3f").replace('#', "%23");

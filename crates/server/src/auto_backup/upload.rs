@@ -1,8 +1,8 @@
 //! The uploads of `--auto-backup`, and the rules for replacing an existing file.
 //!
-//! A marker next to the file names the cluster that owns it. Any node that finds its cluster
-//! entitled to the destination writes the marker, so ownership holds for every future leader and
-//! survives restarts.
+//! A marker next to the file names the cluster that owns the file. Any node writes the marker once
+//! it finds that its cluster is entitled to the destination, so the ownership applies to every
+//! future leader and survives restarts.
 
 use super::AutoBackup;
 use super::overlap::Overlap;
@@ -19,10 +19,10 @@ use tokio::time::sleep;
 /// Timeout for reading the local state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between two checks whether the cluster has data yet.
+/// Interval between checks for whether the cluster has any data yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time between two attempts to claim an unreachable destination.
+/// Delay between attempts to claim an unreachable destination.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ fn copy_failed(error: impl ToString) -> UploadError {
     UploadError::Copy(error.to_string())
 }
 
-/// The last successful upload of this node.
+/// This node's last successful upload.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Uploaded {
     term: Term,
@@ -55,13 +55,13 @@ struct Uploaded {
 }
 
 impl AutoBackup {
-    /// Uploads at every interval while this node is the leader. Never returns.
+    /// Uploads once per interval while this node is the leader. Never returns.
     pub(crate) async fn run(&self, node: &Node) {
         tokio::join!(self.claim_early(node), self.upload_periodically(node));
     }
 
     /// Claims the destination as soon as the cluster has data, before later writes make the data
-    /// differ from the upload that it came from.
+    /// differ from the upload that the cluster was restored from.
     async fn claim_early(&self, node: &Node) {
         if self.timestamp {
             return;
@@ -77,7 +77,9 @@ impl AutoBackup {
             match self.claim(node).await {
                 // If another cluster owns the destination, the leader logs that at every interval.
                 Ok(_) | Err(UploadError::Foreign { .. }) => return,
-                Err(error) => tracing::warn!(%error, "failed to check --auto-backup; retrying"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to check the --auto-backup destination; retrying")
+                }
             }
             sleep(RETRY_DELAY).await;
         }
@@ -111,14 +113,15 @@ impl AutoBackup {
         }
     }
 
-    /// Returns `None` if there was nothing to upload.
+    /// Uploads the database if it or the file at the destination has changed. Returns `None` if
+    /// there was nothing to upload.
     async fn upload_if_changed(
         &self,
         node: &Node,
         last: Option<Uploaded>,
     ) -> Result<Option<Uploaded>, UploadError> {
         let term = node.confirm_leadership().await?;
-        // A name with a timestamp never replaces another file.
+        // An upload with a timestamp in its name never replaces another file, so it needs no claim.
         let (marker, bytes) = match self.timestamp {
             true => (None, None),
             false => (self.claim(node).await?, self.destination.size().await?),
@@ -130,8 +133,9 @@ impl AutoBackup {
             marker,
             bytes,
         };
-        // The marker has changed if the upload of a former leader arrived after this node's, and
-        // the size has changed if the file was deleted or truncated.
+        // Upload again if the marker or the size has changed. The marker changes if a former
+        // leader's upload arrived after this node's, and the size changes if the file was deleted
+        // or truncated.
         if status.sqlite.pages == 0 || last == Some(current) {
             return Ok(None);
         }
@@ -181,7 +185,7 @@ impl AutoBackup {
         Ok(Some(self.take_ownership(cluster).await?))
     }
 
-    /// Names `cluster` as the owner in the marker.
+    /// Records `cluster` as the owner in the marker.
     pub(crate) async fn take_ownership(&self, cluster: ClusterId) -> Result<Marker, BackupError> {
         let marker = Marker {
             cluster: cluster.0,
@@ -234,15 +238,15 @@ async fn read_database(node: &Node, vacuum: bool, compress: bool) -> Result<Back
     node.admin().backup(options).await.map_err(copy_failed)
 }
 
-/// Returns whether the cluster's data equals or descends from an upload of `owner`.
+/// Returns whether the cluster's data equals or descends from `upload`, which belongs to `owner`.
 async fn descends_from(
     node: &Node,
     upload: NamedTempFile,
     owner: Owner,
 ) -> Result<bool, UploadError> {
     let is_unmarked = owner == Owner::Unknown;
-    // A cluster that was upgraded from a release without markers wrote the unmarked upload itself,
-    // however much its data has changed since.
+    // If the cluster was upgraded from a release without markers, it wrote the unmarked upload
+    // itself, no matter how much its data has changed since.
     let is_upgraded = is_unmarked && Lineage(node.status().cluster).is_legacy();
     let mut backup = read_database(node, false, false).await?;
     let mut copy = NamedTempFile::new().map_err(copy_failed)?;
