@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 
-/// The error for a job that was not queued, because the queue is at its limit.
+/// The error returned when a job is not queued because the queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueFull;
 

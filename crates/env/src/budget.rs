@@ -1,8 +1,8 @@
-//! Memory budgets that concurrent operations share, such as request bodies, responses and query
-//! results.
+//! Memory budgets that concurrent operations share, for data such as request bodies, responses and
+//! query results.
 //!
 //! Each operation has its own size limit, but thousands of operations at their limits would exhaust
-//! any memory.
+//! any amount of memory.
 //!
 //! Invariant: the reservations of a budget never exceed its size. A reservation that doesn't fit
 //! fails immediately, and never waits.

@@ -94,8 +94,8 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> Moment;
     /// Returns the wall-clock time.
     fn wall(&self) -> UnixMillis;
-    /// Returns a future that completes after the given time, if this clock has a timer that costs
-    /// an idle thread less than tokio's. It is meant for periodic background work.
+    /// Returns a future that completes after the given time, or `None` if this clock has no timer
+    /// that is cheaper than tokio's for an idle thread. It is meant for periodic background work.
     fn alarm(&self, _after: Duration) -> Option<Alarm> {
         None
     }

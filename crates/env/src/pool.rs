@@ -47,8 +47,8 @@ pub struct Pool {
     workers: Vec<Actor<()>>,
 }
 
-/// The queue size of each worker's actor: one job that drains the shared queue, and another if the
-/// worker is woken just as it finds that queue empty.
+/// The queue size of each worker's actor. The queue holds one job that drains the shared queue,
+/// plus a second one if the worker is woken just as it finds the shared queue empty.
 const WAKEUPS_MAX: usize = 2;
 
 impl Pool {

@@ -146,7 +146,7 @@ mod tests {
                 .unwrap();
         }
         drop(actor);
-        // The iterator ends only when the worker has dropped its state, the sender.
+        // The iterator ends only when the worker has dropped its state, which is the sender.
         assert!(receiver.iter().eq(0..100));
     }
 

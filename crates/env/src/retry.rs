@@ -1,5 +1,5 @@
-//! The classification that every error type of the workspace provides: whether the caller may
-//! retry.
+//! The classification of errors by whether the caller may retry. Every error type in the workspace
+//! provides it.
 
 /// Whether a failed operation can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

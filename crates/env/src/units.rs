@@ -20,7 +20,8 @@ const DURATION_UNITS: [(&str, u128); 8] = [
 /// Number of significant digits after the decimal point. Further digits are ignored.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// The error of [`parse_duration`] and [`parse_size`]. Its message describes the expected syntax.
+/// The error returned by [`parse_duration`] and [`parse_size`]. Its message describes the expected
+/// syntax.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseUnitError {
     quantity: &'static str,
