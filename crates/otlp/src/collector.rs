@@ -35,7 +35,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 #[derive(Clone, Debug)]
 pub struct Collector {
     endpoint: Endpoint,
-    /// `None` connects without TLS.
+    /// The TLS configuration, or `None` to connect without TLS.
     tls: Option<Arc<Connector>>,
 }
 
@@ -70,7 +70,7 @@ impl Collector {
         Ok(Self { endpoint, tls })
     }
 
-    /// Calls `measure` at the interval `every`, and exports the result. Never returns.
+    /// Calls `measure` once per `every`, and exports the result. Never returns.
     pub async fn follow(
         &self,
         every: Duration,
