@@ -56,7 +56,7 @@ pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     })
 }
 
-/// The exit code, with the output or with the error message.
+/// The exit code, together with either the output or the error message.
 type CheckResult = Result<(Exit, String), (Exit, String)>;
 
 fn check_directory(directory: &Path, as_json: bool) -> CheckResult {

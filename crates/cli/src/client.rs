@@ -26,7 +26,7 @@ const HTTPS: &str = "https://";
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for a request. A node times out by itself after 30 s.
+/// Timeout for a request. It is longer than the node's own default timeout of 30 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum size of a response that is read into memory.
@@ -38,11 +38,11 @@ const SESSION_IDLE_MS: u64 = 60_000;
 /// Maximum total duration of a transaction.
 const SESSION_TOTAL_MS: u64 = 600_000;
 
-/// The start of the API's error for a COMMIT that SQLite rejected without ending the transaction.
-/// It must match the text that nodes of every release send.
+/// The prefix of the API's error message for a COMMIT that SQLite rejected without ending the
+/// transaction. It must match the text that nodes of every release send.
 const STILL_OPEN: &str = "not committed, the transaction is still open";
 
-/// Maximum number of characters of an error response that are shown.
+/// Maximum number of characters that are shown from an error response.
 const ERROR_CHARS_MAX: usize = 500;
 
 /// The URL of a node's HTTP API: `http://host:port` or `https://host:port`, without a path.
@@ -377,7 +377,7 @@ fn certainly_unsent(error: &ureq::Error) -> bool {
     }
 }
 
-/// Returns the status with the body, or with the target of a redirect.
+/// Returns the status and the body. For a redirect, returns the target instead of the body.
 fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> {
     let status = response.status();
     if status.is_redirection() {

@@ -1,4 +1,4 @@
-//! TLS for the blocking client. Certificates are verified as they are between nodes, so a
+//! TLS for the blocking client. Certificates are verified in the same way as between nodes, so a
 //! self-signed certificate is accepted if it is given as the CA certificate.
 
 use sqlrep_access::Connector as Certificates;

@@ -15,7 +15,7 @@ use sqlrep_node::recovery::{Survivor, Suspect, crashing_entry, force_new_cluster
 use std::fmt::Write;
 use std::path::PathBuf;
 
-/// Maximum number of statements that are shown, and of characters for each statement.
+/// Maximum number of statements that are shown, and maximum number of characters shown for each.
 const STATEMENTS_MAX: usize = 5;
 const CHARS_MAX: usize = 200;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The environment variable that holds the password.
 const PASSWORD: &str = "SQLREP_PASSWORD";
 
-/// Maximum size of a password file. A larger file was given by mistake.
+/// Maximum size of a password file. A larger file must have been given by mistake.
 const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 
 /// The address of a node, with the TLS settings and credentials for connecting to it.

@@ -1,9 +1,9 @@
-//! `sqlrep rqlited`: runs a node with rqlited's command line. The binary does the same if it is
-//! named `rqlited`.
+//! `sqlrep rqlited`: runs a node with rqlited's command line. The binary also behaves this way if
+//! it is named `rqlited`.
 //!
-//! Each flag of rqlited is translated to a flag of `sqlrep node`, ignored because sqlrep doesn't
-//! need it, or rejected with a reason. As in Go, a flag starts with one or two dashes, and its
-//! value follows `=` or is the next argument. The last argument is the data directory.
+//! Each rqlited flag is translated to a `sqlrep node` flag, ignored because sqlrep doesn't need it,
+//! or rejected with a reason. As in Go, a flag starts with one or two dashes, and its value follows
+//! `=` or is the next argument. The last argument is the data directory.
 
 use crate::exit::Exit;
 use crate::node::{self, NodeCommand};
@@ -13,7 +13,7 @@ use sqlrep_http_api::duration;
 use std::path::Path;
 use std::time::Duration;
 
-/// The translation of one flag of rqlited.
+/// The translation of one rqlited flag.
 #[derive(Clone, Copy)]
 enum Translation {
     /// Becomes this flag of `sqlrep node`, with the same value.
@@ -131,7 +131,7 @@ const FLAGS: [(&str, Translation); 72] = [
     ("cpu-profile", Rejected(NO_PROFILER)),
     ("mem-profile", Rejected(NO_PROFILER)),
     ("trace-profile", Rejected(NO_PROFILER)),
-    // Flags of sqlrep that rqlited doesn't have.
+    // sqlrep flags that rqlited doesn't have.
     ("mode", Renamed("mode")),
     ("tls-optional", Switch("tls-optional")),
     ("init-from", Renamed("init-from")),

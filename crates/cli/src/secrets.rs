@@ -1,7 +1,7 @@
 //! Keeps the secrets in URLs out of help texts and error messages.
 //!
-//! Errors quote the value that is wrong, and a URL with a password can be given to any flag by
-//! mistake. So secrets are removed where a message is printed, not where it is made.
+//! Errors quote the invalid value, and a URL with a password can be given to any flag by mistake.
+//! Secrets are therefore removed where a message is printed, not where it is created.
 
 use clap::Command;
 use sqlrep_backup::redact_url;
@@ -14,14 +14,14 @@ pub(crate) fn hide_environment(command: Command) -> Command {
         .mut_subcommands(hide_environment)
 }
 
-/// Removes from `message` the secrets in this process's arguments and environment.
+/// Redacts any secrets in `message` that come from this process's arguments or environment.
 pub(crate) fn redact(message: &str) -> String {
     let variables = std::env::vars_os().map(|(_, value)| value);
     let values = std::env::args_os().chain(variables);
     redact_values(message, values.filter_map(|value| value.into_string().ok()))
 }
 
-/// Removes the secrets of `values` wherever `message` quotes one of these values.
+/// Redacts the secrets in `values` wherever `message` quotes one of these values.
 pub(crate) fn redact_values(message: &str, values: impl Iterator<Item = String>) -> String {
     let mut urls: Vec<String> = values.flat_map(|value| quoted_forms(&value)).collect();
     // Replace the longest texts first. Otherwise a redacted part would keep the whole URL from
@@ -43,7 +43,7 @@ fn quoted_forms(value: &str) -> Vec<String> {
     if !first_word.contains(':') || !value.contains(['@', '?', '/']) {
         return Vec::new();
     }
-    // Flags take lists, and addresses are quoted without their scheme and final slash.
+    // Flags can take lists, and messages quote addresses without their scheme and trailing slash.
     let items = value.split(',').chain([value]);
     items
         .flat_map(|url| [url, url.split_once("://").map_or(url, |(_, rest)| rest)])

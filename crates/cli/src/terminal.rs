@@ -29,7 +29,7 @@ pub(crate) fn note(text: &str) {
     write(&mut io::stderr().lock(), text).ok();
 }
 
-/// Prints an error in the same format as clap's, with the secrets of the command line redacted.
+/// Prints an error in the same format as clap, with any secrets from the command line redacted.
 pub(crate) fn error(text: impl std::fmt::Display) {
     note(&secrets::redact(&format!("error: {text}\n")));
 }

@@ -50,7 +50,7 @@ impl FromStr for Delay {
 
 from_text!(Delay);
 
-/// A number of bytes that fits in `T`. The configuration file may have an integer or a string.
+/// A number of bytes that fits in `T`. In the configuration file, it may be an integer or a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size<T = u64>(pub(crate) T);
 
@@ -72,7 +72,8 @@ impl<'de, T: TryFrom<u64>> Deserialize<'de> for Size<T> {
     }
 }
 
-/// Reads an integer or a string from the configuration file, as the text that a flag would have.
+/// Reads an integer or a string from the configuration file, and returns it in the text form that a
+/// flag would use.
 pub(crate) fn deserialize_number_or_text<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<String, D::Error> {
@@ -101,8 +102,8 @@ pub(crate) fn deserialize_number_or_text<'de, D: Deserializer<'de>>(
     deserializer.deserialize_any(Visitor)
 }
 
-/// Converts the value of a cluster setting that counts bytes from a size such as `64MiB` to a plain
-/// number. Any other value is returned unchanged, and is validated by the node.
+/// If the cluster setting `name` counts bytes, converts a size such as `64MiB` to a plain number.
+/// Any other value is returned unchanged, and is validated by the node.
 pub(crate) fn normalize_setting(name: &str, value: &str) -> String {
     match parse_size(value) {
         Ok(bytes) if name.split('_').any(|word| word == "bytes") => bytes.to_string(),

@@ -20,12 +20,13 @@ pub(crate) fn parse<T: FromArgMatches>(
     T::from_arg_matches_mut(&mut matches).map_err(|error| report(&error.format(&mut command)))
 }
 
-/// Applies the settings that the help of all commands shares.
+/// Applies the help settings that all commands share.
 pub(crate) fn configure(command: Command) -> Command {
     secrets::hide_environment(command).max_term_width(HELP_COLUMNS_MAX)
 }
 
-/// Prints a message of clap. Help and version output is a success, anything else a usage error.
+/// Prints a message from clap and returns the exit code. Help and version output count as success,
+/// and anything else as a usage error.
 fn report(error: &clap::Error) -> Exit {
     let message = error.to_string();
     let redacted = secrets::redact(&message);

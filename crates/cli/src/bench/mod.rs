@@ -105,7 +105,7 @@ fn report_error(what: impl Display) -> Exit {
 struct Printer {
     /// The reports collected so far, if the output is JSON.
     json: Option<Vec<serde_json::Value>>,
-    /// The first error in writing to standard output.
+    /// The first error that occurred while writing to standard output.
     printed: io::Result<()>,
 }
 
@@ -118,7 +118,8 @@ impl Printer {
         }
     }
 
-    /// Prints the collected JSON, which includes the reports from before a failed benchmark.
+    /// Prints the collected JSON. If a benchmark failed, the JSON still contains the earlier
+    /// reports.
     fn end(self) -> io::Result<()> {
         match self.json {
             Some(all) => terminal::out(&format!("{:#}\n", serde_json::Value::Array(all))),

@@ -78,8 +78,8 @@ impl Children {
     ///
     /// Fails if the program cannot be started.
     pub(super) fn start(&mut self, id: u32, mut command: Command) -> io::Result<()> {
-        // With a process group for each child, Ctrl-C in the terminal reaches only this process,
-        // which then stops its children.
+        // Each child gets its own process group, so that Ctrl-C in the terminal reaches only this
+        // process, which then stops its children.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         self.0.push((id, Process::spawn(&mut command)?));

@@ -105,7 +105,7 @@ fn exit_code(done: Result<(), FileError>) -> Exit {
 }
 
 /// Downloads the node's database to a file. The extension `.sql` selects a SQL script, and `.gz`
-/// compression.
+/// selects compression.
 pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), FileError> {
     let name = file.to_string_lossy().to_ascii_lowercase();
     let plain = name.strip_suffix(".gz").unwrap_or(&name);

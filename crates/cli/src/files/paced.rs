@@ -7,7 +7,8 @@ use std::io::{self, Write};
 /// Number of bytes between two syncs. A disk writes this much in a few milliseconds.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// Syncs the file after every [`UNSYNCED_BYTES_MAX`]. The caller must do the final sync.
+/// A writer that syncs the file after every [`UNSYNCED_BYTES_MAX`] bytes. The caller must do the
+/// final sync.
 pub(super) struct Paced<'a> {
     file: &'a File,
     unsynced_bytes: usize,

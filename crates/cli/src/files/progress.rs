@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A transfer that finishes within this time prints no progress.
 const QUIET: Duration = Duration::from_secs(1);
 
-/// The interval between updates on a terminal, and the interval otherwise.
+/// The update intervals for a terminal and for other output.
 const INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 pub(super) struct Progress {

@@ -7,7 +7,7 @@ use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{AutoBackup, AutoRestore, Seed, ServerOptions};
 use std::time::Duration;
 
-/// The default of `--backup-interval`, which equals that of Litestream's `sync-interval`.
+/// The default of `--backup-interval`. It matches the default of Litestream's `sync-interval`.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The default of `--backup-proof-interval`.
@@ -29,7 +29,7 @@ fn parse_url(url: &str) -> Result<Destination, BackupError> {
     Destination::parse(url, &variable)
 }
 
-/// Returns `None` without `--backup`.
+/// Returns the continuous backup settings, or `None` if `--backup` is not set.
 fn continuous_backup(arguments: &NodeArguments) -> Result<Option<ContinuousBackup>, String> {
     let mut levels = Levels::default();
     if let Some(interval) = arguments.backup_snapshot_interval {
@@ -66,8 +66,9 @@ fn parse_takeover(arguments: &NodeArguments) -> Result<Vec<Owner>, String> {
     owners.map_err(|error| format!("--backup-takeover: {error}"))
 }
 
-/// The flags for a seed exclude each other, but the configuration file can set several. All of them
-/// are validated, and the first of `init-from`, `auto-restore` and `restore-from` is used.
+/// Returns the source of the initial database. The flags for it are mutually exclusive, but the
+/// configuration file can set several. All of them are validated, and the first of `init-from`,
+/// `auto-restore` and `restore-from` is used.
 fn seed(arguments: &NodeArguments) -> Result<Option<Seed>, String> {
     let file = arguments.init_from.clone().map(Seed::File);
     let upload = arguments.auto_restore.as_deref().map(AutoRestore::read);

@@ -23,8 +23,8 @@ pub(super) fn read(path: &Path) -> Result<NodeArguments, String> {
     parse(&text).map_err(|error| format!("invalid configuration file {name}: {error}"))
 }
 
-/// Formats errors itself, because the TOML parser's message quotes the whole line, which may
-/// contain a password.
+/// Parses the file's text. Errors are formatted here, because the TOML parser's message quotes the
+/// whole line, which may contain a password.
 fn parse(text: &str) -> Result<NodeArguments, String> {
     toml::from_str(text).map_err(|error| {
         let message = secrets::redact_values(error.message(), strings(text).into_iter());
@@ -40,8 +40,8 @@ fn parse(text: &str) -> Result<NodeArguments, String> {
     })
 }
 
-/// Returns the string values of the file. The list is empty for invalid TOML, whose errors don't
-/// quote values.
+/// Returns the string values in the file. The list is empty if the TOML is invalid, because syntax
+/// errors don't quote values.
 fn strings(text: &str) -> Vec<String> {
     let table: toml::Table = text.parse().unwrap_or_default();
     let values = table.values().flat_map(|value| {

@@ -1,4 +1,5 @@
-//! `--ready-fd`: notifies the parent process when the node is ready, and of the node's addresses.
+//! `--ready-fd`: tells the parent process that the node is ready, and at which addresses it can be
+//! reached.
 
 use sqlrep_node::{Node, NodeOptions};
 use std::fs::File;

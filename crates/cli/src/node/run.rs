@@ -22,7 +22,7 @@ enum RunError {
     Access(#[from] AccessError),
 }
 
-/// Names the flag of an address that can't be bound.
+/// Formats a server error. If an address can't be bound, the message names its flag.
 fn describe(error: &ServerError) -> String {
     match error {
         ServerError::Listen {

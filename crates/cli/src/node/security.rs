@@ -13,7 +13,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PortTls {
     own: Identity,
-    /// The certificates that incoming connections must present. `None` requires no certificate.
+    /// The certificates that incoming connections must present. With `None`, no certificate is
+    /// required.
     incoming: Option<Trust>,
     /// The certificates that are accepted on outgoing connections.
     outgoing: Trust,
@@ -35,7 +36,7 @@ pub(super) struct Security {
     http: Option<PortTls>,
     nodes: Option<PortTls>,
     users: Option<PathBuf>,
-    /// The user as whom this node joins a cluster.
+    /// The user whose credentials this node presents when it joins a cluster.
     join_as: Option<String>,
     /// Whether all ports also allow connections without TLS.
     tls_optional: bool,
@@ -107,7 +108,7 @@ impl Security {
         Ok(())
     }
 
-    /// Describes the protection that the ports for clients lack, for use in a warning.
+    /// Describes the protection that the client ports lack, for use in a warning.
     pub(super) fn client_weakness(&self) -> Option<&'static str> {
         match (&self.http, &self.users) {
             (None, None) => Some("without TLS or passwords"),
@@ -119,7 +120,7 @@ impl Security {
         }
     }
 
-    /// Describes the protection that the port for other nodes lacks, for use in a warning.
+    /// Describes the protection that the Raft port lacks, for use in a warning.
     pub(super) fn peer_weakness(&self) -> Option<&'static str> {
         match &self.nodes {
             None => Some("without TLS, so anyone who can reach it can pose as a node"),

@@ -25,7 +25,8 @@ const LOG_SEGMENT_BYTES: RangeInclusive<u64> = (4 << 10)..=(1 << 30);
 /// The validated configuration of `sqlrep node`.
 #[derive(Clone, Debug)]
 pub(super) struct NodeSettings {
-    /// Complete, except for the certificates and users that `security` loads from files.
+    /// The server options. They are complete except for the certificates and users that `security`
+    /// loads from files.
     pub(super) server: ServerOptions,
     pub(super) security: Security,
     pub(super) log_format: LogFormat,
@@ -47,7 +48,7 @@ impl NodeSettings {
              SQLREP_DATA_DIR",
         )?;
         let mut server = ServerOptions::new(directory);
-        // The total comes first, because the flags for individual limits override it.
+        // Apply the total first, because the flags for individual limits override it.
         if let Some(memory) = arguments.memory {
             server.limit_memory(memory.0);
         }
@@ -325,7 +326,7 @@ fn register(
     Ok(Some(port))
 }
 
-/// Returns the cluster settings that are present, under the names that `/status` uses.
+/// Returns the cluster settings that were specified, under the names that `/status` uses.
 fn cluster_settings(arguments: &NodeArguments) -> Result<BTreeMap<String, String>, String> {
     let numbers = [
         ("page_bytes", arguments.page_size.map(|size| size.0.into())),

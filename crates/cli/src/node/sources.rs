@@ -12,8 +12,8 @@ use std::path::PathBuf;
 pub(crate) struct NodeCommand(ArgMatches);
 
 impl NodeCommand {
-    /// Reads the configuration file, if there is one, and overrides each of its settings that a
-    /// flag or an environment variable also sets.
+    /// Reads the configuration file, if there is one, and applies the flags and environment
+    /// variables on top of it.
     pub(crate) fn merge(&self) -> Result<NodeArguments, String> {
         let mut arguments = match self.0.get_one::<PathBuf>("config") {
             Some(path) => file::read(path)?,

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The default of `--otlp-interval`, as in rqlite.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Returns `None` without `--otlp-endpoint`.
+/// Returns the metrics exporter, or `None` if `--otlp-endpoint` is not set.
 pub(super) fn exporter(arguments: &NodeArguments) -> Result<Option<MetricsExporter>, String> {
     let (certificate, key) = (arguments.otlp_cert.as_ref(), arguments.otlp_key.as_ref());
     let identity = identity("otlp", certificate, key)?;

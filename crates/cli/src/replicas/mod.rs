@@ -1,5 +1,5 @@
-//! `sqlrep replicate`, `restore`, `backups` and `databases`: commands for continuous backups that
-//! are compatible with Litestream's. Litestream calls a backup a replica.
+//! `sqlrep replicate`, `restore`, `backups` and `databases`: Litestream-compatible commands for
+//! continuous backups. Litestream calls a backup a *replica*.
 //!
 //! As in Litestream, long flags may be written with a single dash.
 

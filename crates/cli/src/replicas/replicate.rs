@@ -107,7 +107,8 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
             () = wait_for_stop(stops.clone()) => None,
         };
         let exited = match (exited, &mut child) {
-            // The command is being told to stop, so its exit status is not an error.
+            // This process tells the command to stop, so its exit status does not count as an
+            // error.
             (None, Some(child)) => terminate(child).await.err().map(Err),
             (exited, _) => exited,
         };

@@ -82,7 +82,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
 fn exit_code(done: Result<(), ShellError>) -> Exit {
     match done {
         Ok(()) => Exit::Ok,
-        // The reader of the output has exited, as `head` does.
+        // The process that reads the output has exited early, as `head` does.
         Err(ShellError::Io(error)) if error.kind() == ErrorKind::BrokenPipe => Exit::Ok,
         Err(error) => {
             terminal::error(error);

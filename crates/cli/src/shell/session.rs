@@ -232,7 +232,7 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    /// Sends statements to the open transaction, or otherwise as an independent request.
+    /// Sends statements to the open transaction, or as an independent request if there is none.
     fn request(&self, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
         match &self.transaction {
             Some(session) => self.node.statements(session, statements),

@@ -14,7 +14,8 @@ pub(super) enum Control {
 }
 
 impl Control {
-    /// Returns `None` for any other statement, including `ROLLBACK TO` a savepoint.
+    /// Classifies a statement. Returns `None` if it doesn't begin or end the transaction, which
+    /// includes `ROLLBACK TO` a savepoint.
     pub(super) fn of(statement: &str) -> Option<Self> {
         let words = tokens(statement).take_while(|token| *token != ";").take(4);
         let words: Vec<String> = words.map(str::to_ascii_uppercase).collect();

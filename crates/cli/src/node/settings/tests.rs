@@ -190,7 +190,8 @@ fn every_setting_has_a_default_in_its_help_and_a_variable() {
     }
 }
 
-/// The environment needs no case of its own: clap parses a variable like its flag's value.
+/// Environment variables need no separate test, because clap parses a variable in the same way as
+/// the flag's value.
 #[test]
 fn every_duration_and_size_takes_units_as_a_flag_and_in_the_file() {
     let directory = tempfile::tempdir().unwrap();

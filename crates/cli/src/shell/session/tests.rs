@@ -4,7 +4,7 @@ use super::*;
 use sqlrep_env::SystemClock;
 use std::cell::RefCell;
 
-/// Returns `n` for `SELECT n`, and an error for a statement that contains `bad`.
+/// A mock node that returns `n` for `SELECT n`, and an error for a statement that contains `bad`.
 #[derive(Default)]
 struct MockNode(RefCell<Vec<(String, String)>>);
 
