@@ -153,8 +153,8 @@ impl<M: StateMachine> Raft<M> {
         tokio::time::sleep(least).await;
         // The result does not matter: the caller checks the leader again after a change, a timeout
         // or a closed channel.
-        let commit_notifier = tokio::time::timeout(most - least, changes.next()).await;
-        drop(commit_notifier);
+        let changed = tokio::time::timeout(most - least, changes.next()).await;
+        drop(changed);
         Instant::now() < deadline
     }
 
