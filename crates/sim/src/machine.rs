@@ -328,7 +328,9 @@ impl Machine {
         let timer = RuntimeTimer::begin();
         let (slow, sync_us) = (self.slow_us.clone(), self.shape.sync_us);
         let cost = move |worker| match worker {
-            "log" | "checkpoint" => Duration::from_micros(sync_us + slow.load(Ordering::Relaxed)),
+            "log-writer" | "checkpoint" => {
+                Duration::from_micros(sync_us + slow.load(Ordering::Relaxed))
+            }
             _ => Duration::from_micros(50),
         };
         let seed = Random::new(self.world.seed, &format!("node {} {boot}", self.number)).any();
