@@ -19,7 +19,7 @@ const LINEARIZABLE: ReadLevel = ReadLevel::Linearizable;
 /// nothing for the others.
 fn cost(worker: &'static str) -> Duration {
     match worker {
-        "log" | "checkpoint" => Duration::from_millis(2),
+        "log-writer" | "checkpoint" => Duration::from_millis(2),
         _ => Duration::from_micros(50),
     }
 }

@@ -42,7 +42,7 @@ fn a_follower_that_forwards_a_large_write_is_healthy() {
     simulated(async || {
         let mut world = World::new(2);
         world.cost = |worker| match worker {
-            "log" => Duration::from_millis(100),
+            "log-writer" => Duration::from_millis(100),
             _ => Duration::from_micros(50),
         };
         let nodes = world.ready().await;

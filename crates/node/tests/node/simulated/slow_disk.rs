@@ -25,7 +25,7 @@ const READ_MAX: Duration = Duration::from_millis(500);
 
 fn cost(worker: &'static str) -> Duration {
     match worker {
-        "log" | "checkpoint" => Duration::from_millis(100),
+        "log-writer" | "checkpoint" => Duration::from_millis(100),
         _ => Duration::from_micros(50),
     }
 }
