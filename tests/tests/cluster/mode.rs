@@ -1,7 +1,7 @@
 //! Selects the replication mode of the nodes that a test starts.
 //!
-//! A test that depends on the mode is listed in [`test_in_both_modes`]. A plain `#[test]` runs once,
-//! in the mode that `SQLREP_TEST_MODE` names, or in page mode by default.
+//! A test that depends on the mode is listed in [`test_in_both_modes`]. A plain `#[test]` runs
+//! once, in the mode that `SQLREP_TEST_MODE` names, or in page mode by default.
 
 use std::cell::Cell;
 
