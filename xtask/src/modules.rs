@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(found("raft/log.rs", "use crate::raft::wire::Append;"), 0);
         assert_eq!(found("state/a.rs", "use crate::{Peer, raft::Raft};"), 1);
         assert_eq!(
-            found("divergence/a.rs", "use crate::task::{Membership};"),
+            found("divergence/a.rs", "use crate::cluster::{Membership};"),
             1
         );
         assert_eq!(found("ids.rs", "use crate::state::LocalState;"), 1);

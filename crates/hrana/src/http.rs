@@ -35,7 +35,7 @@ const JSON: &str = "application/json";
 /// A response for the HTTP server to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
-    /// HTTP status code. A failed statement in a pipeline or batch is a normal result, with status 200.
+    /// HTTP status code. It is 200 even if a statement in a pipeline or batch failed.
     pub status: u16,
     /// Value of the `Content-Type` header.
     pub content_type: &'static str,

@@ -56,7 +56,10 @@ fn check_large_requests(statements: usize, row_bytes: usize) {
     assert_eq!(results["results"][last]["last_insert_id"], last);
     assert_eq!(
         cluster.query_all("SELECT count(*), max(v) FROM t"),
-        json!([[statements, format!("row {last}")]])
+        json!([[
+            statements,
+            (0..statements).map(|id| format!("row {id}")).max()
+        ]])
     );
 
     let text = "x".repeat(row_bytes);

@@ -103,7 +103,7 @@ pub(crate) struct HttpArguments {
     pub(crate) only: Vec<HttpPart>,
 
     /// Accepted for compatibility; the comparison with another build has been removed
-    #[arg(long, value_name = "PROGRAM", hide = true)]
+    #[arg(long, value_name = "PROGRAM")]
     pub(crate) beside: Option<PathBuf>,
 
     /// Number of times that the leader is killed. Default: 20
