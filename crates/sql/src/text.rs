@@ -47,7 +47,7 @@ pub fn makes_temporary(sql: &str) -> bool {
     false
 }
 
-/// Whether `sql` is read-only under any schema. Returns false for a text that may contain several
+/// Whether `sql` is read-only regardless of the schema. Returns false if `sql` may contain several
 /// statements.
 pub(crate) fn only_reads(sql: &str) -> bool {
     let reads = matches!(

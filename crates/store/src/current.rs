@@ -28,7 +28,7 @@ impl Current {
                 file: PATH.to_owned(),
                 offset: 0,
                 what: format!(
-                    "the generation number has {} bytes instead of 8",
+                    "the generation number is {} bytes long; expected 8",
                     body.len()
                 ),
             })

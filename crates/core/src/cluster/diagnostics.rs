@@ -41,7 +41,8 @@ impl SearchReport<'_> {
             None => return format!("node {node}, which is not a member"),
             Some(known) if known.directory != info.directory => {
                 return format!(
-                    "node {node} with data directory {}, but the member has data directory {}",
+                    "node {node}, whose data directory {} is not the directory {} that the \
+                     cluster has recorded for it",
                     info.directory, known.directory
                 );
             }

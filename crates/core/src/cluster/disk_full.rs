@@ -100,7 +100,7 @@ impl<M: StateMachine> Membership<M> {
         self.raft.leader_term().is_none()
     }
 
-    /// Returns the most up-to-date voter among the voters that have free space.
+    /// Returns the most up-to-date voter that has free space.
     async fn successor_with_space(&self) -> Option<NodeId> {
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let others = self.raft.responsive_voters();

@@ -195,8 +195,8 @@ fn checkpoints_are_counted_with_their_times_and_bytes() {
     assert_eq!(node.replica.checkpoint_times(), times);
 }
 
-/// Rule 12: a checkpoint waits the maximum time for the log while half of the version memory is
-/// free, and does not wait once the memory is full.
+/// Rule 12: a checkpoint yields to the log's syncs for the maximum time while at least half of the
+/// memory for page versions is free, and does not yield once that memory is full.
 #[test]
 fn patience_of_a_checkpoint_follows_the_version_memory() {
     let policy = CheckpointPolicy::default();

@@ -49,7 +49,7 @@ fn endless_statements_are_stopped() {
     assert_eq!(fixture.text("PRAGMA integrity_check"), "ok");
 }
 
-/// Rule 37: the budget applies per request, and a request ends when it is exhausted.
+/// Rule 37: the budget applies per request, and a request fails when its budget is exhausted.
 #[test]
 fn a_request_has_one_budget() {
     let mut fixture = Fixture::with(small(20_000));

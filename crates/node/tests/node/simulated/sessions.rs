@@ -262,8 +262,8 @@ fn read_only_session_reads_one_version() {
 /// Rule 41: the leader loses power at various points during a COMMIT. The reported outcome
 /// (committed, rejected or unknown) is accurate, and the transaction is never applied twice.
 fn leader_crash_during_commit_reports_an_accurate_outcome() {
-    // In page mode no other node completes the COMMIT, so some crash points must fall after its
-    // completion.
+    // In page mode the transaction exists only on the leader, and is lost if the leader dies before
+    // it is replicated. The steps are longer so that some of the crashes come after the commit.
     let step = match mode() {
         Mode::Statement => Duration::from_micros(60),
         Mode::Page => Duration::from_micros(500),
