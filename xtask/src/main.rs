@@ -1,4 +1,4 @@
-//! Development tasks for sqlrep, run as `cargo xtask <TASK>`. See [`USAGE`] for the list.
+//! Development tasks for sqlrep, run as `cargo xtask <TASK>`. Run `cargo xtask` for the list.
 //!
 //! `tidy` checks what the compiler and clippy cannot: the layering of crates and modules, public
 //! signatures, source conventions, line width, the tests of the safety rules, paths and flags in
