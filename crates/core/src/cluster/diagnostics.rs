@@ -215,7 +215,7 @@ mod tests {
         );
 
         let (answers, advice) = describe(&[probe_of(2, 20, None), probe_of(9, 9, None), silent()]);
-        assert!(answers.contains("the member has"), "{answers}");
+        assert!(answers.contains("is not the directory"), "{answers}");
         assert!(
             answers.contains("node 9, which is not a member"),
             "{answers}"
