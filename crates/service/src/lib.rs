@@ -26,6 +26,7 @@ mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;
 mod session;
+mod writer;
 
 pub use admin::{
     Admin, AdminError, Health, Histogram, LogStatus, NO_BACKUP, NodeStatus, NodeTls, Role,
@@ -43,3 +44,4 @@ pub use session::{
     SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,
     Sessions, WRITER_WAIT_MAX,
 };
+pub use writer::{ConnectionDefaults, WriterWait};

@@ -6,6 +6,7 @@
 //! every further call fails with the reason, so a statement never runs in autocommit mode by
 //! accident.
 
+use crate::{ConnectionDefaults, WriterWait};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{LogIndex, NodeId, ReadBound, ReadError, ReadLevel, Retry, WriteError};
@@ -355,6 +356,30 @@ pub trait Sessions: Send + Sync {
     /// See [`open`](Self::open), except that this method never waits for the write lock.
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         self.open(options).await
+    }
+
+    /// Opens a session that holds the cluster's writer from its start, so that its COMMIT can't
+    /// conflict. The session waits for the writer in arrival order, together with all other writes.
+    ///
+    /// In statement mode, this requires [`ConnectionDefaults::writers_wait`]. Without that setting,
+    /// the session is optimistic.
+    ///
+    /// # Errors
+    ///
+    /// See [`open`](Self::open). Returns [`WriteError::Expired`] if other transactions hold the
+    /// writer for longer than `wait` allows.
+    async fn open_writer(
+        &self,
+        options: SessionOptions,
+        _wait: WriterWait,
+    ) -> Result<SessionId, SessionError> {
+        let begin = Begin::Immediate;
+        self.open(SessionOptions { begin, ..options }).await
+    }
+
+    /// Returns the current defaults for driver connections.
+    fn connection_defaults(&self) -> ConnectionDefaults {
+        ConnectionDefaults::default()
     }
 
     /// Runs statements in a session. As in SQLite, an SQL error is an outcome and leaves the
