@@ -119,7 +119,7 @@ mod tests {
             ("v0.1.0", None),
             ("v0.1.0+rules.1", Some(Rules::V1)),
             ("v0.1.0+rules.2", Some(Rules::V2)),
-            ("v9.0.0+rules.200", Some(Rules::V5)),
+            ("v9.0.0+rules.200", Some(Rules::default())),
             ("v0.1.0+rules.x", None),
             ("v0.1.0+rules.0", None),
         ] {

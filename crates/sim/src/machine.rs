@@ -160,7 +160,14 @@ impl SimulationConfig {
             sync_us: *random.pick(&[500, 2_000, 8_000]),
             full_disks,
             padding_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: *random.pick(&[Rules::V1, Rules::V2, Rules::V3, Rules::V4, Rules::V5]),
+            rules_max: *random.pick(&[
+                Rules::V1,
+                Rules::V2,
+                Rules::V3,
+                Rules::V4,
+                Rules::V5,
+                Rules::V6,
+            ]),
             statements_max: random.chance(25).then_some(20),
             backup: random.chance(75).then(|| BackupConfig::generate(&random)),
             // Two consecutive seeds out of every ten, so that both modes are covered.

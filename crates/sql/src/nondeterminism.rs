@@ -55,7 +55,7 @@ pub(crate) fn has_random_column(
     let names: Vec<String> = names.collect::<rusqlite::Result<_>>()?;
     Ok(match rules {
         Rules::V1 => names.iter().any(|name| may_be_random(name)),
-        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 => has_random_name(&names),
+        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 | Rules::V6 => has_random_name(&names),
     })
 }
 

@@ -8,10 +8,11 @@
 //! Access control is independent of these checks and is done by the authorizer.
 
 use crate::classify_error::{Halt, reject};
-use crate::pragma::{PragmaAction, is_on};
+use crate::pragma::{self, PragmaAction, is_on};
 use crate::{Statement, guard};
 use rusqlite::ffi;
 use sqlrep_lexer::{Pragma, StatementKind, Tokens, WHITESPACE, classify, statements, unquote};
+use std::time::Duration;
 
 /// A statement, classified by its leading keywords.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,19 @@ enum Part {
     Rollback,
     Pragma { name: String, value: Option<String> },
     Other,
+}
+
+impl Part {
+    /// Returns the name and the value if the statement sets a connection pragma.
+    fn into_connection_pragma(self) -> Option<(String, String)> {
+        match self {
+            Self::Pragma {
+                name,
+                value: Some(value),
+            } if pragma::belongs_to_connection(&name) => Some((name, value)),
+            _ => None,
+        }
+    }
 }
 
 /// The transaction and foreign key state at the start of a statement list.
@@ -80,6 +94,22 @@ pub(crate) fn only_sets_foreign_keys(list: &[Statement]) -> bool {
         _ => false,
     };
     !list.is_empty() && parts(list).all(sets)
+}
+
+/// Whether the list consists only of statements that set connection pragmas.
+pub(crate) fn only_sets_connection_pragmas(list: &[Statement]) -> bool {
+    let mut settings = parts(list).map(Part::into_connection_pragma).peekable();
+    settings.peek().is_some() && settings.all(|setting| setting.is_some())
+}
+
+/// Returns the last `busy_timeout` that the list's leading connection pragmas set.
+pub(crate) fn busy_timeout(list: &[Statement]) -> Option<Duration> {
+    // The leader calls this function for every write, so don't scan the text of other statements.
+    let count = list.iter().take_while(|one| may_begin(&one.sql)).count();
+    let leading = parts(&list[..count]).map_while(Part::into_connection_pragma);
+    let timeouts = leading.filter(|(name, _)| name.eq_ignore_ascii_case("busy_timeout"));
+    let (_, value) = timeouts.last()?;
+    Some(Duration::from_millis(pragma::milliseconds(&value).into()))
 }
 
 /// Rejects a list that contains a pragma that cannot take effect, or a transaction that does not
@@ -294,6 +324,49 @@ mod tests {
                 Part::Pragma { name, value },
                 "{sql}"
             );
+        }
+    }
+
+    #[test]
+    fn busy_timeout_is_read_from_the_leading_connection_pragmas() {
+        for (texts, millis) in [
+            (&["PRAGMA busy_timeout=250", "INSERT"][..], Some(250)),
+            (
+                &["PRAGMA foreign_keys=1", "pragma BUSY_TIMEOUT('7')"],
+                Some(7),
+            ),
+            (
+                &["PRAGMA busy_timeout=1; PRAGMA busy_timeout=2; x"],
+                Some(2),
+            ),
+            (&["/* a */ PRAGMA busy_timeout=-5", "INSERT"], Some(0)),
+            (&["PRAGMA busy_timeout=1.9"], Some(1)),
+            (&["PRAGMA busy_timeout=2147483648"], Some(0)),
+            (&["INSERT", "PRAGMA busy_timeout=250"], None),
+            (&["PRAGMA user_version=1", "PRAGMA busy_timeout=250"], None),
+            (&["PRAGMA busy_timeout"], None),
+            (&[], None),
+        ] {
+            let expected = millis.map(Duration::from_millis);
+            assert_eq!(busy_timeout(&list(texts)), expected, "{texts:?}");
+        }
+    }
+
+    #[test]
+    fn list_of_connection_pragmas_is_recognized() {
+        for (texts, expected) in [
+            (
+                &["PRAGMA foreign_keys=1", "PRAGMA busy_timeout=1"][..],
+                true,
+            ),
+            (&["PRAGMA foreign_keys=1; SELECT 1"], false),
+            (&["PRAGMA foreign_keys"], false),
+            (&["PRAGMA user_version=1"], false),
+            (&["-- nothing"], false),
+            (&[], false),
+        ] {
+            let found = only_sets_connection_pragmas(&list(texts));
+            assert_eq!(found, expected, "{texts:?}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A bound value.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -102,6 +103,20 @@ impl Request {
     #[must_use]
     pub fn only_sets_foreign_keys(&self) -> bool {
         outline::only_sets_foreign_keys(&self.statements)
+    }
+
+    /// Whether the request only sets pragmas that belong to a connection, such as `foreign_keys`
+    /// and `busy_timeout`. Such a request neither reads nor writes the database.
+    #[must_use]
+    pub fn only_sets_connection_pragmas(&self) -> bool {
+        outline::only_sets_connection_pragmas(&self.statements)
+    }
+
+    /// Returns the value of the last `PRAGMA busy_timeout=N` among the connection pragmas that
+    /// precede all other statements. As in SQLite, a negative or malformed value means zero.
+    #[must_use]
+    pub fn busy_timeout(&self) -> Option<Duration> {
+        outline::busy_timeout(&self.statements)
     }
 
     /// Returns the oldest version of the rules that executes this request correctly.

@@ -25,8 +25,11 @@ pub enum Rules {
     /// and replies are the same as before, but the bytes of the database file differ.
     V4,
     /// SQLite's memory for a request is limited.
-    #[default]
     V5,
+    /// A request can carry the state of its client's connection in leading pragmas. Requests share
+    /// a transaction also when foreign keys are enforced.
+    #[default]
+    V6,
 }
 
 impl Rules {
@@ -39,6 +42,7 @@ impl Rules {
             Self::V3 => 3,
             Self::V4 => 4,
             Self::V5 => 5,
+            Self::V6 => 6,
         }
     }
 
@@ -51,6 +55,7 @@ impl Rules {
             3 => Some(Self::V3),
             4 => Some(Self::V4),
             5 => Some(Self::V5),
+            6 => Some(Self::V6),
             _ => None,
         }
     }

@@ -243,6 +243,8 @@ mod tests {
         let expected = [b"\x05\xfc\0\0\0\x40", &expected[1..]].concat();
         assert_eq!(batch.encode()[..], expected);
         assert_eq!(Batch::decode(&expected).unwrap(), batch);
+        batch.rules = Rules::V6;
+        assert_eq!(batch.encode()[..], [&[6], &expected[1..]].concat());
     }
 
     proptest! {

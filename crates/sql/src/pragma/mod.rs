@@ -132,6 +132,19 @@ pub(crate) fn is_on(value: &str) -> bool {
     }
 }
 
+/// Parses the value of `busy_timeout` as SQLite does: the leading digits count, and a number that
+/// is negative or doesn't fit in 31 bits means zero.
+pub(crate) fn milliseconds(value: &str) -> u32 {
+    let digits = value.bytes().take_while(u8::is_ascii_digit).count();
+    value[..digits].parse().map_or(0, i32::cast_unsigned)
+}
+
+/// Whether this pragma sets a value that a client's connection keeps between requests.
+pub(crate) fn belongs_to_connection(name: &str) -> bool {
+    let names = ["foreign_keys", "busy_timeout"];
+    names.iter().any(|one| one.eq_ignore_ascii_case(name))
+}
+
 impl Pragma {
     fn takes_argument(&self) -> bool {
         matches!(self.on_set, SetBehavior::Argument)
