@@ -5,10 +5,11 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 29] = [
+const LEVELS: [(&str, u32); 30] = [
     ("env", 0),
     ("lexer", 0),
-    ("script", 1),
+    ("alter", 1),
+    ("script", 2),
     ("launcher", 1),
     ("disk", 1),
     ("ltx", 1),

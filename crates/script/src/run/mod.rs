@@ -16,6 +16,7 @@
 //! | `PRAGMA case_sensitive_like=ON`, `query_only=ON` | rejected; ignoring them changes results |
 //! | VACUUM, pragmas that tune the connection | ignored |
 //! | INSERT into `sqlite_schema` | allowed for one virtual table at a time, as in dumps |
+//! | libSQL's `ALTER TABLE … ALTER COLUMN … TO …` | executed by `sqlrep-alter` |
 //! | SELECT | executed; the rows are discarded |
 //!
 //! Afterwards the connection's settings are restored and the authorizer is removed. There is one

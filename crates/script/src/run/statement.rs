@@ -7,6 +7,7 @@ use crate::script::first_words;
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement, ffi};
+use sqlrep_alter::{AlterColumn, Host};
 
 const ONLY_VIRTUAL_TABLES: &str =
     "the schema table can only be written to insert one virtual table at a time, as dumps do";
@@ -77,7 +78,12 @@ impl<'r> StatementRunner<'r> {
             Some(Vacuum::InPlace) => return Ok(()),
             None => {}
         }
-        let mut batch = Batch::new(self.sqlite, self.sql);
+        let mut sql = self.sql;
+        if let Some((statement, rest)) = AlterColumn::parse(sql) {
+            self.alter_column(&statement)?;
+            sql = rest;
+        }
+        let mut batch = Batch::new(self.sqlite, sql);
         while let Some((statement, facts)) = self.compile(&mut batch)? {
             match facts.act {
                 // EXPLAIN only describes the statement.
@@ -98,6 +104,15 @@ impl<'r> StatementRunner<'r> {
             }
         }
         Ok(())
+    }
+
+    fn alter_column(&self, statement: &AlterColumn) -> Result<(), ScriptError> {
+        if statement.is_explain() {
+            return Ok(());
+        }
+        self.guard.enter_internal();
+        let applied = statement.apply(self.sqlite, &mut self.guard.clone());
+        applied.map_err(|error| self.failed(&error))
     }
 
     fn rejection(&self, reason: &str) -> ScriptError {
@@ -225,6 +240,19 @@ impl<'r> StatementRunner<'r> {
             .sqlite
             .query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
         end.map_err(|error| self.failed(&error))
+    }
+}
+
+impl Host for Guard {
+    fn compile<'c>(
+        &mut self,
+        sqlite: &'c Connection,
+        sql: &str,
+    ) -> rusqlite::Result<Statement<'c>> {
+        Guard::compile(self);
+        let compiled = sqlite.prepare(sql);
+        self.enter_internal();
+        compiled
     }
 }
 

@@ -54,6 +54,27 @@ fn every_encoding_produces_the_same_database() {
 }
 
 #[test]
+fn alter_column_is_executed_and_its_result_can_be_dumped() {
+    let script = "CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 2); CREATE INDEX i ON t (b);
+        ALTER TABLE `t` ALTER COLUMN \"b\" TO \"b\" text NOT NULL DEFAULT ';';--> breakpoint
+        EXPLAIN ALTER TABLE t ALTER COLUMN b TO b;
+        INSERT INTO t (a) VALUES (3);";
+    let (mut sqlite, mut copy) = (memory(), memory());
+    run_script(&mut sqlite, script).unwrap();
+    let values = rows(&sqlite, "SELECT count(*) FROM t WHERE b IN ('2', ';')");
+    assert_eq!(values, ["Integer(2)"]);
+    run_script(&mut copy, &dump_text(&sqlite)).unwrap();
+    assert_eq!(contents(&copy), contents(&sqlite));
+
+    let failing = "ALTER TABLE t ALTER COLUMN a TO a TEXT;
+        ALTER TABLE t ALTER COLUMN a TO a CHECK (load_extension(a));";
+    let error = run_script(&mut sqlite, failing).unwrap_err().to_string();
+    assert!(error.starts_with("line 2"), "{error}");
+    assert!(error.contains("load_extension() isn't allowed"), "{error}");
+    assert_eq!(contents(&copy), contents(&sqlite));
+}
+
+#[test]
 fn scripts_have_the_same_effect_as_in_plain_sqlite() {
     for (name, sql) in ALL {
         let mut sqlite = memory();
