@@ -2,6 +2,9 @@
 //!
 //! A value's representation depends on its storage class and on the declared type of its column. A
 //! column without a declared type reports the type of its value in the first row.
+//!
+//! rqlite's clients expect a BLOB in a text column or an expression as a string, which can't hold
+//! invalid UTF-8. With `blob_array`, every BLOB is an array of its bytes instead.
 
 use crate::format::{date, json};
 use sqlrep_sql::{Outcome, Reply, Rows, SqlError, Value, Written};
@@ -13,6 +16,7 @@ use std::time::Duration;
 pub(crate) struct Format {
     /// Render rows as objects instead of arrays.
     pub(crate) associative: bool,
+    /// Render every BLOB as an array of bytes, whatever the type of its column.
     pub(crate) blob_array: bool,
     /// Include execution times.
     pub(crate) timings: bool,
@@ -157,7 +161,7 @@ fn rows(out: &mut Vec<u8>, rows: &Rows, format: Format) {
         list(out, 0..rows.columns.len(), |out, at| columns.name(out, at));
         name(out, b"\"types\":");
         list(out, 0..rows.columns.len(), |out, at| {
-            json::string(out, columns.type_of(at));
+            json::string(out, columns.type_of(at, format));
         });
     }
     if !rows.values.is_empty() {
@@ -195,7 +199,7 @@ fn associative(out: &mut Vec<u8>, rows: &Rows, format: Format) {
         name(out, b"\"types\":{");
         for (key, at) in &keys {
             name(out, key);
-            json::string(out, columns.type_of(*at));
+            json::string(out, columns.type_of(*at, format));
         }
         out.push(b'}');
     }
@@ -258,8 +262,8 @@ impl<'a> Columns<'a> {
     }
 
     /// Returns the declared type, or else the type of the value in the first row. In the latter
-    /// case a BLOB is reported as text.
-    fn type_of(&self, at: usize) -> &'a str {
+    /// case a BLOB is reported as text if it is rendered as text.
+    fn type_of(&self, at: usize, format: Format) -> &'a str {
         let declared = self.declared(at);
         if !declared.is_empty() {
             return declared;
@@ -267,6 +271,7 @@ impl<'a> Columns<'a> {
         match self.rows.values.first().and_then(|row| row.get(at)) {
             Some(Value::Integer(_)) => "integer",
             Some(Value::Real(_)) => "real",
+            Some(Value::Blob(_)) if format.blob_array => "blob",
             Some(Value::Text(_) | Value::Blob(_)) => "text",
             Some(Value::Null) | None => "",
         }
@@ -317,8 +322,8 @@ fn value(out: &mut Vec<u8>, value: &Value, kind: Kind, format: Format) {
         (Value::Real(number), _) => json::float(out, *number),
         (Value::Text(text), Kind::Date) => date::text(out, text),
         (Value::Text(text), _) => json::string(out, text),
-        (Value::Blob(bytes), Kind::Text) => json::bytes_as_text(out, bytes),
         (Value::Blob(bytes), _) if format.blob_array => json::byte_array(out, bytes),
+        (Value::Blob(bytes), Kind::Text) => json::bytes_as_text(out, bytes),
         (Value::Blob(bytes), _) => json::base64(out, bytes),
     }
 }

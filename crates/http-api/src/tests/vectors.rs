@@ -235,6 +235,39 @@ async fn values_are_rendered_by_storage_class_and_declared_type() {
 }
 
 #[tokio::test]
+async fn blob_array_returns_the_bytes_of_a_blob_in_any_column() {
+    for declared in ["", "text", "json", "varchar(9)", "date", "boolean", "blob"] {
+        let column = format!("c:{declared}");
+        let outcomes = || vec![rows(&[&column], vec![vec![Value::Blob(vec![255, 0])]])];
+        let mock = Mock {
+            write: Ok(response_with(outcomes())),
+            ..Mock::reading(outcomes())
+        };
+        let api = mock.serve();
+        let kind = if declared.is_empty() {
+            "blob"
+        } else {
+            declared
+        };
+        for path in ["/db/query", "/db/execute", "/db/request"] {
+            for (options, expected) in [
+                ("blob_array", format!(r#"["{kind}"],"values":[[[255,0]]]"#)),
+                (
+                    "blob_array&associative",
+                    format!(r#"{{"c":"{kind}"}},"rows":[{{"c":[255,0]}}]"#),
+                ),
+            ] {
+                let body = api
+                    .post(&format!("{path}?{options}"), r#"["x"]"#)
+                    .await
+                    .body;
+                assert!(body.contains(&expected), "{path}?{options}: {body}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn timings_index_and_serving_node_are_reported() {
     let mock = Mock {
         write: Ok(Response {
