@@ -1,9 +1,10 @@
-//! Access control for a node: TLS with certificates from files, and user authentication with
-//! rqlite's permissions.
+//! Access control for a node: TLS with certificates from files, user authentication with rqlite's
+//! permissions, and libSQL's JSON Web Tokens.
 //!
 //! ```text
 //!   certificate, key and CA, or a shared secret ─► Acceptor, Connector ─► TLS on any port
 //!   users and permissions (JSON)                ─► Users               ─► authorization
+//!   Ed25519 public keys                         ─► JwtKeys             ─► authorization
 //! ```
 //!
 //! # Invariants
@@ -21,6 +22,7 @@
 mod certificates;
 mod deprecated;
 mod error;
+mod jwt;
 mod secret;
 mod text;
 mod tls;
@@ -31,6 +33,7 @@ mod watched;
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;
+pub use jwt::{JwtAccess, JwtKeys, JwtRejection};
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;

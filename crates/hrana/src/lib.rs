@@ -59,7 +59,7 @@ pub use error::HranaError;
 pub use http::{HttpResponse, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};
 pub use result::Column;
-pub use websocket::{Authenticator, accept_key, subprotocol};
+pub use websocket::{Authenticator, accept_key, auth_error, subprotocol};
 
 use sqlrep_env::Entropy;
 use sqlrep_service::{Admin, Database};

@@ -36,9 +36,18 @@ const REASON_BYTES_MAX: usize = 120;
 /// Authenticates WebSocket clients.
 #[async_trait::async_trait]
 pub trait Authenticator: Send + Sync {
-    /// Returns the rights that `token` grants, or `None` if it doesn't allow reading. Called for
-    /// every request.
+    /// Returns the rights that `token` grants, or `None` if it doesn't allow reading.
     async fn rights(&self, token: Option<&str>) -> Option<Rights>;
+
+    /// Like [`rights`](Self::rights), with the error that a rejected client receives. Called for
+    /// every request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `token` doesn't allow reading. The default error is [`auth_error`].
+    async fn authenticate(&self, token: Option<&str>) -> Result<Rights, HranaError> {
+        self.rights(token).await.ok_or_else(auth_error)
+    }
 }
 
 /// Computes the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`.
@@ -68,8 +77,9 @@ pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
     })
 }
 
-/// Returns the authentication error, which is used for both WebSocket and HTTP.
-pub(crate) fn auth_error() -> HranaError {
+/// Returns the error for a rejected user or password, over both WebSocket and HTTP.
+#[must_use]
+pub fn auth_error() -> HranaError {
     HranaError::request(
         "AUTH_FAILED",
         "authentication failed: the token is invalid or its user lacks the query permission; a \
@@ -93,8 +103,8 @@ struct Login {
 }
 
 impl Login {
-    async fn authorize(&self, authenticator: &dyn Authenticator) -> Option<Rights> {
-        authenticator.rights(self.token.as_deref()).await
+    async fn authorize(&self, authenticator: &dyn Authenticator) -> Result<Rights, HranaError> {
+        authenticator.authenticate(self.token.as_deref()).await
     }
 }
 
@@ -231,18 +241,13 @@ impl Hrana {
             (MessageKind::Hello, ..) => {
                 let token = received.jwt.filter(|token| !token.is_empty());
                 let rights = login.insert(Login { token }).authorize(authenticator).await;
-                session.set_rights(rights.ok_or_else(|| CloseReason::Unauthorized(auth_error()))?);
+                session.set_rights(rights.map_err(CloseReason::Unauthorized)?);
                 Ok(Some(b"{\"type\":\"hello_ok\"}".to_vec()))
             }
             (MessageKind::Request, Some(id), Some(request)) => {
-                // Users and their permissions can change while the connection is open.
+                // Permissions can change and tokens can expire while the connection is open.
                 if let Some(login) = login {
-                    session.set_rights(
-                        login
-                            .authorize(authenticator)
-                            .await
-                            .ok_or_else(auth_error)?,
-                    );
+                    session.set_rights(login.authorize(authenticator).await?);
                 }
                 session
                     .submit(id, request, text.len())

@@ -2,8 +2,8 @@
 //!
 //! Requests are handled exactly as if they had arrived on a loopback connection.
 
-use crate::Api;
 use crate::router::Router;
+use crate::{AccessOptions, Api};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
@@ -19,7 +19,8 @@ impl InProcess {
     /// so it must be different for every instance that writes to one cluster.
     #[must_use]
     pub fn new(api: Api, seed: u64) -> Self {
-        let mut router = Router::new(api, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let mut router = Router::new(api, address, &AccessOptions::default());
         router.queue.name = seed;
         Self(router)
     }

@@ -53,7 +53,7 @@ mod tests;
 pub use access::client_limits::CallerLimits;
 pub use format::duration::parse as duration;
 pub use in_process::InProcess;
-pub use options::{Api, Options};
+pub use options::{AccessOptions, Api, Options};
 pub use server::{HEAD_BYTES_MAX, Server};
 pub use sql::queue::QueueOptions;
 pub use sqlrep_access::Tls;

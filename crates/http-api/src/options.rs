@@ -1,7 +1,7 @@
 //! Configuration of the HTTP server.
 
 use crate::{CallerLimits, QueueOptions, Tls};
-use sqlrep_access::Users;
+use sqlrep_access::{JwtKeys, Users};
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +86,18 @@ impl Default for Options {
             members_timeout: Duration::from_secs(30),
         }
     }
+}
+
+/// Access control settings in addition to those in [`Options`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct AccessOptions {
+    /// Additional host names that browsers may use. By default, a server on a loopback address
+    /// without users accepts browsers only as `localhost` or by IP address. `*` allows all names.
+    pub browser_hosts: Vec<String>,
+    /// Keys that verify libSQL's JSON Web Tokens. With keys, clients must authenticate even if the
+    /// server has no users. Default: `None`.
+    pub jwt_keys: Option<Arc<JwtKeys>>,
 }
 
 /// The services that the HTTP server exposes, and its options.

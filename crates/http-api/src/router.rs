@@ -2,7 +2,6 @@
 //! parameters, route, authorization and method. The route's handler runs after that, and every
 //! response gets the common headers.
 
-use crate::Api;
 use crate::access::auth::Authorizer;
 use crate::access::browser::BrowserPolicy;
 use crate::access::client_limits::{ClientLimiter, ConnectionPermit};
@@ -13,6 +12,7 @@ use crate::response::{ApiError, Response, empty, error_response};
 use crate::routes::Route;
 use crate::sql::hrana;
 use crate::sql::queue::Queue;
+use crate::{AccessOptions, Api};
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{
@@ -82,7 +82,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) fn new(api: Api, local_addr: SocketAddr) -> Self {
+    pub(crate) fn new(api: Api, local_addr: SocketAddr, access: &AccessOptions) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).ok();
         let status = api.admin.status();
         let traffic = MemoryBudget::new(api.options.traffic_bytes_max);
@@ -96,8 +96,8 @@ impl Router {
                 api.options.connections_max,
                 api.options.bodies_bytes_max,
             ),
-            authorizer: Authorizer::new(api.options.users.clone()),
-            browsers: BrowserPolicy::new(&api.options, local_addr, &[]),
+            authorizer: Authorizer::new(api.options.users.clone(), access.jwt_keys.clone()),
+            browsers: BrowserPolicy::new(&api.options, local_addr, &access.browser_hosts),
             hrana: hrana::new(&api),
             bodies: MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
             responses: MemoryBudget::inside(&traffic, api.options.answers_bytes_max),
@@ -153,13 +153,9 @@ impl Router {
             return Err(ApiError::RateLimited);
         }
         let route = Route::find(call.path).ok_or(ApiError::NoSuchPath)?;
-        if let Some(needs) = route.permissions(call.method)
-            && !self
-                .authorizer
-                .authorize(call, needs, &permit.auth_cache)
-                .await
-        {
-            return Err(ApiError::Unauthorized);
+        if let Some(needs) = route.permissions(call.method) {
+            let cache = &permit.auth_cache;
+            self.authorizer.authorize(call, needs, cache).await?;
         }
         if !route.accepts(call.method) {
             return Err(ApiError::MethodNotAllowed);
@@ -176,10 +172,13 @@ impl Router {
         headers.insert(VERSION, fixed(API_VERSION));
         headers.insert(OWN_VERSION, fixed(RELEASE));
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, fixed("OPTIONS, GET, POST"));
-        if self.authorizer.is_enabled() {
+        if self.authorizer.has_users() {
             headers.insert(WWW_AUTHENTICATE, fixed(BASIC_CHALLENGE));
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_WITH_USERS));
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, fixed("true"));
+        } else if self.authorizer.has_jwt_keys() {
+            headers.insert(WWW_AUTHENTICATE, fixed("Bearer"));
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_WITH_USERS));
         } else {
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_HEADERS));
         }

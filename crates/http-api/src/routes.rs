@@ -6,10 +6,11 @@
 use crate::access::client_limits::ConnectionPermit;
 use crate::admin::{backup, checkpoint, members, settings};
 use crate::monitoring::{check, console, metrics, status, vars};
+use crate::options::RELEASE;
 use crate::request::body;
-use crate::response::{ApiError, Response, plain};
+use crate::response::{ApiError, Response, empty, plain};
 use crate::router::{Call, Router};
-use crate::sql::{hrana, queue, rewrite, sessions, statements};
+use crate::sql::{hrana, queue, rewrite, sessions, split, statements};
 use Access::{CheckedByHandler, Needs, NeedsByMethod};
 use PathPattern::{Exact, OneOf, Prefix};
 use bytes::Bytes;
@@ -124,7 +125,7 @@ macro_rules! routes {
                     Handler::Buffered(handler) => handler,
                 };
                 let mut $reservation = $router.bodies.reservation_within(&$permit.bodies);
-                let $body = if $call.method == Method::GET {
+                let $body = if matches!(*$call.method, Method::GET | Method::HEAD) {
                     Bytes::new()
                 } else {
                     let expects_continue = $call.headers.contains_key(EXPECT);
@@ -157,9 +158,18 @@ routes! {
             sessions::handle(router, call, &body).await,
         Sql(Prefix("/db/sql"), GET_POST, Needs(&[Query])) =>
             rewrite::handle(router, call, &body).await,
+        Split(Exact("/v1/split"), POST, Needs(&[Query])) =>
+            split::handle(router, call, &body).await,
         Backup(Prefix("/db/backup"), GET, Needs(&[Backup])) =>
             backup::backup(router, call).await,
+        Dump(Exact("/dump"), GET, CheckedByHandler) =>
+            backup::dump(router, call).await,
 
+        // libSQL's liveness probe, which must not fail during an election.
+        Health(Exact("/health"), GET_HEAD, Needs(&[])) =>
+            Ok(empty(StatusCode::OK)),
+        Version(Exact("/version"), GET_HEAD, Needs(&[])) =>
+            Ok(plain(StatusCode::OK, format!("sqlrep {RELEASE}"))),
         Ready(Prefix("/readyz"), GET, Needs(&[Ready])) =>
             members::ready(router, call).await,
         Status(Prefix("/status"), GET, Needs(&[Status])) =>

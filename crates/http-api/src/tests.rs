@@ -5,6 +5,7 @@ mod auth;
 mod browser;
 mod fixture;
 mod hrana;
+mod jwt;
 mod keys;
 mod limits;
 mod outcomes;

@@ -1,66 +1,157 @@
-//! Authentication and authorization of requests, using rqlite's permissions.
+//! Authentication and authorization of requests, by users with rqlite's permissions and by libSQL's
+//! JSON Web Tokens.
+//!
+//! A JWT stands for the permission `query` and, unless it is read-only, `execute`. On a node that
+//! has JWT keys but no users, nobody has any other permission except `ready`.
 //!
 //! Nodes trust each other: the leader doesn't authorize a request again after a follower has
 //! forwarded it.
 
+use crate::response::ApiError;
 use crate::router::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use sqlrep_access::{AuthCache, Credentials, Permission, Users};
+use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
+use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Checks requests against the node's users.
+/// What a libSQL client presents to authenticate.
+pub(crate) struct Login<'a> {
+    /// A JWT, or `user:password`.
+    token: Option<&'a str>,
+    /// The `Authorization` header, which is empty if there is none.
+    header: &'a [u8],
+}
+
+impl<'a> Login<'a> {
+    /// Returns the login of a WebSocket's `hello` message.
+    pub(crate) const fn from_token(token: Option<&'a str>) -> Self {
+        Self { token, header: &[] }
+    }
+
+    /// Returns the login in a request's `Authorization` header.
+    pub(crate) fn from_call(call: &Call<'a>) -> Self {
+        Self {
+            token: bearer_token(call),
+            header: header(call),
+        }
+    }
+
+    fn credentials(self) -> Option<Credentials> {
+        let from_token = self.token.and_then(Credentials::from_token);
+        from_token.or_else(|| Credentials::from_basic_header(self.header))
+    }
+}
+
+fn header<'a>(call: &Call<'a>) -> &'a [u8] {
+    let value = call.headers.get(AUTHORIZATION);
+    value.map(HeaderValue::as_bytes).unwrap_or_default()
+}
+
+fn bearer_token<'a>(call: &Call<'a>) -> Option<&'a str> {
+    let (scheme, token) = std::str::from_utf8(header(call)).ok()?.split_once(' ')?;
+    let token = token.trim();
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
+}
+
+/// Checks requests against the node's users and JWT keys. If it has neither, all requests are
+/// allowed.
 pub(crate) struct Authorizer {
-    /// `None` if authentication is disabled, in which case all requests are allowed.
     users: Option<Arc<Users>>,
+    jwt_keys: Option<Arc<JwtKeys>>,
     /// Whether the warning about credentials sent without `--auth` has been logged.
     has_warned: AtomicBool,
 }
 
 impl Authorizer {
-    pub(crate) fn new(users: Option<Arc<Users>>) -> Self {
+    pub(crate) fn new(users: Option<Arc<Users>>, jwt_keys: Option<Arc<JwtKeys>>) -> Self {
         Self {
             users,
+            jwt_keys,
             has_warned: AtomicBool::new(false),
         }
     }
 
-    /// Returns whether authentication is enabled.
-    pub(crate) fn is_enabled(&self) -> bool {
+    /// Returns whether clients can authenticate with a password.
+    pub(crate) fn has_users(&self) -> bool {
         self.users.is_some()
     }
 
+    /// Returns whether clients can authenticate with a JWT.
+    pub(crate) fn has_jwt_keys(&self) -> bool {
+        self.jwt_keys.is_some()
+    }
+
+    /// Returns the access that a client's JWT grants, or `None` if the users decide instead. A
+    /// rejected JWT is an error, even if anonymous clients have access.
+    fn verify_jwt(&self, token: Option<&str>) -> Result<Option<JwtAccess>, ApiError> {
+        let Some(keys) = &self.jwt_keys else {
+            return Ok(None);
+        };
+        if self.has_users() && !token.is_some_and(JwtKeys::is_jwt) {
+            return Ok(None);
+        }
+        Ok(Some(keys.verify(token.ok_or(JwtRejection::Missing)?)?))
+    }
+
+    /// Checks that a request has all of the permissions in `needs`.
     pub(crate) async fn authorize(
         &self,
         call: &Call<'_>,
         needs: &'static [Permission],
         cache: &AuthCache,
-    ) -> bool {
-        let header = call.headers.get(AUTHORIZATION);
-        let Some(users) = &self.users else {
-            if header.is_some() && !self.has_warned.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    "a client sent credentials, but this node has no --auth: authentication is \
-                     disabled and all requests are allowed"
-                );
-            }
-            return true;
-        };
-        let header = header.map(HeaderValue::as_bytes).unwrap_or_default();
-        cache.allows(users, header, needs).await
+    ) -> Result<(), ApiError> {
+        let grants = |access: JwtAccess| needs.iter().all(|need| access.allows(*need));
+        let is_data = !needs.is_empty() && grants(JwtAccess::ReadWrite);
+        if is_data && let Some(access) = self.verify_jwt(bearer_token(call))? {
+            return allow_if(grants(access));
+        }
+        if let Some(users) = &self.users {
+            return allow_if(cache.allows(users, header(call), needs).await);
+        }
+        if self.has_jwt_keys() {
+            // Probes have no token, and without users nobody could be granted `ready`.
+            let is_public = needs.iter().all(|need| *need == Ready);
+            return is_public.then_some(()).ok_or(ApiError::UserRequired);
+        }
+        if !header(call).is_empty() && !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "a client sent credentials, but this node has no --auth: authentication is \
+                 disabled and all requests are allowed"
+            );
+        }
+        Ok(())
     }
 
-    /// Returns a user's rights for the libSQL protocol, or `None` if the user may not read.
-    pub(crate) async fn rights(&self, credentials: Option<&Credentials>) -> Option<Rights> {
+    /// Returns a client's rights for the libSQL protocol. Fails if the client may not read.
+    pub(crate) async fn driver_rights(&self, login: Login<'_>) -> Result<Rights, ApiError> {
+        if let Some(access) = self.verify_jwt(login.token)? {
+            let write = access.allows(Execute);
+            return Ok(Rights { write });
+        }
         let Some(users) = &self.users else {
-            return Some(Rights { write: true });
+            return Ok(Rights { write: true });
         };
-        let more = [Permission::Execute];
-        let granted = users
-            .allowed(credentials, &[Permission::Query], &more)
-            .await?;
-        let write = granted.contains(&Permission::Execute);
-        Some(Rights { write })
+        let credentials = login.credentials();
+        let granted = users.allowed(credentials.as_ref(), &[Query], &[Execute]);
+        let granted = granted.await.ok_or(ApiError::Unauthorized)?;
+        let write = granted.contains(&Execute);
+        Ok(Rights { write })
     }
+
+    /// Checks that a client may use `/dump`. Any valid JWT suffices, as on a libSQL server. A user
+    /// needs the same permission as for `/db/backup`.
+    pub(crate) async fn authorize_dump(&self, login: Login<'_>) -> Result<(), ApiError> {
+        match (self.verify_jwt(login.token)?, &self.users) {
+            (None, Some(users)) => {
+                allow_if(users.allow(login.credentials().as_ref(), &[Backup]).await)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn allow_if(is_allowed: bool) -> Result<(), ApiError> {
+    is_allowed.then_some(()).ok_or(ApiError::Unauthorized)
 }

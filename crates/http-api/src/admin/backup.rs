@@ -1,9 +1,10 @@
-//! `/db/backup`, `/db/load` and `/boot`: streaming download and upload of a whole database.
+//! `/db/backup`, `/dump`, `/db/load` and `/boot`: streaming download and upload of a whole database.
 //!
 //! If a backup fails midway, the connection is closed before the end of the body, so a client can't
 //! mistake a truncated backup for a complete one. An upload isn't buffered in memory, so only the
 //! node's disk space limits its size.
 
+use crate::access::auth::Login;
 use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
 use crate::router::{Call, Router, set_cluster_header, set_index_header};
 use async_trait::async_trait;
@@ -68,6 +69,32 @@ pub(crate) async fn backup(router: &Router, call: &Call<'_>) -> Result<Response,
         local: call.params.has("noleader"),
         wait_max: router.members_timeout(call),
     };
+    download(router, options).await
+}
+
+/// Handles libSQL's `/dump`, which returns the whole database as SQL text.
+pub(crate) async fn dump(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
+    let login = Login::from_call(call);
+    router.authorizer.authorize_dump(login).await?;
+    // Every dump preserves rowids, which satisfies both values.
+    let preserve_row_ids = call.params.get("preserve_row_ids");
+    if !matches!(preserve_row_ids, None | Some("true" | "false")) {
+        let text = "invalid value for preserve_row_ids: expected true or false";
+        return Err(ApiError::BadRequest(text.to_owned()));
+    }
+    let options = BackupOptions {
+        format: BackupFormat::Sql,
+        tables: Vec::new(),
+        vacuum: false,
+        compress: false,
+        local: false,
+        wait_max: router.members_timeout(call),
+    };
+    download(router, options).await
+}
+
+async fn download(router: &Router, options: BackupOptions) -> Result<Response, ApiError> {
+    let is_sql = options.format == BackupFormat::Sql;
     let backup = router.api.admin.backup(options).await?;
     let pieces = stream::try_unfold(backup.pieces, |mut pieces| async move {
         let chunk = pieces.next().await.map_err(io::Error::other)?;

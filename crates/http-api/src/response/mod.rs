@@ -26,6 +26,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{Either, Full};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
+use sqlrep_access::JwtRejection;
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::{AdminError, End, FileError, SessionError};
 use std::io;
@@ -59,6 +60,12 @@ pub(crate) enum ApiError {
     /// Authentication failed or a permission is missing. The response doesn't reveal which.
     #[error("")]
     Unauthorized,
+    /// The client's JWT is missing or grants no access.
+    #[error(transparent)]
+    Jwt(#[from] JwtRejection),
+    /// The route requires a user, but the node has only JWT keys.
+    #[error("a JWT grants no access to this endpoint; start the node with --auth to add users")]
+    UserRequired,
     /// The route doesn't accept the request's method.
     #[error("")]
     MethodNotAllowed,
@@ -148,7 +155,7 @@ impl ApiError {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::NoSuchPath | Self::NotImplemented(_) => StatusCode::NOT_FOUND,
-            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::RateLimited | Self::RequestMemoryFull | Self::ResponseMemoryFull => {

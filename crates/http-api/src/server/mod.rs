@@ -14,10 +14,9 @@ mod tls;
 mod websocket;
 mod write_timeout;
 
-use crate::access::browser::BrowserPolicy;
 use crate::access::client_limits::ConnectionPermit;
 use crate::router::Router;
-use crate::{Api, Options};
+use crate::{AccessOptions, Api, Options};
 use eager_poll::poll_eagerly;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -66,12 +65,24 @@ impl Server {
     /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start_with_hosts(listener: TcpListener, api: Api, hosts: &[String]) -> Self {
+        let access = AccessOptions {
+            browser_hosts: hosts.to_vec(),
+            ..AccessOptions::default()
+        };
+        Self::start_with_access(listener, api, &access)
+    }
+
+    /// Like [`start`](Self::start), with additional access control settings.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called outside a tokio runtime.
+    #[must_use]
+    pub fn start_with_access(listener: TcpListener, api: Api, access: &AccessOptions) -> Self {
         let local_addr = listener
             .local_addr()
             .expect("a bound socket has a local address");
-        let mut router = Router::new(api, local_addr);
-        router.browsers = BrowserPolicy::new(&router.api.options, local_addr, hosts);
-        let router = Arc::new(router);
+        let router = Arc::new(Router::new(api, local_addr, access));
         Self {
             listener: Listener::start(listener, router.clone()),
             router,

@@ -1,8 +1,8 @@
 //! WebSocket upgrades on the HTTP port for libSQL's Hrana protocol, and authentication of WebSocket
 //! clients.
 
-use crate::access::auth::Authorizer;
-use crate::response::{Response, empty, with_body};
+use crate::access::auth::{Authorizer, Login};
+use crate::response::{ApiError, Response, empty, with_body};
 use crate::router::Router;
 use async_trait::async_trait;
 use hyper::header::{
@@ -12,8 +12,10 @@ use hyper::header::{
 use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use sqlrep_access::Credentials;
-use sqlrep_hrana::{Authenticator, HttpResponse as HranaResponse, Rights, accept_key, subprotocol};
+use sqlrep_hrana::{
+    Authenticator, HranaError, HttpResponse as HranaResponse, Rights, accept_key, auth_error,
+    subprotocol,
+};
 use sqlrep_service::ShutdownSignal;
 use std::sync::{Mutex, PoisonError};
 
@@ -96,7 +98,17 @@ impl Upgrade {
 #[async_trait]
 impl Authenticator for Authorizer {
     async fn rights(&self, token: Option<&str>) -> Option<Rights> {
-        let credentials = token.and_then(Credentials::from_token);
-        Self::rights(self, credentials.as_ref()).await
+        self.authenticate(token).await.ok()
+    }
+
+    async fn authenticate(&self, token: Option<&str>) -> Result<Rights, HranaError> {
+        let rights = self.driver_rights(Login::from_token(token)).await;
+        rights.map_err(|error| match error {
+            ApiError::Jwt(rejection) => HranaError::Request {
+                code: rejection.code(),
+                message: rejection.to_string(),
+            },
+            _ => auth_error(),
+        })
     }
 }

@@ -5,15 +5,15 @@
 //! clients display only JSON error messages.
 
 use crate::Api;
+use crate::access::auth::Login;
 use crate::request::body;
 use crate::response::budget::reserve;
 use crate::response::{ApiError, Response, with_body};
 use crate::router::{Call, Router};
 use bytes::Bytes;
 use hyper::body::Body;
-use hyper::header::{AUTHORIZATION, EXPECT, HeaderName, HeaderValue};
+use hyper::header::{EXPECT, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
-use sqlrep_access::Credentials;
 use sqlrep_env::Env;
 use sqlrep_hrana::{Hrana, HttpResponse as HranaResponse, Limits};
 
@@ -64,6 +64,7 @@ where
 fn error_response(api_error: &ApiError) -> HranaResponse {
     let (code, text) = match api_error {
         ApiError::Unauthorized => return HranaResponse::unauthorized(),
+        ApiError::Jwt(rejection) => (rejection.code(), rejection.to_string()),
         ApiError::MethodNotAllowed => (
             "REQUEST_INVALID",
             "method not allowed: this path requires POST".to_owned(),
@@ -83,15 +84,8 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let credentials = call.headers.get(AUTHORIZATION);
-    let credentials = credentials.map(HeaderValue::as_bytes).and_then(|value| {
-        Credentials::from_bearer_header(value).or_else(|| Credentials::from_basic_header(value))
-    });
-    let rights = router
-        .authorizer
-        .rights(credentials.as_ref())
-        .await
-        .ok_or(ApiError::Unauthorized)?;
+    let login = Login::from_call(call);
+    let rights = router.authorizer.driver_rights(login).await?;
     // A path such as `/v2` is a probe for support of that protocol version.
     let is_version_probe = call.path.matches('/').count() == 1;
     if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {

@@ -6,4 +6,5 @@ pub(crate) mod hrana;
 pub(crate) mod queue;
 pub(crate) mod rewrite;
 pub(crate) mod sessions;
+pub(crate) mod split;
 pub(crate) mod statements;

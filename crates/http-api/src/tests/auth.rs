@@ -26,13 +26,15 @@ const PERMISSIONS: [&str; 14] = [
 ];
 
 /// Method, path and required permissions of each endpoint.
-const ENDPOINTS: [(&str, &str, &[&str]); 24] = [
+pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 26] = [
     ("POST", "/db/execute", &["execute"]),
     ("POST", "/db/query", &["query"]),
     ("GET", "/db/query?q=x", &["query"]),
     ("POST", "/db/request", &["query", "execute"]),
     ("POST", "/v1/sessions", &["query", "execute"]),
     ("GET", "/db/backup", &["backup"]),
+    ("GET", "/dump", &["backup"]),
+    ("POST", "/v1/split", &["query"]),
     ("POST", "/db/load", &["load"]),
     ("POST", "/boot", &["load"]),
     ("GET", "/db/sql", &["query"]),
@@ -53,7 +55,7 @@ const ENDPOINTS: [(&str, &str, &[&str]); 24] = [
     ("GET", "/console/", &["ui"]),
 ];
 
-pub(super) fn with_users() -> TestApi {
+pub(super) fn options_with_users() -> Options {
     let file = tempfile::NamedTempFile::new().unwrap();
     let user = |name: &str, perms: &str| {
         format!(r#"{{"username":"{name}","password":"pw","perms":[{perms}]}}"#)
@@ -65,11 +67,14 @@ pub(super) fn with_users() -> TestApi {
     users.push(user("both", r#""query","execute""#));
     std::fs::write(&file, format!("[{}]", users.join(","))).unwrap();
     let users = Users::read(file.path(), &*Env::real().entropy).unwrap();
-    let options = Options {
+    Options {
         users: Some(Arc::new(users)),
         ..Options::default()
-    };
-    TestApi::with_options(Mock::new(), options)
+    }
+}
+
+pub(super) fn with_users() -> TestApi {
+    TestApi::with_options(Mock::new(), options_with_users())
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Serves the HTTP API over the service mock.
 
 use crate::router::Router;
-use crate::{Api, Options};
+use crate::{AccessOptions, Api, Options};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{HeaderMap, Request as HttpRequest};
@@ -54,8 +54,12 @@ impl TestApi {
     }
 
     pub(super) fn with_options(mock: Mock, options: Options) -> Self {
+        Self::with_access(mock, options, &AccessOptions::default())
+    }
+
+    pub(super) fn with_access(mock: Mock, options: Options, access: &AccessOptions) -> Self {
         let (mock, api) = build_api(mock, options);
-        let router = Router::new(api, "127.0.0.1:4001".parse().unwrap());
+        let router = Router::new(api, "127.0.0.1:4001".parse().unwrap(), access);
         Self { mock, router }
     }
 

@@ -75,3 +75,15 @@ async fn token_authenticates_as_user_and_password() {
         assert_eq!(wrote, token != "query:pw", "{token}");
     }
 }
+
+#[tokio::test]
+async fn health_and_version_need_no_authentication() {
+    let api = with_users();
+    for method in ["GET", "HEAD"] {
+        let health = api.send(method, "/health", "", "").await;
+        assert_eq!((health.status, health.body.as_str()), (200, ""));
+    }
+    let version = api.get("/version").await;
+    let expected = concat!("sqlrep ", env!("CARGO_PKG_VERSION"));
+    assert_eq!((version.status, version.body.as_str()), (200, expected));
+}

@@ -268,6 +268,17 @@ async fn blob_array_returns_the_bytes_of_a_blob_in_any_column() {
 }
 
 #[tokio::test]
+async fn sql_text_is_split_into_statements() {
+    let api = Mock::new().serve();
+    let trigger = " CREATE TRIGGER r AFTER INSERT ON t BEGIN SELECT 1; END;";
+    let sql = format!("SELECT ';';{trigger} -- end;");
+    let body = api.post("/v1/split", &sql).await.body;
+    assert_eq!(body, format!(r#"["SELECT ';';","{trigger}"]"#));
+    assert_eq!(api.post("/v1/split", " ").await.body, "[]");
+    assert_eq!(api.calls(), []);
+}
+
+#[tokio::test]
 async fn timings_index_and_serving_node_are_reported() {
     let mock = Mock {
         write: Ok(Response {

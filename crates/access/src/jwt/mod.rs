@@ -1,0 +1,170 @@
+//! Authentication with libSQL's JSON Web Tokens (RFC 7519), which are signed with Ed25519.
+//!
+//! Verifying a signature takes longer than a simple query, and every request is authenticated. The
+//! claims of verified tokens are therefore cached.
+//!
+//! Invariant: the cache belongs to one version of the key file, and a token's period of validity is
+//! checked on every use. Removing a key or reaching `exp` thus affects cached tokens too.
+
+mod claims;
+mod keys;
+
+use crate::watched::Watched;
+use crate::{AccessError, Permission};
+use claims::{Claims, Grant};
+use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use ring::digest::{SHA256, digest};
+use sqlrep_env::Clock;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Maximum number of cached tokens. A full cache is emptied.
+const CACHED_TOKENS_MAX: usize = 4096;
+
+/// The access to the database that a valid token grants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JwtAccess {
+    /// The client may read.
+    ReadOnly,
+    /// The client may read and write.
+    ReadWrite,
+}
+
+impl JwtAccess {
+    /// Returns whether this access includes `permission`. A token never allows administration.
+    #[must_use]
+    pub fn allows(self, permission: Permission) -> bool {
+        permission == Permission::Query
+            || (permission == Permission::Execute && self == Self::ReadWrite)
+    }
+}
+
+/// The reason why a token was rejected. The capitalized messages are libSQL's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JwtRejection {
+    /// The client sent no token.
+    #[error("Authentication is required but no JWT was specified")]
+    Missing,
+    /// The token is malformed, or none of the keys signed it.
+    #[error("The JWT is invalid")]
+    Invalid,
+    /// The time in the `exp` claim has passed.
+    #[error("The JWT has expired")]
+    Expired,
+    /// The time in the `nbf` claim is in the future.
+    #[error("The JWT is immature (not valid yet)")]
+    Immature,
+    /// The `id` or `p` claim doesn't name this database.
+    #[error("the JWT grants no access to this database, whose namespace is \"default\"")]
+    OtherNamespace,
+    /// The token has an `aud` claim, so it was issued for another service.
+    #[error("the JWT has an aud claim, which is not supported")]
+    Audience,
+}
+
+impl JwtRejection {
+    /// Returns libSQL's error code.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Missing => "AUTH_JWT_MISSING",
+            Self::Invalid => "AUTH_JWT_INVALID",
+            Self::Expired => "AUTH_JWT_EXPIRED",
+            Self::Immature => "AUTH_JWT_IMMATURE",
+            Self::OtherNamespace | Self::Audience => "AUTH_FAILED",
+        }
+    }
+}
+
+/// The public keys that verify clients' tokens.
+pub struct JwtKeys {
+    keys: Watched<KeySet>,
+    clock: Arc<dyn Clock>,
+}
+
+impl std::fmt::Debug for JwtKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("JwtKeys")
+    }
+}
+
+impl JwtKeys {
+    /// Loads a file of Ed25519 public keys, which is reloaded whenever it changes. The keys are
+    /// either PEM blocks, or lines of URL-safe base64.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read, has no key, or contains anything but Ed25519 public keys.
+    pub fn read(path: &Path, clock: Arc<dyn Clock>) -> Result<Self, AccessError> {
+        let file = path.to_owned();
+        let load = move || {
+            Ok(KeySet {
+                keys: keys::read(&file)?,
+                verified: Mutex::default(),
+            })
+        };
+        Ok(Self {
+            keys: Watched::new([path], load)?,
+            clock,
+        })
+    }
+
+    /// Returns whether `token` is meant as a JWT rather than as
+    /// [credentials](crate::Credentials::from_token), which contain a colon or are base64.
+    #[must_use]
+    pub fn is_jwt(token: &str) -> bool {
+        token.contains('.') && !token.contains(':')
+    }
+
+    /// Returns the access that `token` grants at this moment.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the token grants no access.
+    pub fn verify(&self, token: &str) -> Result<JwtAccess, JwtRejection> {
+        self.keys.get().grant(token)?.at(self.clock.wall())
+    }
+}
+
+/// One version of the key file.
+struct KeySet {
+    keys: Vec<DecodingKey>,
+    /// The tokens that these keys have verified. They are identified by their SHA-256 digests, so
+    /// that the duration of a lookup reveals nothing about a token.
+    verified: Mutex<BTreeMap<Vec<u8>, Grant>>,
+}
+
+impl KeySet {
+    fn verified(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Grant>> {
+        // Poisoning is harmless: every entry is valid on its own.
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn grant(&self, token: &str) -> Result<Grant, JwtRejection> {
+        let name = digest(&SHA256, token.as_bytes());
+        if let Some(grant) = self.verified().get(name.as_ref()) {
+            return Ok(*grant);
+        }
+        let grant = self.decode(token)?.grant()?;
+        let mut verified = self.verified();
+        if verified.len() >= CACHED_TOKENS_MAX {
+            verified.clear();
+        }
+        verified.insert(name.as_ref().to_vec(), grant);
+        Ok(grant)
+    }
+
+    /// Verifies the signature and parses the claims.
+    fn decode(&self, token: &str) -> Result<Claims, JwtRejection> {
+        // `Claims` and `Grant` check the claims, because a cached token can expire too.
+        let mut validation = Validation::new(Algorithm::EdDSA);
+        validation.required_spec_claims.clear();
+        validation.validate_exp = false;
+        validation.validate_aud = false;
+        let decode = |key| jsonwebtoken::decode::<Claims>(token, key, &validation).ok();
+        let decoded = self.keys.iter().find_map(decode);
+        Ok(decoded.ok_or(JwtRejection::Invalid)?.claims)
+    }
+}
