@@ -87,6 +87,17 @@ pub(crate) async fn call(
     decode_response(node, &response)
 }
 
+/// Like [`call`], for a request that only the leader can serve. See [`Member::call_leader`].
+pub(crate) async fn call_leader(
+    member: &Member,
+    leader: NodeId,
+    request: &PeerRequest,
+    wait_max: Duration,
+) -> Result<PeerResponse, PeerError> {
+    let response = member.call_leader(leader, encode(request), wait_max);
+    decode_response(leader, &response.await?)
+}
+
 /// Decodes a response. A node that is starting or stopping did not execute the request, so it
 /// counts as unreachable.
 pub(crate) fn decode_response(node: NodeId, response: &[u8]) -> Result<PeerResponse, PeerError> {

@@ -84,6 +84,9 @@ pub(crate) struct NodeService {
     pub(crate) queries: Latency,
 }
 
+/// Maximum number of successive leaders to which one query is forwarded.
+const FORWARDS_MAX: u32 = 3;
+
 /// The thread on which a short query may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunOn {
@@ -192,7 +195,7 @@ impl NodeService {
         let run_max = options.run_max.unwrap_or(QUERY_RUN_MAX);
         let permit_max = options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
         let wait_max = run_max + permit_max + FORWARD_GRACE;
-        let response = peer::call(&self.member, leader, &request, wait_max).await;
+        let response = peer::call_leader(&self.member, leader, &request, wait_max).await;
         let response = response.map_err(|error| match error {
             // The leader is unreachable, and no new leader is known yet.
             PeerError::Unreachable { .. } => ReadError::NotLeader { leader: None },
@@ -207,6 +210,11 @@ impl NodeService {
                 what: "the leader sent an unexpected response".to_owned(),
             }),
         }
+    }
+
+    fn knows_other_leader(&self, leader: NodeId) -> bool {
+        let known = self.member.status().leader;
+        known.is_some_and(|known| known != leader)
     }
 
     /// Returns the Raft address of `node`, or `None` if it is this node or not a member.
@@ -273,13 +281,19 @@ impl Database for NodeService {
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
         let (level, bound, run_max) = (options.level, options.bound, options.run_max);
         let since = self.env.clock.now();
-        let here = self.query_locally(&request, level, bound, run_max, RunOn::Caller);
-        let here = here.await?;
-        let (reply, entry, served_by) = match here {
-            Ok((reply, entry)) => (reply, entry, None),
-            Err(leader) => {
-                let (reply, entry) = self.forward(leader, &request, &options).await?;
-                (reply, entry, self.address(leader))
+        let mut forwards = 0;
+        let (reply, entry, served_by) = loop {
+            let here = self.query_locally(&request, level, bound, run_max, RunOn::Caller);
+            let leader = match here.await? {
+                Ok((reply, entry)) => break (reply, entry, None),
+                Err(leader) => leader,
+            };
+            forwards += 1;
+            match self.forward(leader, &request, &options).await {
+                Ok((reply, entry)) => break (reply, entry, self.address(leader)),
+                // A query has no effects, so the next leader can run it whatever happened to it.
+                Err(_) if forwards < FORWARDS_MAX && self.knows_other_leader(leader) => {}
+                Err(error) => return Err(error),
             }
         };
         self.queries.observe(self.env.clock.now().since(since));

@@ -102,8 +102,13 @@ impl<M: StateMachine> Membership<M> {
         hops: u8,
     ) -> Result<(), ChangeError> {
         let since = Instant::now();
+        let can_repeat = change.is_idempotent();
         let request = PeerRequest::change(change, deadline, hops);
-        match self.peers.call(leader, request, deadline).await {
+        let response = match can_repeat {
+            true => self.peers.call_leader(leader, request, deadline).await,
+            false => self.peers.call(leader, request, deadline).await,
+        };
+        match response {
             Ok(PeerResponse::Changed(made)) => made,
             Err(error) if error.retry() == crate::Retry::Safe => Err(ChangeError::NotLeader {
                 leader: Some(leader),

@@ -99,7 +99,11 @@ impl<M: StateMachine> Integrity<M> {
         let leader = self.raft.remote_leader();
         let leader = leader.ok_or("no other node is the leader")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        match self.peers.call(leader, PeerRequest::Repair, deadline).await {
+        match self
+            .peers
+            .call_leader(leader, PeerRequest::Repair, deadline)
+            .await
+        {
             Ok(PeerResponse::Repair(response)) => response,
             Ok(_) => Err("unexpected response".to_owned()),
             Err(error) => Err(error.to_string()),

@@ -355,14 +355,47 @@ impl<M: StateMachine> Member<M> {
                 .map_err(timeout);
         }
         let deadline = after(Instant::now(), wait_max);
-        match inner
+        let call = inner
             .peers
-            .call(node, PeerRequest::Opaque(request), deadline)
-            .await?
-        {
-            PeerResponse::Opaque(response) => Ok(response),
-            _ => Err(PeerError::Mismatch { node }),
+            .call(node, PeerRequest::Opaque(request), deadline);
+        opaque_response(node, call.await?)
+    }
+
+    /// Like [`call_peer`](Self::call_peer), for a request that only the leader can serve. Once
+    /// another leader is known, the call fails unless `leader` responds promptly.
+    ///
+    /// # Errors
+    ///
+    /// Can return any [`PeerError`]. A call that is abandoned because of another leader fails with
+    /// [`PeerError::Lost`] if the request was sent, and otherwise with [`PeerError::Unreachable`].
+    pub async fn call_leader(
+        &self,
+        leader: NodeId,
+        request: Bytes,
+        wait_max: Duration,
+    ) -> Result<Bytes, PeerError> {
+        if leader == self.inner.state.node {
+            return self.call_peer(leader, request, wait_max).await;
         }
+        let (request, deadline) = (
+            PeerRequest::Opaque(request),
+            after(Instant::now(), wait_max),
+        );
+        let call = self.inner.peers.call_leader(leader, request, deadline);
+        opaque_response(leader, call.await?)
+    }
+
+    /// Waits until a node other than `leader`, possibly this one, is known to be the leader. Never
+    /// returns once this member has stopped.
+    pub async fn other_leader_elected(&self, leader: NodeId) {
+        self.inner.raft.wait_for_other_leader(leader).await;
+    }
+}
+
+fn opaque_response(node: NodeId, response: PeerResponse) -> Result<Bytes, PeerError> {
+    match response {
+        PeerResponse::Opaque(response) => Ok(response),
+        _ => Err(PeerError::Mismatch { node }),
     }
 }
 

@@ -10,6 +10,10 @@
 //! it and responds immediately, which frees the slot. A response that was already in flight is
 //! passed to [`PeerService::unclaimed`], because it may refer to a resource that has to be
 //! released.
+//!
+//! A call to a leader doesn't wait for the link to be declared dead once another leader is known.
+//! It waits only while the old leader responds to echo requests, because a node that is alive
+//! reports a definite outcome and the complete reply, which a retry might not get.
 
 use super::byte_limit::ByteReservation;
 use super::wire::{PeerRequest, PeerResponse, RequestFrame, ResponseFrame};
@@ -24,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// Timeout for opening a link.
@@ -36,6 +40,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Interval at which echo requests and withdrawals are sent while calls are in flight.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time that a deposed leader has to respond to an echo request. It exceeds the longest round trip
+/// that any profile supports.
+const DEPOSED_ECHO_MAX: Duration = Duration::from_millis(200);
+
+/// Maximum time to wait for a deposed leader that responds to echo requests. Its disk may hang.
+const DEPOSED_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Number of bytes in a frame that are reserved for a request's fixed fields.
 const FRAME_MARGIN: usize = 4 << 10;
@@ -94,6 +105,35 @@ impl Drop for Caller<'_> {
 struct Connection {
     peer: Peer,
     queue: mpsc::Sender<Outgoing>,
+    liveness: Arc<Liveness>,
+}
+
+/// Shows whether a peer is responding.
+#[derive(Default)]
+struct Liveness {
+    /// Number of frames received, on all links to the peer.
+    frames_received: AtomicU64,
+    /// Requests an echo ahead of the next keepalive.
+    probe: Notify,
+}
+
+impl Liveness {
+    fn frames_received(&self) -> u64 {
+        self.frames_received.load(Ordering::Relaxed)
+    }
+
+    /// Waits until it is time to give up on a deposed leader.
+    async fn wait_for_deposed_leader(&self) {
+        let until = Instant::now() + DEPOSED_WAIT_MAX;
+        loop {
+            let before = self.frames_received();
+            self.probe.notify_one();
+            tokio::time::sleep(DEPOSED_ECHO_MAX).await;
+            if self.frames_received() == before || Instant::now() >= until {
+                return;
+            }
+        }
+    }
 }
 
 /// The calling side of the client lane.
@@ -132,6 +172,7 @@ impl Connections {
     }
 
     /// Sends `request` to the member `node` at `peer`, and waits for the response until `deadline`.
+    /// `deposed` completes when `node` has been replaced as the leader, if that matters to the call.
     pub(crate) async fn call(
         &self,
         node: NodeId,
@@ -139,6 +180,7 @@ impl Connections {
         request: PeerRequest,
         with_pass: bool,
         deadline: Instant,
+        deposed: impl Future<Output = ()>,
     ) -> CallResult {
         check_size(request.bytes())?;
         let held = ByteReservation::new(&self.bytes, request.bytes(), self.bytes_max);
@@ -153,7 +195,10 @@ impl Connections {
             taken: taken.clone(),
             response: sender,
         };
-        let queued = self.queue(node, peer).try_send(outgoing);
+        let (queue, liveness) = self.queue(node, peer);
+        let queued = queue.try_send(outgoing);
+        // The connection ends when its last sender is dropped, such as after an address change.
+        drop(queue);
         queued.map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => PeerError::Overloaded { node },
             mpsc::error::TrySendError::Closed(_) => PeerError::Stopped,
@@ -163,17 +208,18 @@ impl Connections {
             response,
             unclaimed: &self.unclaimed,
         };
-        let result = match tokio::time::timeout_at(deadline, &mut caller.response).await {
-            Ok(Ok(result)) => check_response(node, result),
-            ended => {
-                let sent = taken.swap(true, Ordering::AcqRel);
-                Err(no_response_error(
-                    node,
-                    sent,
-                    ended.is_ok(),
-                    since.elapsed(),
-                ))
-            }
+        let abandon = async {
+            deposed.await;
+            liveness.wait_for_deposed_leader().await;
+        };
+        let withdraw = || taken.swap(true, Ordering::AcqRel);
+        let result = tokio::select! {
+            biased;
+            response = tokio::time::timeout_at(deadline, &mut caller.response) => match response {
+                Ok(Ok(result)) => check_response(node, result),
+                ended => Err(no_response_error(node, withdraw(), ended.is_ok(), since.elapsed())),
+            },
+            () = abandon => Err(deposed_error(node, withdraw())),
         };
         drop(held);
         result
@@ -188,16 +234,18 @@ impl Connections {
 
     /// Returns the queue for calls to `node`. Creates a new connection if the node's address has
     /// changed.
-    fn queue(&self, node: NodeId, peer: &Peer) -> mpsc::Sender<Outgoing> {
+    fn queue(&self, node: NodeId, peer: &Peer) -> (mpsc::Sender<Outgoing>, Arc<Liveness>) {
         let mut connections = self.connections();
         if let Some(connection) = connections.get(&node)
             && connection.peer == *peer
         {
-            return connection.queue.clone();
+            return (connection.queue.clone(), connection.liveness.clone());
         }
         let (queue, receiver) = mpsc::channel(self.calls_max);
+        let liveness = Arc::<Liveness>::default();
         let task = ConnectionTask {
             node,
+            liveness: liveness.clone(),
             peer: peer.clone(),
             transport: self.transport.clone(),
             unclaimed: self.unclaimed.clone(),
@@ -207,9 +255,10 @@ impl Connections {
         let connection = Connection {
             peer: peer.clone(),
             queue: queue.clone(),
+            liveness: liveness.clone(),
         };
         connections.insert(node, connection);
-        queue
+        (queue, liveness)
     }
 }
 
@@ -227,6 +276,15 @@ fn no_response_error(node: NodeId, sent: bool, ended: bool, waited: Duration) ->
             node,
             cause: format!("failed to connect within {waited:?}"),
         },
+    }
+}
+
+/// Returns the error for a call to a deposed leader, given whether it was `sent`.
+fn deposed_error(node: NodeId, sent: bool) -> PeerError {
+    let cause = "another node became the leader".to_owned();
+    match sent {
+        true => PeerError::Lost { node, cause },
+        false => PeerError::Unreachable { node, cause },
     }
 }
 
@@ -262,6 +320,7 @@ pub(crate) fn limit_response_size(response: PeerResponse) -> PeerResponse {
 /// The task that manages the link to one peer.
 struct ConnectionTask {
     node: NodeId,
+    liveness: Arc<Liveness>,
     peer: Peer,
     transport: Arc<dyn Transport>,
     unclaimed: Unclaimed,
@@ -311,7 +370,6 @@ impl ConnectionTask {
             task: self,
             slots: Semaphore::new(self.calls_max),
             pending: Mutex::default(),
-            frames_received: AtomicU64::new(0),
         };
         let cause = tokio::select! {
             biased;
@@ -341,8 +399,6 @@ struct Session<'a> {
     /// One permit for each call that may be in flight.
     slots: Semaphore,
     pending: Mutex<BTreeMap<u64, Pending>>,
-    /// Number of frames received.
-    frames_received: AtomicU64,
 }
 
 impl Session<'_> {
@@ -363,7 +419,8 @@ impl Session<'_> {
                 Ok(None) => return "closed by the peer".to_owned(),
                 Err(error) => return error.to_string(),
             };
-            self.frames_received.fetch_add(1, Ordering::Relaxed);
+            let received = &self.task.liveness.frames_received;
+            received.fetch_add(1, Ordering::Relaxed);
             let ResponseFrame { number, response } = match codec::decode(&frame) {
                 Ok(returned) => returned,
                 Err(error) => return error.to_string(),
@@ -410,6 +467,7 @@ impl Session<'_> {
                     biased;
                     // Poll the timer first, so that a steady stream of calls cannot starve it.
                     _ = keepalive.tick(), if !is_idle => None,
+                    () = self.task.liveness.probe.notified(), if !is_idle => None,
                     outgoing = self.take(queue) => match outgoing {
                         Some(outgoing) => Some(outgoing),
                         None => return "this node is stopping".to_owned(),
@@ -523,7 +581,7 @@ impl Session<'_> {
         loop {
             let now = self
                 .has_pending()
-                .then(|| self.frames_received.load(Ordering::Relaxed));
+                .then(|| self.task.liveness.frames_received());
             if now.is_some() && now == before {
                 return format!("the peer sent nothing for {SILENCE_MAX:?}");
             }

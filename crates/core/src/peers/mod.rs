@@ -132,13 +132,36 @@ impl<M: StateMachine> Peers<M> {
         request: PeerRequest,
         deadline: Instant,
     ) -> Result<PeerResponse, PeerError> {
+        self.call_until(node, request, deadline, std::future::pending())
+            .await
+    }
+
+    /// Like [`call`](Self::call), for a request that only the leader can serve. Once another leader
+    /// is known, the call fails unless `leader` responds promptly.
+    pub(crate) async fn call_leader(
+        &self,
+        leader: NodeId,
+        request: PeerRequest,
+        deadline: Instant,
+    ) -> Result<PeerResponse, PeerError> {
+        let deposed = self.raft.wait_for_other_leader(leader);
+        self.call_until(leader, request, deadline, deposed).await
+    }
+
+    async fn call_until(
+        &self,
+        node: NodeId,
+        request: PeerRequest,
+        deadline: Instant,
+        deposed: impl Future<Output = ()>,
+    ) -> Result<PeerResponse, PeerError> {
         let Some(peer) = self.raft.peer(node) else {
             let cause = "it is not a member".to_owned();
             return Err(PeerError::Unreachable { node, cause });
         };
         let with_pass = !self.raft.is_voter(self.raft.node()) && self.raft.is_voter(node);
         self.connections
-            .call(node, &peer, request, with_pass, deadline)
+            .call(node, &peer, request, with_pass, deadline, deposed)
             .await
     }
 }

@@ -140,6 +140,17 @@ impl<M: StateMachine> Raft<M> {
         while self.view().leader == Some(leader) && changes.next().await {}
     }
 
+    /// Waits until a node other than `leader`, possibly this one, is known to be the leader. Never
+    /// returns once Raft has stopped.
+    pub(crate) async fn wait_for_other_leader(&self, leader: NodeId) {
+        let mut changes = self.changes();
+        while self.view().leader.is_none_or(|known| known == leader) {
+            if !changes.next().await {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Waits until another node is known to be the leader, or Raft has stopped.
     pub(crate) async fn wait_for_successor_elected(&self) {
         let mut changes = self.changes();

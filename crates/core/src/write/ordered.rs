@@ -65,7 +65,7 @@ impl<M: StateMachine> Writes<M> {
         }
         let wait_ms = leader_wait_ms(deadline);
         let request = PeerRequest::WriteBatch { writes, wait_ms };
-        let error = match self.peers.call(leader, request, deadline).await {
+        let error = match self.peers.call_leader(leader, request, deadline).await {
             Ok(PeerResponse::BatchWritten(results)) if (1..=count).contains(&results.len()) => {
                 let decode = |result| self.decode_result(leader, result);
                 return results.into_iter().map(decode).collect();

@@ -238,7 +238,7 @@ impl<M: StateMachine> Writes<M> {
             key,
             wait_ms,
         };
-        let response = self.peers.call(leader, request, deadline).await;
+        let response = self.peers.call_leader(leader, request, deadline).await;
         match response.map_err(|error| call_error_to_write_error(&error))? {
             PeerResponse::Written(result) => self.decode_result(leader, result),
             _ => Err(call_error_to_write_error(&PeerError::Mismatch {

@@ -1,6 +1,7 @@
 //! Writes that arrive at a node other than the leader.
 
 use super::*;
+use tokio::time::Instant;
 
 #[tokio::test(start_paused = true)]
 async fn every_node_accepts_writes_and_reports_the_leader() {
@@ -88,4 +89,60 @@ async fn a_write_waits_for_the_next_leader() {
     assert_ne!(written.by, old.id);
     let alone = old.send("b").await.unwrap_err();
     assert_ne!(alone.retry(), Retry::Useless);
+}
+
+/// The calls fail over with the election, and don't wait until the link is declared dead. A write
+/// that the old leader had already replicated is not executed again.
+#[tokio::test(start_paused = true)]
+async fn calls_to_a_frozen_leader_end_when_another_is_elected() {
+    for style in [Style::Statement, Style::Page] {
+        for (seed, freeze_after_ms) in [(1, 1), (2, 3), (3, 5), (4, 7)] {
+            let cluster = Cluster::form_with(3, style, Settings::default(), seed).await;
+            let old = cluster.leader().await;
+            let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
+            via.send("first").await.unwrap();
+            cluster.network.set_latency(Duration::from_millis(2));
+            let batch = || keys::batch(via, &["a", "b"], true);
+            let calls = async {
+                let call = via.member.call_leader(old.id, "slow".into(), 60 * SECOND);
+                let outcomes = tokio::join!(via.send("once"), batch(), call);
+                (outcomes, Instant::now())
+            };
+            let election = async {
+                tokio::time::sleep(Duration::from_millis(freeze_after_ms)).await;
+                cluster.network.isolate(old.id);
+                via.member.other_leader_elected(old.id).await;
+                Instant::now()
+            };
+            let (((written, batched, called), ended), elected) = tokio::join!(calls, election);
+            assert!(ended - elected < SECOND / 3, "{:?}", ended - elected);
+            assert!(!written.unwrap().replayed);
+            assert_eq!(called.unwrap_err().retry(), Retry::Ambiguous);
+            for error in batched.into_iter().filter_map(Result::err) {
+                assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
+            }
+            assert!(batch().await.iter().all(Result::is_ok));
+            cluster.network.heal();
+            let mut lines = cluster.agreed(4).await;
+            lines.sort();
+            assert_eq!(lines, ["a", "b", "first", "once"]);
+        }
+    }
+}
+
+/// A deposed leader that is alive gets time to report the outcome itself, but not forever.
+#[tokio::test(start_paused = true)]
+async fn a_responsive_former_leader_may_finish_a_call() {
+    for (transfer_after, finishes) in [(9 * SECOND, true), (SECOND, false)] {
+        let cluster = Cluster::form(3, Style::Statement).await;
+        let old = cluster.leader().await;
+        cluster.agreed(0).await;
+        let via = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
+        let call = via.member.call_leader(old.id, "slow".into(), 60 * SECOND);
+        let (response, ()) = tokio::join!(call, async {
+            tokio::time::sleep(transfer_after).await;
+            old.member.transfer(None, SECOND).await.unwrap();
+        });
+        assert_eq!(response.is_ok(), finishes, "{response:?}");
+    }
 }

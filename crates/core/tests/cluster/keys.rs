@@ -202,7 +202,7 @@ async fn retry_after_failover_is_executed_once() {
     }
 }
 
-async fn batch(
+pub(crate) async fn batch(
     node: &Node,
     lines: &[&str],
     accepted: bool,

@@ -193,8 +193,12 @@ impl BackupManager {
             urgent: false,
             wait_max: LONG_POLL_MAX,
         };
-        let failing = match peer::call(&self.member, leader, &request, LONG_POLL_MAX + GRACE).await
-        {
+        let response = tokio::select! {
+            biased;
+            response = peer::call(&self.member, leader, &request, LONG_POLL_MAX + GRACE) => response,
+            () = self.member.other_leader_elected(leader) => return,
+        };
+        let failing = match response {
             Ok(PeerResponse::BackedUp(status)) => {
                 let has_progressed = status.index >= Some(LogIndex(next));
                 if let Some(index) = status.index {

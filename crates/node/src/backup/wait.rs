@@ -87,7 +87,7 @@ impl NodeService {
             urgent: true,
             wait_max,
         };
-        match peer::call(&self.member, leader, &request, wait_max + RETRY_INTERVAL).await {
+        match peer::call_leader(&self.member, leader, &request, wait_max + RETRY_INTERVAL).await {
             Ok(PeerResponse::BackedUp(status)) => Ok(status),
             Ok(PeerResponse::Rejected(why)) => Err(AdminError::Refused(why)),
             // The leader is unreachable or slow. The caller retries if time remains.

@@ -151,7 +151,7 @@ impl NodeService {
             }
             let is_last = step.is_last();
             let response =
-                peer::call(&self.member, leader, &PeerRequest::Load(step), STEP_MAX).await;
+                peer::call_leader(&self.member, leader, &PeerRequest::Load(step), STEP_MAX).await;
             step_result(response, is_last)
         };
         let late = |_| {
