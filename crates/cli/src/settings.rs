@@ -1,4 +1,4 @@
-//! `sqlrep settings`: shows the cluster settings, and changes those that are limits.
+//! `sqlrep settings`: shows the cluster settings, and changes them.
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 /// Flags of `sqlrep settings`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SettingsArguments {
-    /// Limits to change, such as request_bytes_max=256MiB. Default: only show the settings
+    /// Settings to change, such as request_bytes_max=256MiB. Default: only show the settings
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     pub(crate) values: Vec<(String, String)>,
 

@@ -1,5 +1,6 @@
 //! The node's implementation of [`Admin`]: status, metrics, health and membership changes.
 
+use crate::Mode;
 use crate::advertised::{self, AdvertisedAddresses};
 use crate::backup::BackupState;
 use crate::files::ScratchSpace;
@@ -7,8 +8,6 @@ use crate::mirror::MirrorStatus;
 use crate::open::Replay;
 use crate::peer::{self, Description, PeerRequest, PeerResponse};
 use crate::service::NodeService;
-use crate::stored_settings::StoredSettings;
-use crate::{Mode, NodeError};
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use sqlrep_core::{
@@ -22,12 +21,13 @@ use sqlrep_service::{
     Histogram, LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS,
     Role as ServiceRole, SqliteStatus, Status,
 };
+use sqlrep_sql::Rules;
 use sqlrep_store::Store;
 use sqlrep_transport_tcp::TcpTransport;
 use sqlrep_vfs::{Engine, PRAGMAS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -58,6 +58,10 @@ pub(crate) struct NodeInfo {
     pub(crate) backup: Option<Arc<BackupState>>,
     /// `None` if no scheduled uploads are configured.
     pub(crate) auto_backup: tokio::sync::watch::Sender<Option<AutoBackupStatus>>,
+    /// Whether the node is still applying its options to the cluster settings.
+    pub(crate) is_configuring: AtomicBool,
+    /// The newest execution rules that this node allows.
+    pub(crate) rules_max: Rules,
     pub(crate) started: Moment,
     pub(crate) started_wall: UnixMillis,
 }
@@ -121,8 +125,18 @@ impl NodeInfo {
 }
 
 impl NodeService {
+    /// Returns whether this node has applied the entries that it missed, including the genesis.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        let status = self.member.status();
+        status.caught_up && status.cluster.0 != 0
+    }
+
     /// Requests a member's client address and release.
-    async fn describe(&self, node: NodeId, wait_max: Duration) -> Result<Description, String> {
+    pub(crate) async fn describe(
+        &self,
+        node: NodeId,
+        wait_max: Duration,
+    ) -> Result<Description, String> {
         let response = peer::call(&self.member, node, &PeerRequest::Describe, wait_max).await;
         match response.map_err(|error| error.to_string())? {
             PeerResponse::Describe(description) => Ok(description),
@@ -325,7 +339,7 @@ fn find_member(members: &BTreeMap<NodeId, MemberStatus>, name: NodeId) -> Option
     members.keys().find(is_it).copied()
 }
 
-fn admin_error(error: MemberError) -> AdminError {
+pub(crate) fn admin_error(error: MemberError) -> AdminError {
     match error {
         MemberError::NotLeader { .. } => AdminError::NoLeader,
         MemberError::Timeout { waited } => AdminError::Timeout(waited),
@@ -421,7 +435,9 @@ impl Admin for NodeService {
         Health {
             leader: status.leader.is_some(),
             leader_contact,
-            store: status.caught_up && status.cluster.0 != 0 && status.out_of_service.is_none(),
+            store: self.is_caught_up()
+                && status.out_of_service.is_none()
+                && !self.info.is_configuring.load(Ordering::Acquire),
             sync,
             database,
         }
@@ -534,23 +550,7 @@ impl Admin for NodeService {
         values: BTreeMap<String, String>,
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
-        self.check_members_support("settings")
-            .map_err(AdminError::Refused)?;
-        let from = self.member.status().settings;
-        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
-        let current = StoredSettings::decode(&from).map_err(rejected)?;
-        let changed = current.with(&values).map_err(rejected)?;
-        let differences = changed.differences(&current);
-        if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
-            let (name, stands) = (&fixed.name, &fixed.stands);
-            return Err(AdminError::Refused(format!(
-                "{name} is {stands} and cannot be changed after the cluster is formed"
-            )));
-        }
-        let to = changed.encode().into();
-        let done = self.member.change_settings(from, to, wait_max).await;
-        done.map_err(admin_error)?;
-        Ok(changed.describe())
+        self.replicate_settings(&values, wait_max).await
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {

@@ -9,6 +9,7 @@
 //!   cluster 0000000000000000
 //!   proposed fedcba9876543210
 //!   settings {"page_bytes":4096,…}
+//!   switches {"foreign_keys":"true"}
 //!   checksum 0011223344556677
 //! ```
 //!
@@ -18,16 +19,18 @@
 //!   rejected while the original is running, but is indistinguishable if it replaces the original.
 //! - `cluster` is zero until the node belongs to a cluster.
 //! - `proposed` is the ID that this node gives to a cluster that it forms.
+//! - `switches` is present if the node's options name switches among the cluster settings. It lists
+//!   those that need no further action (see `settings_change`). Earlier releases ignore it.
 //! - `checksum` is the xxh3 hash of all preceding lines.
 //!
 //! # Invariants
 //!
 //! 1. The file is replaced atomically: a temporary file is written, synced and renamed, and then
 //!    the directory is synced.
-//! 2. The node, directory and mode never change once the file exists. Among the settings, only
-//!    limits change.
+//! 2. The node, directory and mode never change once the file exists. Nor do the immutable settings.
 
 use crate::replace::replace;
+use crate::settings_change::Values;
 use crate::stored_settings::StoredSettings;
 use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
@@ -53,6 +56,7 @@ pub(crate) struct Identity {
     pub(crate) cluster: ClusterId,
     pub(crate) proposed: ClusterId,
     pub(crate) settings: StoredSettings,
+    pub(crate) switches: Values,
 }
 
 impl Identity {
@@ -90,6 +94,10 @@ impl Identity {
             self.cluster,
             self.proposed
         );
+        if !self.switches.is_empty() {
+            let switches = serde_json::to_string(&self.switches).expect("strings serialize");
+            writeln!(text, "switches {switches}").expect("writing to a String cannot fail");
+        }
         let checksum = xxh3_64(text.as_bytes());
         writeln!(text, "checksum {checksum:016x}").expect("writing to a String cannot fail");
         text
@@ -115,7 +123,9 @@ impl Identity {
             // Register the name for display. If it is invalid, the node is shown by its number.
             NodeId::named(name).ok();
         }
+        let switches = serde_json::from_str(field(text, "switches").unwrap_or("{}"));
         Ok(Self {
+            switches: switches.map_err(|_| damaged("the switches are not a JSON object"))?,
             node: node.ok_or_else(|| damaged("the node ID is not a number below 2^63"))?,
             directory: DirectoryId(number("directory")?),
             mode: field(text, "mode")?.parse()?,
@@ -129,7 +139,7 @@ impl Identity {
 /// Updates the identity file of a running node on a dedicated worker.
 pub(crate) struct IdentityWriter(Actor<(Arc<dyn Disk>, Identity)>);
 
-/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and limits change
+/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and settings change
 /// occasionally.
 const UPDATES_MAX: usize = 4;
 
@@ -143,18 +153,15 @@ impl IdentityWriter {
         ))
     }
 
-    /// Stores the cluster ID and settings. Returns `false` on failure, leaving the file unchanged.
-    pub(crate) async fn store(&self, cluster: ClusterId, settings: StoredSettings) -> bool {
+    /// Applies `change` to the file. Returns `false` on failure, leaving the file unchanged.
+    pub(crate) async fn update(&self, change: impl FnOnce(&mut Identity) + Send + 'static) -> bool {
         let (sender, receiver) = oneshot::channel();
         let queued = self.0.send(move |(disk, identity)| {
-            let named = Identity {
-                cluster,
-                settings,
-                ..identity.clone()
-            };
-            let saved = named.save(&**disk);
+            let mut changed = identity.clone();
+            change(&mut changed);
+            let saved = changed.save(&**disk);
             match &saved {
-                Ok(()) => *identity = named,
+                Ok(()) => *identity = changed,
                 Err(error) => {
                     tracing::error!(
                         %error,
@@ -213,6 +220,7 @@ mod tests {
             cluster: ClusterId(0),
             proposed: ClusterId(9),
             settings: StoredSettings::default(),
+            switches: Values::new(),
         }
     }
 
@@ -308,6 +316,22 @@ mod tests {
         let line = format!("\nnode {}\nname db 0, left\ndirectory ", node.get());
         assert!(text.contains(&line), "{text}");
         assert_eq!(Identity::decode(text.as_bytes()).unwrap(), named);
+    }
+
+    #[test]
+    fn switches_are_stored_on_their_own_line() {
+        let identity = Identity {
+            settings: StoredSettings::for_new_cluster(sqlrep_sql::Rules::default()),
+            switches: [("foreign_keys".to_owned(), "false".to_owned())].into(),
+            ..identity()
+        };
+        let text = identity.encode();
+        let end = concat!(
+            r#","writers_wait":true,"driver_foreign_keys":true}"#,
+            "\nswitches {\"foreign_keys\":\"false\"}\nchecksum "
+        );
+        assert!(text.contains(end), "{text}");
+        assert_eq!(Identity::decode(text.as_bytes()).unwrap(), identity);
     }
 
     /// Checks the identity file format specified in `docs/formats.md`.

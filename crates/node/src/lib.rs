@@ -56,6 +56,7 @@ mod rules;
 mod service;
 mod session;
 mod settings;
+mod settings_change;
 mod shared_settings;
 mod sql_memory;
 mod start;

@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct MembershipWatcher {
     pub(crate) membership: watch::Receiver<Arc<Cluster>>,
     pub(crate) tcp: Option<Arc<TcpTransport>>,
-    pub(crate) identity_writer: IdentityWriter,
+    pub(crate) identity_writer: Arc<IdentityWriter>,
     /// The cluster ID stored in the data directory, or zero if there is none yet.
     pub(crate) stored_id: ClusterId,
     /// The settings stored in the data directory.
@@ -79,7 +79,11 @@ impl MembershipWatcher {
 
     async fn store(&mut self, cluster: ClusterId, settings: StoredSettings) {
         while self.stored_id != cluster || self.settings != settings {
-            if self.identity_writer.store(cluster, settings.clone()).await {
+            let new = settings.clone();
+            let stored = self.identity_writer.update(move |identity| {
+                (identity.cluster, identity.settings) = (cluster, new);
+            });
+            if stored.await {
                 (self.stored_id, self.settings) = (cluster, settings.clone());
             } else {
                 tokio::time::sleep(RETRY_INTERVAL).await;

@@ -8,9 +8,10 @@
 use crate::identity::Identity;
 use crate::machine::Machine;
 use crate::options::{Net, Platform};
+use crate::settings_change::{SettingOptions, Values};
 use crate::shared_settings::SharedSettings;
-use crate::stored_settings::StoredSettings;
-use crate::{Difference, Failure, NodeError, NodeOptions, leave, recovery};
+use crate::stored_settings::{SWITCH_RULES, StoredSettings};
+use crate::{Failure, NodeError, NodeOptions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
 use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
 use sqlrep_env::Env;
@@ -42,6 +43,7 @@ pub(crate) struct Opened {
     pub(crate) identity: Identity,
     /// The current cluster settings, initially those in `identity`.
     pub(crate) shared_settings: SharedSettings,
+    pub(crate) setting_options: SettingOptions,
     pub(crate) engine: Engine,
     pub(crate) store: Arc<Store>,
     pub(crate) log: Arc<RaftLog>,
@@ -70,7 +72,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let (disk, env) = platform(options)?;
     let lock = disk.lock()?;
     leave::finish(&*disk)?;
-    let identity = identity(options, &*disk, &env)?;
+    let (identity, setting_options) = identity(options, &*disk, &env)?;
     let identity = recovery::recover_if_requested(&disk, identity, &env)?;
     options.check_functions(identity.mode)?;
     for directory in DIRECTORIES {
@@ -94,6 +96,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
         lock,
         identity,
         shared_settings,
+        setting_options,
         engine,
         store,
         log,
@@ -137,19 +140,38 @@ fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
 }
 
 /// Loads the identity and checks it against the options, or creates a new identity.
-fn identity(options: &NodeOptions, disk: &dyn Disk, env: &Env) -> Result<Identity, NodeError> {
-    match Identity::load(disk)? {
+fn identity(
+    options: &NodeOptions,
+    disk: &dyn Disk,
+    env: &Env,
+) -> Result<(Identity, SettingOptions), NodeError> {
+    let stored = Identity::load(disk)?;
+    let mut identity = match &stored {
         Some(identity) => {
-            check_options(options, &identity)?;
-            Ok(identity)
+            check_options(options, identity)?;
+            identity.clone()
         }
         None => {
             let identity = new_identity(options, env)?;
             check_no_data(disk)?;
-            identity.save(disk)?;
-            Ok(identity)
+            identity
         }
+    };
+    let setting_options = SettingOptions::reconcile(&options.cluster_settings, &mut identity)?;
+    if let Some(name) = identity.settings.added_switch_in_use()
+        && options.rules_max < SWITCH_RULES
+    {
+        return Err(NodeError::refused(format!(
+            "the cluster setting {name} needs version {} of the execution rules, but rules_max is \
+             {}",
+            SWITCH_RULES.number(),
+            options.rules_max.number()
+        )));
     }
+    if stored.as_ref() != Some(&identity) {
+        identity.save(disk)?;
+    }
+    Ok((identity, setting_options))
 }
 
 /// Fails if a directory without an `identity` file contains log or database files, which means that
@@ -182,7 +204,8 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
     let mode = options.mode.ok_or_else(|| {
         NodeError::refused("a new data directory needs --mode=statement or --mode=page")
     })?;
-    let settings = StoredSettings::default().with(&options.cluster_settings)?;
+    let settings = StoredSettings::for_new_cluster(options.rules_max);
+    let settings = settings.with(&options.cluster_settings)?;
     // Generated IDs must be nonzero, because zero means "none".
     let random = || env.entropy.next() | 1;
     let name = NodeId::new(random() % GENERATED_ID_LIMIT).expect("the ID is far below 2^63");
@@ -202,6 +225,7 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
         cluster: ClusterId(0),
         proposed: crate::Lineage::new_cluster(random()),
         settings,
+        switches: Values::new(),
     })
 }
 
@@ -223,24 +247,6 @@ fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeE
              changed",
             identity.mode
         )));
-    }
-    let asked = identity.settings.with(&options.cluster_settings)?;
-    for differs in asked.differences(&identity.settings) {
-        let Difference {
-            name,
-            asked,
-            stands,
-        } = &differs;
-        if differs.is_fixed() {
-            return Err(NodeError::refused(format!(
-                "the cluster setting {name} is {stands} and can't be changed to {asked}: it is \
-                 fixed when a cluster is formed"
-            )));
-        }
-        tracing::warn!(
-            "the cluster's {name} is {stands}, but this node was started with {asked}; run \
-             `sqlrep settings {name}={asked}` to change it"
-        );
     }
     Ok(())
 }

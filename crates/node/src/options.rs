@@ -163,7 +163,9 @@ pub struct NodeOptions {
     /// Time after which the leader removes an unresponsive read replica. With the default, `None`,
     /// read replicas are never removed automatically.
     pub reap_learner_after: Option<Duration>,
-    /// Cluster settings by name. Omitted settings keep the cluster's value or their default.
+    /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
+    /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys` or
+    /// `pipelined_transactions` changes the setting for the whole cluster.
     pub cluster_settings: BTreeMap<String, String>,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
@@ -217,7 +219,9 @@ pub struct NodeOptions {
     pub log_retention_max_bytes: u64,
     /// The newest version of statement mode's execution rules that this node allows. Defaults to
     /// the newest version. While any member is limited to an older version, the whole cluster uses
-    /// that version, so its members can be downgraded to a release that supports it.
+    /// that version, so its members can be downgraded to a release that supports it. Below version
+    /// 6, `writers_wait`, `driver_foreign_keys` and `pipelined_transactions` must be off, and are
+    /// off by default.
     pub rules_max: Rules,
     /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,

@@ -9,10 +9,13 @@
 use crate::RELEASE;
 use crate::machine::{Kind, Machine, Member};
 use crate::service::NodeService;
+use crate::stored_settings::{SWITCH_RULES, StoredSettings};
+use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_sql::Rules;
 use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
+use std::time::Duration;
 
 const MARK: &str = "+rules.";
 
@@ -21,6 +24,9 @@ const LOADS: &str = "+loads";
 
 /// Announced by releases that accept a voucher on the client lane.
 const VOUCHERS: &str = "+vouchers";
+
+/// Timeout for contacting a member in order to learn its release.
+const CONTACT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the release string that this node announces in the handshake.
 pub(crate) fn release_string(newest: Rules, sql_memory_bytes: u64) -> String {
@@ -50,7 +56,55 @@ pub(crate) fn reads_vouchers(release: &str) -> bool {
     release.contains(VOUCHERS)
 }
 
+fn supports_switches(release: &str) -> bool {
+    parse_rules(release) >= Some(SWITCH_RULES)
+}
+
+/// Checks whether a node of this release may connect to a cluster with these settings. An earlier
+/// release would ignore the settings that it doesn't know: it would serve drivers without foreign
+/// keys, for example, and would drop those settings when it changes a limit.
+pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<(), String> {
+    match settings.added_switch_in_use() {
+        Some(name) if !supports_switches(release) => Err(format!(
+            "the cluster setting {name} is on, which that release doesn't support; upgrade the node"
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl NodeService {
+    /// Fails unless every member is known to support a change of the switch `name`.
+    pub(crate) async fn check_members_support_switch(
+        &self,
+        name: &str,
+        wait_max: Duration,
+    ) -> Result<(), String> {
+        let cluster = self.member.membership().borrow().clone();
+        let checks = cluster.members.keys().map(|node| async move {
+            let problem = match self.member_supports_switches(*node, wait_max).await {
+                Some(true) => return Ok(()),
+                Some(false) => "runs an earlier release; upgrade it first",
+                None => "is unreachable, and its release is unknown; start or remove it first",
+            };
+            Err(format!(
+                "{name} can't be changed until all nodes run this release: node {node} {problem}"
+            ))
+        });
+        join_all(checks).await.into_iter().collect()
+    }
+
+    /// Returns `None` if the release of `node` is unknown.
+    async fn member_supports_switches(&self, node: NodeId, wait_max: Duration) -> Option<bool> {
+        let Some(tcp) = self.info.tcp.as_ref().filter(|_| node != self.info.node) else {
+            return Some(self.info.rules_max >= SWITCH_RULES);
+        };
+        // Followers don't normally connect to each other, so the last handshake may be outdated.
+        if let Err(error) = self.describe(node, wait_max.min(CONTACT_MAX)).await {
+            tracing::debug!(%node, %error, "failed to contact a member to learn its release");
+        }
+        Some(supports_switches(&tcp.release_of(node)?))
+    }
+
     /// Returns whether `node` supports forwarded write batches and named COMMITs, which were added
     /// with version 5 of the rules. Without handshakes, all members are assumed to run this
     /// release.

@@ -2,10 +2,10 @@
 //! diverge.
 //!
 //! The settings are chosen when the cluster is formed, stored in its log and in each node's
-//! `identity` file, and shown by `/status`. Limits can be changed later through a log entry. All
-//! other settings are immutable, and a node that is started with a different value is rejected with
-//! an error that names the setting. The settings are encoded as a JSON object, so that operators
-//! can read them and newer releases can add keys.
+//! `identity` file, and shown by `/status`. Limits and switches can be changed later through a log
+//! entry. All other settings are immutable, and a node that is started with a different value is
+//! rejected with an error that names the setting. The settings are encoded as a JSON object, so
+//! that operators can read them and newer releases can add keys.
 //!
 //! Per-node options, such as addresses, timeouts and queue sizes, are not cluster settings.
 
@@ -60,9 +60,8 @@ impl Default for ClusterSettings {
     }
 }
 
-/// The settings that are immutable once a cluster is formed. All others are changeable limits.
-const FIXED: [&str; 6] = [
-    "foreign_keys",
+/// The settings that are immutable once a cluster is formed. All others can be changed.
+const FIXED: [&str; 5] = [
     "key_retention_entries",
     "key_table_bytes",
     "local_time",
@@ -119,10 +118,8 @@ impl ClusterSettings {
     pub fn with(&self, values: &BTreeMap<String, String>) -> Result<Self, NodeError> {
         let mut object = self.object();
         for (name, text) in values {
-            let known: Vec<&String> = object.keys().collect();
-            let names = || format!("unknown cluster setting {name}; the settings are {known:?}");
             if !object.contains_key(name) {
-                return Err(NodeError::refused(names()));
+                return Err(unknown_setting(name, object.keys()));
             }
             let value: Value = match object.get(name) {
                 Some(Value::String(_)) => text.clone().into(),
@@ -199,7 +196,7 @@ impl ClusterSettings {
     }
 
     /// Returns whether a node with these settings is compatible with `others`, meaning that they
-    /// differ only in limits.
+    /// differ only in settings that can be changed.
     pub(crate) fn allows(&self, others: &Self) -> bool {
         !self.differences(others).iter().any(Difference::is_fixed)
     }
@@ -209,6 +206,17 @@ impl ClusterSettings {
     pub fn differences(&self, current: &Self) -> Vec<Difference> {
         differences(self.describe(), &current.describe())
     }
+}
+
+/// Returns the error for a `name` that is not among the `known` settings.
+pub(crate) fn unknown_setting<'a>(
+    name: &str,
+    known: impl Iterator<Item = &'a String>,
+) -> NodeError {
+    let known: Vec<&String> = known.collect();
+    NodeError::refused(format!(
+        "unknown cluster setting {name}; the settings are {known:?}"
+    ))
 }
 
 /// Compares two sets of settings by name.

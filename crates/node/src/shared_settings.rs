@@ -1,4 +1,4 @@
-//! The current cluster settings, shared by the node's components. Limits can change at run time.
+//! The current cluster settings, shared by the node's components. Most can change at run time.
 
 use crate::stored_settings::StoredSettings;
 use std::sync::{Arc, PoisonError, RwLock};

@@ -308,6 +308,8 @@ fn node_info(options: &NodeOptions, opened: &Opened, network: &Network) -> NodeI
             .as_ref()
             .map(|backup| Arc::new(BackupState::new(backup.store.name()))),
         auto_backup: watch::Sender::new(None),
+        is_configuring: AtomicBool::new(opened.setting_options.has_pending()),
+        rules_max: options.rules_max,
         started: opened.env.clock.now(),
         started_wall: opened.env.clock.wall(),
     }
@@ -330,6 +332,7 @@ fn run(
         replica,
         machine,
         failed,
+        setting_options,
         ..
     } = opened;
     let (member, mut tasks) = (service.member.clone(), JoinSet::new());
@@ -340,10 +343,15 @@ fn run(
         tcp: network.tcp,
         stored_id: identity.cluster,
         settings: settings.clone(),
-        identity_writer: IdentityWriter::start(&*env.executor, disk.clone(), identity),
+        identity_writer: Arc::new(IdentityWriter::start(
+            &*env.executor,
+            disk.clone(),
+            identity,
+        )),
         has_two_voters: false,
         failed: settings_failure,
     };
+    tasks.spawn(setting_options.apply(service.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
     if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
@@ -467,6 +475,8 @@ async fn listen(
     };
     let listener = sockets.listen(address).await.map_err(listen_error)?;
     let tcp = TcpTransport::with_sockets(sockets, listener, identity, limits);
+    let settings = opened.shared_settings.clone();
+    tcp.set_release_check(move |release| rules::check_release(release, &settings.get()));
     // The cluster ID comes from the identity file. The members are unknown until the log is read.
     tcp.set_cluster(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)

@@ -2,18 +2,31 @@
 //! that were added after that struct was released.
 //!
 //! Applications build `ClusterSettings` as a struct literal, so it can't gain fields. An added
-//! setting is omitted from the JSON if it has its default value, and earlier releases ignore it.
+//! setting is omitted from the JSON if it is zero or false. That value selects the behavior of
+//! earlier releases, which ignore the setting, so it is also the value in an upgraded cluster.
 
-use crate::settings::differences;
+use crate::settings::{differences, unknown_setting};
 use crate::{ClusterSettings, Difference, NodeError};
 use serde::{Deserialize, Serialize};
 use sqlrep_replica::SQL_MEMORY_BYTES_MIN;
+use sqlrep_service::ConnectionDefaults;
+use sqlrep_sql::Rules;
 use std::collections::BTreeMap;
-use std::ops::Deref;
+use std::ops::{Deref, Not};
 
 const WRITE_MEMORY: &str = "write_memory_bytes_max";
+const FOREIGN_KEYS: &str = "foreign_keys";
+const WRITERS_WAIT: &str = "writers_wait";
+const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
+const PIPELINED: &str = "pipelined_transactions";
 
-/// All cluster settings.
+/// The changeable settings that select a behavior, as opposed to a limit.
+pub(crate) const SWITCHES: [&str; 4] = [FOREIGN_KEYS, WRITERS_WAIT, DRIVER_FOREIGN_KEYS, PIPELINED];
+
+/// The rules that every member must support before one of the [`SWITCHES`] can change.
+pub(crate) const SWITCH_RULES: Rules = Rules::V6;
+
+/// All cluster settings. The default is that of a cluster formed by the previous release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StoredSettings {
     #[serde(flatten)]
@@ -22,6 +35,16 @@ pub(crate) struct StoredSettings {
     /// members.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) write_memory_bytes_max: u64,
+    /// Whether a connection's transaction that starts with a write waits for the cluster's writer,
+    /// instead of running optimistically.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) writers_wait: bool,
+    /// Whether Hrana connections enforce foreign keys by default, even if `foreign_keys` is off.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) driver_foreign_keys: bool,
+    /// Whether a transaction releases the writer as soon as its commit is proposed.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) pipelined_transactions: bool,
 }
 
 const fn is_zero(value: &u64) -> bool {
@@ -37,16 +60,59 @@ impl Deref for StoredSettings {
 }
 
 impl StoredSettings {
+    /// Returns the defaults for a cluster that is formed by nodes that are limited to `rules`.
+    pub(crate) fn for_new_cluster(rules: Rules) -> Self {
+        let is_supported = rules >= SWITCH_RULES;
+        Self {
+            writers_wait: is_supported,
+            driver_foreign_keys: is_supported,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the initial behavior of a driver's connection.
+    pub(crate) fn connection_defaults(&self) -> ConnectionDefaults {
+        let foreign_keys = self.driver_foreign_keys || self.sql.foreign_keys;
+        ConnectionDefaults::new(self.writers_wait, foreign_keys)
+    }
+
+    /// Returns the name of a setting that is on, and that an earlier release would ignore.
+    pub(crate) fn added_switch_in_use(&self) -> Option<&'static str> {
+        let mut switches = self.added_switches().into_iter();
+        switches.find_map(|(name, on)| on.then_some(name))
+    }
+
+    fn added_switches(&self) -> [(&'static str, bool); 3] {
+        [
+            (WRITERS_WAIT, self.writers_wait),
+            (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
+            (PIPELINED, self.pipelined_transactions),
+        ]
+    }
+
     pub(crate) fn describe(&self) -> BTreeMap<String, String> {
         let mut all = self.base.describe();
         let value = self.write_memory_bytes_max.to_string();
         all.insert(WRITE_MEMORY.to_owned(), value);
+        let switches = self.added_switches();
+        all.extend(switches.map(|(name, on)| (name.to_owned(), on.to_string())));
         all
     }
 
     /// Returns a copy with the named settings replaced.
     pub(crate) fn with(&self, values: &BTreeMap<String, String>) -> Result<Self, NodeError> {
+        let known = self.describe();
+        if let Some(name) = values.keys().find(|name| !known.contains_key(*name)) {
+            return Err(unknown_setting(name, known.keys()));
+        }
         let mut values = values.clone();
+        let mut switch = |name, current| match values.remove(name) {
+            Some(text) => parse_switch(name, &text),
+            None => Ok(current),
+        };
+        let writers_wait = switch(WRITERS_WAIT, self.writers_wait)?;
+        let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
+        let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
         let write_memory_bytes_max = match values.remove(WRITE_MEMORY) {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
@@ -54,6 +120,9 @@ impl StoredSettings {
         Ok(Self {
             base: self.base.with(&values)?,
             write_memory_bytes_max,
+            writers_wait,
+            driver_foreign_keys,
+            pipelined_transactions,
         })
     }
 
@@ -87,12 +156,21 @@ impl StoredSettings {
         // If several settings differ, prefer to report an immutable one.
         let fixed = differences.iter().find(|one| one.is_fixed());
         let first = fixed.or(differences.first())?;
+        let reason = match fixed {
+            Some(_) => "it is fixed when a cluster is formed",
+            None => "the nodes that form a cluster must have equal settings",
+        };
         Some(format!(
-            "the cluster setting {} of {owner} is {}, but this node uses {}; settings are fixed \
-             when a cluster is formed, so start this node with the same value",
+            "the cluster setting {} of {owner} is {}, but this node uses {}; {reason}, so start \
+             this node with the same value",
             first.name, first.stands, first.asked
         ))
     }
+}
+
+fn parse_switch(name: &str, text: &str) -> Result<bool, NodeError> {
+    text.parse()
+        .map_err(|_| NodeError::refused(format!("invalid {name} {text:?}: expected true or false")))
 }
 
 fn parse_write_memory(text: &str) -> Result<u64, NodeError> {
@@ -125,6 +203,41 @@ mod tests {
         assert_eq!(changed.with(&BTreeMap::new()).unwrap(), changed);
         let message = changed.disagreement("the cluster", &earlier.encode());
         assert!(message.unwrap().contains(WRITE_MEMORY));
+    }
+
+    #[test]
+    fn only_a_new_cluster_has_the_new_connection_defaults() {
+        let defaults = |settings: &StoredSettings| {
+            let defaults = settings.connection_defaults();
+            (defaults.writers_wait, defaults.foreign_keys)
+        };
+        let upgraded = StoredSettings::decode(&ClusterSettings::default().encode()).unwrap();
+        assert_eq!(defaults(&upgraded), (false, false));
+        assert_eq!(StoredSettings::for_new_cluster(Rules::V5), upgraded);
+        let new = StoredSettings::for_new_cluster(Rules::default());
+        assert_eq!(defaults(&new), (true, true));
+        assert!(!new.pipelined_transactions && !new.sql.foreign_keys);
+        let enforced = upgraded.with(&[(FOREIGN_KEYS.to_owned(), "true".to_owned())].into());
+        assert_eq!(defaults(&enforced.unwrap()), (false, true));
+        // Founding members compare the bytes, so these nodes can form a cluster together.
+        let off = SWITCHES.map(|name| (name.to_owned(), "false".to_owned()));
+        assert_eq!(new.with(&off.into()).unwrap().encode(), upgraded.encode());
+    }
+
+    #[test]
+    fn each_switch_is_changed_by_name_and_round_trips() {
+        let default = StoredSettings::default();
+        for name in SWITCHES {
+            let with = |text: &str| default.with(&[(name.to_owned(), text.to_owned())].into());
+            let on = with("true").unwrap();
+            assert_eq!(StoredSettings::decode(&on.encode()).unwrap(), on);
+            let differences = on.differences(&default);
+            assert_eq!(differences.len(), 1);
+            assert_eq!(differences[0].name, name);
+            assert!(with("yes").unwrap_err().to_string().contains(name));
+        }
+        let unknown = default.with(&[("writer_wait".to_owned(), "true".to_owned())].into());
+        assert!(unknown.unwrap_err().to_string().contains(WRITERS_WAIT));
     }
 
     #[test]

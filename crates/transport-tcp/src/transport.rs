@@ -28,6 +28,9 @@ pub(crate) type Arrival = (NodeId, Lane, Link);
 /// them may be a founding member.
 const FOUNDERS_MAX: usize = 64;
 
+/// See [`TcpTransport::set_release_check`].
+type ReleaseCheck = Box<dyn Fn(&str) -> Result<(), String> + Send>;
+
 /// This node's identity, cluster membership and links.
 ///
 /// Invariant: no link is added after the transport is closed.
@@ -36,9 +39,25 @@ struct TransportState {
     members: BTreeMap<NodeId, DirectoryId>,
     /// The release version that each peer reported in its latest handshake.
     releases: BTreeMap<NodeId, String>,
+    release_check: Option<ReleaseCheck>,
     callers: Callers,
     open_links: Vec<Weak<LinkState>>,
     closed: bool,
+}
+
+impl TransportState {
+    fn check_release(&self, us: &NodeInfo, other: &NodeInfo) -> Result<(), String> {
+        let Some(check) = self.release_check.as_ref().filter(|_| us.cluster.0 != 0) else {
+            return Ok(());
+        };
+        check(&other.release).map_err(|why| {
+            let (node, release) = (other.node, &other.release);
+            format!(
+                "node {} rejects node {node}, which runs {release}: {why}",
+                us.node
+            )
+        })
+    }
 }
 
 /// The state that the tasks of a transport share.
@@ -120,6 +139,7 @@ impl TcpTransport {
                 node_info: NodeInfo::new(identity, ClusterId(0)),
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
+                release_check: None,
                 callers: Callers::default(),
                 open_links: Vec::new(),
                 closed: false,
@@ -148,6 +168,12 @@ impl TcpTransport {
         }
         state.node_info.cluster = cluster;
         state.members = members;
+    }
+
+    /// Sets a check that the release of the other node must pass in each later handshake, once this
+    /// node belongs to a cluster. Its error becomes part of the message that both nodes report.
+    pub fn set_release_check(&self, check: impl Fn(&str) -> Result<(), String> + Send + 'static) {
+        self.shared.state().release_check = Some(Box::new(check));
     }
 
     /// Returns the release that `node` reported in its latest handshake with this node, or `None`
@@ -211,10 +237,12 @@ impl Shared {
 
     /// Validates a node that is connecting to this node.
     pub(crate) fn validate_caller(&self, us: &NodeInfo, call: &Hello) -> Decision {
-        let members = &self.state().members;
+        let state = self.state();
+        let members = &state.members;
         let result = validate::check_compatible(call, us)
             .and_then(|()| validate::check_member_directory(us, members, &call.caller))
-            .and_then(|()| validate::check_participation(call, us, members));
+            .and_then(|()| validate::check_participation(call, us, members))
+            .and_then(|()| state.check_release(us, &call.caller));
         Decision::of(result)
     }
 
@@ -228,7 +256,8 @@ impl Shared {
         let us = &call.caller;
         validate::check_compatible(call, listener)?;
         validate::check_member_directory(us, &self.state().members, listener)?;
-        validate::check_directory(us, peer.directory, listener)
+        validate::check_directory(us, peer.directory, listener)?;
+        self.state().check_release(us, listener)
     }
 
     /// Records a peer's release version if the peer belongs to this cluster or may join it.

@@ -133,7 +133,7 @@ fn limits_are_raised_on_a_running_cluster() {
             "cannot be changed after the cluster is formed",
         ),
         (
-            "foreign_keys=true",
+            "recursive_triggers=true",
             "cannot be changed after the cluster is formed",
         ),
         ("statement_max=1", "unknown cluster setting"),

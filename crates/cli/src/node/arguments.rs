@@ -22,7 +22,7 @@ const MEMBERSHIP: &str = "Cluster membership";
 const BACKUP: &str = "Backup and restore";
 const STORAGE: &str = "Memory and storage";
 const LIMITS: &str = "Request limits and queues";
-const CLUSTER: &str = "Cluster settings (the same on all nodes, set when the cluster is formed)";
+const CLUSTER: &str = "Cluster settings (the same on all nodes)";
 const TELEMETRY: &str = "Logging and telemetry";
 
 const AFTER_HELP: &str = "\
@@ -433,10 +433,28 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_PAGE_SIZE", value_name = "SIZE", help_heading = CLUSTER)]
     pub(crate) page_size: Option<Size<u32>>,
 
-    /// Enforce foreign key constraints. Default: false, as in SQLite
+    /// Enforce foreign key constraints for all clients. Default: false, as in SQLite and rqlite
     #[arg(long, env = "SQLREP_FOREIGN_KEYS", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = CLUSTER)]
     pub(crate) foreign_keys: Option<bool>,
+
+    /// Enforce foreign key constraints on the connections of libSQL's drivers, even without
+    /// --foreign-keys. Default: true, as in libSQL; false in a cluster formed by an earlier release
+    #[arg(long, env = "SQLREP_DRIVER_FOREIGN_KEYS", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = CLUSTER)]
+    pub(crate) driver_foreign_keys: Option<bool>,
+
+    /// Make a driver's transaction that begins with a write wait for its turn, instead of failing
+    /// at COMMIT on a conflict. Default: true; false in a cluster formed by an earlier release
+    #[arg(long, env = "SQLREP_WRITERS_WAIT", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = CLUSTER)]
+    pub(crate) writers_wait: Option<bool>,
+
+    /// Start the next transaction as soon as the previous commit is proposed. It may then read
+    /// rows that are lost with the leader, in which case it can't commit. Default: false
+    #[arg(long, env = "SQLREP_PIPELINED_TRANSACTIONS", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = CLUSTER)]
+    pub(crate) pipelined_transactions: Option<bool>,
 
     /// Maximum size of a write request, including SQL text and parameters. Each node holds a few
     /// copies of a request in memory. Default: 128MiB, so that a value of 64 MB also fits as a

@@ -347,14 +347,15 @@ fn cluster_settings(arguments: &NodeArguments) -> Result<BTreeMap<String, String
     ];
     let numbers =
         numbers.map(|(name, value): (_, Option<u64>)| (name, value.map(|n| n.to_string())));
-    let others = [
-        (
-            "foreign_keys",
-            arguments.foreign_keys.map(|on| on.to_string()),
-        ),
-        ("local_time", arguments.local_time.clone()),
+    let switches = [
+        ("foreign_keys", arguments.foreign_keys),
+        ("driver_foreign_keys", arguments.driver_foreign_keys),
+        ("writers_wait", arguments.writers_wait),
+        ("pipelined_transactions", arguments.pipelined_transactions),
     ];
-    let flags = numbers.into_iter().chain(others);
+    let switches = switches.map(|(name, on)| (name, on.map(|on| on.to_string())));
+    let local_time = [("local_time", arguments.local_time.clone())];
+    let flags = numbers.into_iter().chain(switches).chain(local_time);
     let flags = flags.filter_map(|(name, value)| Some((name, value?)));
     let named = arguments.setting.iter();
     let named = named.map(|setting| {

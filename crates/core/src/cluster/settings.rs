@@ -6,9 +6,11 @@
 
 use crate::cluster::Membership;
 use crate::peers::ChangeError;
-use crate::state::Content;
+use crate::state::{Content, LocalState};
+use crate::write::Writes;
 use crate::{Retry, StateMachine, WriteError};
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 impl<M: StateMachine> Membership<M> {
     /// Replaces the settings `from` with `to`.
@@ -17,32 +19,56 @@ impl<M: StateMachine> Membership<M> {
         from: Bytes,
         to: Bytes,
     ) -> Result<(), ChangeError> {
-        let _lock = self.lock_changes().await;
+        let lock = self.lock_changes().await;
         self.ensure_leader()?;
-        let _pause = self.writes.queue.pause();
-        self.writes.drained().await;
-        let is_current = |settings: &Bytes| self.state.metadata.borrow().settings == *settings;
-        if is_current(&to) {
-            return Ok(()); // An earlier attempt succeeded, but its response was lost.
-        }
-        let content = Content::Settings {
-            from,
-            to: to.clone(),
-        };
-        let changed = self.writes.propose_internal(content, &[]);
-        changed.await.map_err(|error| match error {
-            WriteError::NotLeader { leader } => ChangeError::NotLeader { leader },
-            error if error.retry() == Retry::Useless => ChangeError::refused(error.to_string()),
-            // A retry will detect whether the change was applied.
-            _ => ChangeError::NotLeader { leader: None },
-        })?;
-        if !is_current(&to) {
-            let what = "the cluster settings were changed concurrently: check them and retry";
-            return Err(ChangeError::refused(what));
-        }
-        if let Some(live) = self.state.epochs.current() {
-            self.state.epochs.end(live).await;
-        }
-        Ok(())
+        let (state, writes) = (self.state.clone(), self.writes.clone());
+        let (mut sender, receiver) = oneshot::channel();
+        // The entry may commit after the caller has stopped waiting. The epoch must end then too,
+        // or the leader would go on executing writes under the old settings.
+        self.tasks.spawn(async move {
+            let _lock = lock;
+            let _pause = writes.queue.pause();
+            tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                () = writes.drained() => {}
+            }
+            // The send fails only if the caller has stopped waiting.
+            sender.send(propose(&state, &writes, from, to).await).ok();
+        });
+        let stopped = ChangeError::NotLeader { leader: None };
+        receiver.await.unwrap_or(Err(stopped))
     }
+}
+
+/// Proposes the change, and ends the epoch once it has been applied. The queue must be paused.
+async fn propose<M: StateMachine>(
+    state: &LocalState<M>,
+    writes: &Writes<M>,
+    from: Bytes,
+    to: Bytes,
+) -> Result<(), ChangeError> {
+    let is_current = |settings: &Bytes| state.metadata.borrow().settings == *settings;
+    if is_current(&to) {
+        return Ok(()); // An earlier attempt succeeded, but its response was lost.
+    }
+    let content = Content::Settings {
+        from,
+        to: to.clone(),
+    };
+    let changed = writes.propose_internal(content, &[]);
+    changed.await.map_err(|error| match error {
+        WriteError::NotLeader { leader } => ChangeError::NotLeader { leader },
+        error if error.retry() == Retry::Useless => ChangeError::refused(error.to_string()),
+        // A retry will detect whether the change was applied.
+        _ => ChangeError::NotLeader { leader: None },
+    })?;
+    if !is_current(&to) {
+        let what = "the cluster settings were changed concurrently: check them and retry";
+        return Err(ChangeError::refused(what));
+    }
+    if let Some(live) = state.epochs.current() {
+        state.epochs.end(live).await;
+    }
+    Ok(())
 }

@@ -147,6 +147,9 @@ fn flags_are_mapped_to_cluster_setting_names() {
     let read = settings(&[
         "--page-size=8192",
         "--foreign-keys",
+        "--driver-foreign-keys=false",
+        "--writers-wait",
+        "--pipelined-transactions",
         "--setting=steps_max=9,x=true",
     ])
     .unwrap();
@@ -160,9 +163,12 @@ fn flags_are_mapped_to_cluster_setting_names() {
     assert_eq!(
         shown,
         [
+            "driver_foreign_keys=false",
             "foreign_keys=true",
             "page_bytes=8192",
+            "pipelined_transactions=true",
             "steps_max=9",
+            "writers_wait=true",
             "x=true"
         ]
     );

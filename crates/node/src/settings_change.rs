@@ -1,0 +1,177 @@
+//! Changes the cluster settings at run time, on request or because this node was restarted with a
+//! new value for one of the [`SWITCHES`].
+//!
+//! A switch in a node's options is applied once, at the start at which it first appears with that
+//! value. Applying it at every start would make nodes with different command lines overwrite each
+//! other, and would undo `sqlrep settings`. The `identity` file therefore records the switches that
+//! the node has dealt with.
+
+use crate::NodeError;
+use crate::admin::admin_error;
+use crate::identity::{Identity, IdentityWriter};
+use crate::service::NodeService;
+use crate::stored_settings::{SWITCHES, StoredSettings};
+use sqlrep_service::AdminError;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Settings by name, in the form that `/status` shows.
+pub(crate) type Values = BTreeMap<String, String>;
+
+/// Timeout for one attempt to apply the options.
+const ATTEMPT_MAX: Duration = Duration::from_secs(10);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl NodeService {
+    /// Implements [`Admin::change_settings`](sqlrep_service::Admin::change_settings).
+    pub(crate) async fn replicate_settings(
+        &self,
+        values: &Values,
+        wait_max: Duration,
+    ) -> Result<Values, AdminError> {
+        let from = self.member.status().settings;
+        let rejected = |error: NodeError| AdminError::Refused(error.to_string());
+        let current = StoredSettings::decode(&from).map_err(rejected)?;
+        let changed = current.with(values).map_err(rejected)?;
+        let differences = changed.differences(&current);
+        if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
+            let (name, stands) = (&fixed.name, &fixed.stands);
+            return Err(AdminError::Refused(format!(
+                "{name} is {stands} and cannot be changed after the cluster is formed"
+            )));
+        }
+        let switch = differences
+            .iter()
+            .find(|one| SWITCHES.contains(&&*one.name));
+        // While an added switch is on, the handshake admits no node that lacks support.
+        if let Some(switch) = switch
+            && current.added_switch_in_use().is_none()
+        {
+            let checked = self.check_members_support_switch(&switch.name, wait_max);
+            checked.await.map_err(AdminError::Refused)?;
+        }
+        self.check_members_support("settings")
+            .map_err(AdminError::Refused)?;
+        let to = changed.encode().into();
+        let done = self.member.change_settings(from, to, wait_max).await;
+        done.map_err(admin_error)?;
+        // The client's next request to this node should see the change. It is committed either way.
+        if let Err(error) = self.member.catch_up(wait_max).await {
+            tracing::debug!(%error, "this node has not applied the new cluster settings yet");
+        }
+        Ok(changed.describe())
+    }
+}
+
+/// What remains to be done about the cluster settings in this node's options once it has caught up
+/// with its cluster.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SettingOptions {
+    /// The switches to apply to the cluster.
+    pending: Values,
+    /// The settings of a node that is not a member yet. A cluster that it joins overrides them.
+    proposed: Values,
+}
+
+impl SettingOptions {
+    /// Compares the settings that the options name with `identity`, and updates `identity` with
+    /// those that need no change to the cluster.
+    pub(crate) fn reconcile(named: &Values, identity: &mut Identity) -> Result<Self, NodeError> {
+        let wanted = identity.settings.with(named)?;
+        let differences = wanted.differences(&identity.settings);
+        if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
+            return Err(NodeError::refused(format!(
+                "the cluster setting {} is {} and can't be changed to {}: it is fixed when a \
+                 cluster is formed",
+                fixed.name, fixed.stands, fixed.asked
+            )));
+        }
+        let (mut given, mut options) = (wanted.describe(), Self::default());
+        given.retain(|name, _| named.contains_key(name));
+        if identity.cluster.0 == 0 {
+            identity.settings = wanted;
+            options.proposed.clone_from(&given);
+        } else {
+            for differs in differences {
+                let is_new = identity.switches.get(&differs.name) != Some(&differs.asked);
+                if is_new && SWITCHES.contains(&&*differs.name) {
+                    given.remove(&differs.name);
+                    options.pending.insert(differs.name, differs.asked);
+                } else {
+                    warn_overridden(&differs.name, &differs.stands, &differs.asked);
+                }
+            }
+        }
+        given.retain(|name, _| SWITCHES.contains(&&**name));
+        identity.switches = given;
+        Ok(options)
+    }
+
+    /// Returns whether the options ask for a change to the cluster.
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Applies the pending switches, and retries until that succeeds. The node doesn't report that
+    /// it is ready before the first attempt has ended.
+    pub(crate) async fn apply(self, service: Arc<NodeService>, identity: Arc<IdentityWriter>) {
+        if !self.has_pending() {
+            return self.warn_if_overridden(&service).await;
+        }
+        let mut reported = None;
+        loop {
+            if service.member.catch_up(ATTEMPT_MAX).await.is_ok() {
+                let changed = service.replicate_settings(&self.pending, ATTEMPT_MAX).await;
+                let Err(error) = changed else { break };
+                service.info.is_configuring.store(false, Ordering::Release);
+                let error = error.to_string();
+                if reported.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        settings = ?self.pending,
+                        %error,
+                        "failed to apply this node's flags to the cluster; retrying"
+                    );
+                }
+                reported = Some(error);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        tracing::info!(settings = ?self.pending, "applied this node's flags to the cluster");
+        loop {
+            let applied = self.pending.clone();
+            let stored = identity.update(|identity| identity.switches.extend(applied));
+            let is_stored = stored.await;
+            service.info.is_configuring.store(false, Ordering::Release);
+            if is_stored {
+                return;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn warn_if_overridden(&self, service: &NodeService) {
+        if self.proposed.is_empty() {
+            return;
+        }
+        // Earlier entries of the log may hold settings that have been changed since.
+        while !service.is_caught_up() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        let current = service.shared_settings.get().describe();
+        for (name, asked) in &self.proposed {
+            if current[name] != *asked {
+                warn_overridden(name, &current[name], asked);
+            }
+        }
+    }
+}
+
+fn warn_overridden(name: &str, current: &str, asked: &str) {
+    tracing::warn!(
+        "the cluster's {name} is {current}, but this node was started with {asked}; run \
+         `sqlrep settings {name}={asked}` to change it"
+    );
+}

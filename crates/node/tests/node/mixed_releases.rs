@@ -1,0 +1,60 @@
+//! Cluster settings in a cluster with a node of an earlier release. A node that is limited to
+//! earlier rules announces the same in its handshake as such a release.
+
+use crate::small_segments;
+use sqlrep_node::{Mode, Node};
+use sqlrep_sql::Rules;
+use std::path::Path;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+async fn start(directory: &Path, rules: Rules, join: Option<&Node>) -> Node {
+    let node = Node::builder(directory)
+        .mode(Mode::Page)
+        .join(join.map(Node::raft_address))
+        .with(small_segments)
+        .with(|options| options.rules_max = rules);
+    node.start().await.unwrap()
+}
+
+async fn turn_on(node: &Node, name: &str) -> Result<(), String> {
+    let (admin, values) = (node.admin(), [(name.to_owned(), "true".to_owned())]);
+    let changed = admin.change_settings(values.into(), LIMIT).await;
+    changed.map(drop).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn switches_wait_for_the_last_upgrade_and_then_exclude_earlier_releases() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name| data.path().join(name);
+    let old = start(&path("1"), Rules::V5, None).await;
+    old.ready(LIMIT).await.unwrap();
+    let mut new = Vec::new();
+    for name in ["2", "3"] {
+        let node = start(&path(name), Rules::default(), Some(&old)).await;
+        node.ready(LIMIT).await.unwrap();
+        // A node that joins adopts the cluster's settings instead of its own defaults.
+        assert_eq!(node.status().settings, old.status().settings);
+        new.push(node);
+    }
+    for name in ["foreign_keys", "writers_wait"] {
+        let error = turn_on(&new[1], name).await.unwrap_err();
+        let expected = format!("node {} runs an earlier release", old.id());
+        assert!(error.contains(name) && error.contains(&expected), "{error}");
+    }
+
+    Box::pin(old.stop()).await;
+    let upgraded = start(&path("1"), Rules::default(), Some(&new[0])).await;
+    upgraded.ready(LIMIT).await.unwrap();
+    assert_eq!(upgraded.status().settings["writers_wait"], "false");
+    turn_on(&upgraded, "writers_wait").await.unwrap();
+
+    let late = start(&path("4"), Rules::V5, Some(&upgraded)).await;
+    let error = late.entered().await.unwrap_err().to_string();
+    assert!(error.contains("setting writers_wait is on"), "{error}");
+    assert_eq!(upgraded.status().members.len(), 3);
+    for node in new.into_iter().chain([upgraded, late]) {
+        Box::pin(node.stop()).await;
+    }
+}
