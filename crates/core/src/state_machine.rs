@@ -321,6 +321,12 @@ pub trait StateMachine: Send + Sync + 'static {
         self.encode_request(request).len()
     }
 
+    /// Returns how long `request` may wait for interactive transactions to release the writer, if
+    /// its client has limited that time.
+    fn busy_timeout(&self, _request: &Self::Request) -> Option<Duration> {
+        None
+    }
+
     /// Decodes a forwarded request.
     ///
     /// # Errors

@@ -114,6 +114,9 @@ macro_rules! state_machine {
                 fn request_bytes(&self, request: &Request) -> usize {
                     messages::request_bytes(request)
                 }
+                fn busy_timeout(&self, request: &Request) -> Option<::std::time::Duration> {
+                    request.busy_timeout()
+                }
                 fn decode_request(&self, bytes: &[u8]) -> Result<Request, MachineError> {
                     Ok(messages::request(bytes)?)
                 }

@@ -6,7 +6,7 @@ use crate::divergence::Comparison;
 use crate::member::{Member, checkpoints};
 use crate::peers::{ChangeRequest, PeerError, PeerRequest, PeerResponse};
 use crate::state::Cluster;
-use crate::write::{Reserved, Route, Written};
+use crate::write::{ReserveOptions, Reserved, Route, WriterHolder, Written};
 use crate::{
     EntryId, IdempotencyKey, MachineError, MemberError, NodeId, Peer, ReadBound, ReadError,
     ReadLevel, ReadPermit, StateMachine, WriteError,
@@ -124,7 +124,26 @@ impl<M: StateMachine> Member<M> {
         base: Option<u64>,
         wait_max: Duration,
     ) -> Result<Reserved<M>, WriteError> {
-        self.inner.writes.reserve(base, wait_max).await
+        let options = ReserveOptions {
+            base,
+            ..ReserveOptions::new(wait_max)
+        };
+        self.reserve_with(options).await
+    }
+
+    /// Like [`reserve`](Self::reserve), with more options.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reserve`](Self::reserve).
+    pub async fn reserve_with(&self, options: ReserveOptions) -> Result<Reserved<M>, WriteError> {
+        self.inner.writes.reserve(options).await
+    }
+
+    /// Returns the transaction that holds the writer. Only the leader has one.
+    #[must_use]
+    pub fn writer_holder(&self) -> Option<WriterHolder> {
+        self.inner.writes.queue.holder()
     }
 
     /// Proposes one part of a state that will replace the cluster's state. Parts are numbered from

@@ -134,6 +134,20 @@ pub(crate) enum Base {
     Open(oneshot::Receiver<bool>),
 }
 
+impl Base {
+    /// Waits for the outcome of the commands, and returns whether all of them were applied. This
+    /// method is cancel safe.
+    pub(crate) async fn is_applied(&mut self) -> bool {
+        if let Self::Open(outcome) = self {
+            *self = match outcome.await {
+                Ok(true) => Self::Done,
+                Ok(false) | Err(_) => Self::Failed,
+            };
+        }
+        matches!(self, Self::Done)
+    }
+}
+
 struct Table<Q, R> {
     batches: BTreeMap<u64, InFlightCommand<Q, R>>,
     /// Whether a command of this epoch has failed.

@@ -24,6 +24,7 @@ mod writes;
 pub use attempts::Written;
 pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
-pub use reserve::{CommitOutcome, Reserved};
+pub use queue::WriterHolder;
+pub use reserve::{CommitOutcome, ReserveOptions, Reserved};
 pub use writes::Route;
 pub(crate) use writes::Writes;

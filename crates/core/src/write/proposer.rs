@@ -35,7 +35,7 @@ use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::raft::{Proposal, ProposalError, Raft, StepDown, Tasks};
 use crate::read::Rounds;
 use crate::state::epochs::Running;
-use crate::state::in_flight::{Base, Batch, Claims, reply_to};
+use crate::state::in_flight::{Batch, Claims, reply_to};
 use crate::state::{BatchResult, Content, Done, Envelope, Item, Key, LocalState};
 use crate::write::Writes;
 use crate::write::batcher::Batcher;
@@ -73,7 +73,7 @@ pub(crate) struct Proposer<M: StateMachine> {
     pub(super) state: Arc<LocalState<M>>,
     pub(super) queue: Arc<Requests<M>>,
     /// The rounds that confirm this node's leadership.
-    confirmations: Rounds,
+    pub(super) confirmations: Rounds,
     step_down: StepDown,
     batcher: Arc<Batcher<M>>,
     /// Whether a second batch may be queued while one is running.
@@ -124,7 +124,9 @@ impl<M: StateMachine> Proposer<M> {
     /// transaction.
     async fn start_first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
         self.queue.filled().await;
-        self.wait_for_batch().await;
+        if !self.queue.is_exclusive_next() {
+            self.wait_for_batch().await;
+        }
         let ready = self.slot_and_epoch(slots).await;
         if ready.is_ok() && self.state.log.is_full() {
             drop(ready);
@@ -138,8 +140,9 @@ impl<M: StateMachine> Proposer<M> {
         match ready {
             Ok((slot, epoch)) => match self.queue.next_exclusive() {
                 None => return Some(self.start_round(slot, epoch)),
-                Some(exclusive) => {
-                    self.run_reservation(slot, epoch, exclusive).await;
+                Some((number, exclusive)) => {
+                    self.run_reservation(slot, epoch, number, exclusive).await;
+                    self.queue.release(number);
                     self.queue.mark_submitted();
                 }
             },
@@ -397,19 +400,12 @@ impl<M: StateMachine> Proposer<M> {
 
     /// Returns a future that reports whether the results computed so far may be sent to clients.
     /// The confirmation round starts with this call.
-    pub(crate) fn confirmation(
-        &self,
-        epoch: EpochId,
-    ) -> impl Future<Output = bool> + Send + use<M> {
-        let base = self.state.in_flight.after_newest();
+    fn confirmation(&self, epoch: EpochId) -> impl Future<Output = bool> + Send + use<M> {
+        let mut base = self.state.in_flight.after_newest();
         let confirmed = self.confirmations.join();
         let state = self.state.clone();
         async move {
-            let done = match base {
-                Base::Open(base) => base.await.unwrap_or(false),
-                Base::Done => true,
-                Base::Failed => false,
-            };
+            let done = base.is_applied().await;
             let confirmed = confirmed.await.is_ok_and(|index| index.term == epoch.term);
             done && confirmed && state.serves()
         }

@@ -1,10 +1,13 @@
 //! Type aliases for the write queue of a given state machine, and the messages between the proposer
 //! and an interactive transaction.
 
+use crate::read::Rounds;
+use crate::state::in_flight::Base;
 use crate::state::{Client, Key, Keyed, QueueResponse};
 use crate::write::queue::Queue;
-use crate::{Interrupt, StateMachine, StepOutcome, WriteError};
+use crate::{EpochId, Interrupt, StateMachine, WriteError};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) type KeyedOf<M> = Keyed<<M as StateMachine>::Request>;
@@ -17,13 +20,12 @@ pub(crate) type Waiting<M> = (ClientOf<M>, Option<Key>);
 pub(crate) type BatchOf<M> = Vec<(Waiting<M>, <M as StateMachine>::Request)>;
 pub(crate) type ResponseOf<M> = QueueResponse<KeyedOf<M>, <M as StateMachine>::Reply>;
 
-/// A command from an interactive transaction to the proposer.
-pub(crate) enum TransactionCall<Q, R> {
-    Run(Q, oneshot::Sender<Result<StepOutcome<R>, WriteError>>),
-    Commit(
-        Option<Key>,
-        oneshot::Sender<Result<Proposed<Q, R>, WriteError>>,
-    ),
+/// A request to commit, from an interactive transaction to the proposer.
+pub(crate) struct CommitCall<Q, R> {
+    /// The request to propose, or `None` to commit the transaction that is open in the epoch.
+    pub(super) request: Option<Q>,
+    pub(super) key: Option<Key>,
+    pub(super) to: oneshot::Sender<Result<Proposed<Q, R>, WriteError>>,
 }
 
 /// The immediate result of a commit.
@@ -36,8 +38,47 @@ pub(crate) enum Proposed<Q, R> {
 
 /// The handles that a client receives with exclusive use of the writer.
 pub(crate) struct Grant<Q, R> {
-    pub(super) calls_sender: mpsc::Sender<TransactionCall<Q, R>>,
-    pub(super) interrupt: Arc<dyn Interrupt>,
+    /// Closing this channel ends the reservation.
+    pub(super) commits: mpsc::Sender<CommitCall<Q, R>>,
+    pub(super) revocation: Arc<Revocation>,
     /// The reason why exclusive use has ended, once it has.
     pub(super) over: watch::Receiver<Option<WriteError>>,
+    pub(super) epoch: EpochId,
+    /// The transaction's sequence number in the write queue.
+    pub(super) number: u64,
+    /// The commands that precede the transaction.
+    pub(super) base: Base,
+    pub(super) confirmations: Rounds,
+}
+
+/// Ends a transaction's access to the epoch. The transaction submits its steps to the writer
+/// itself, so a late step could otherwise run in the next transaction.
+pub(crate) struct Revocation {
+    revoked: AtomicBool,
+    /// Stops the running step. `None` if the transaction doesn't run in the epoch.
+    interrupt: Option<Arc<dyn Interrupt>>,
+}
+
+impl Revocation {
+    pub(super) fn new(interrupt: Option<Arc<dyn Interrupt>>) -> Arc<Self> {
+        let revoked = AtomicBool::new(false);
+        Arc::new(Self { revoked, interrupt })
+    }
+
+    /// Rejects all further steps.
+    pub(super) fn revoke(&self) {
+        self.revoked.store(true, Ordering::SeqCst);
+    }
+
+    /// Rejects all further steps, and interrupts the running step.
+    pub(super) fn abort(&self) {
+        self.revoke();
+        if let Some(interrupt) = &self.interrupt {
+            interrupt.interrupt();
+        }
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.revoked.load(Ordering::SeqCst)
+    }
 }

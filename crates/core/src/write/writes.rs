@@ -176,9 +176,10 @@ impl<M: StateMachine> Writes<M> {
             return QueueResponse::Back(request, self.not_leader());
         }
         let bytes = self.state.machine.request_bytes(&request.request);
+        let busy_max = self.state.machine.busy_timeout(&request.request);
         self.state.in_flight.commit_delay.record_request();
         match self.queue.push(request, bytes) {
-            Ok(ticket) => match ticket.response(since, deadline).await {
+            Ok(ticket) => match ticket.response_unless_busy(since, deadline, busy_max).await {
                 QueueResponse::Outcome(Ok(done)) => {
                     QueueResponse::Outcome(self.withhold_until_confirmed(done, deadline).await)
                 }

@@ -1,41 +1,84 @@
 //! Exclusive use of the writer for one interactive transaction (safety rule 41: sessions).
 //!
 //! ```text
-//!   Member::reserve ─► write queue ─► begin, and wait until the base is committed ─► Reserved
-//!   run ─► executes in the epoch ─► immediate reply
-//!   commit ─► a command of its own ─► quorum ─► applied ─► outcome
+//!   Member::reserve ─► write queue ─► begin ─► confirm the leadership ─► Reserved
+//!   run ─► executes in the epoch ─► wait until the base is committed ─► reply
+//!   commit ─► a command of its own ─► the queue continues ─► quorum ─► applied ─► outcome
 //!   drop, or the epoch ends ─► rollback, and the queue continues
 //! ```
 //!
 //! Invariant 1: nothing else runs in the epoch during a reservation. Other requests wait in order,
 //! each with its own deadline.
 //!
-//! Invariant 2 (safety rule 25: confirmed replies): no result is returned until the base state is
-//! committed and leadership has been confirmed after the transaction began. The client therefore
-//! sees a current, committed state even if it never commits.
+//! Invariant 2 (safety rule 25: confirmed replies): no result is returned until leadership has been
+//! confirmed after the transaction began and, unless the transaction is pipelined, the base state
+//! is committed. The client therefore sees a current, committed state even if it never commits.
 //!
-//! Invariant 3: only `commit` proposes an entry.
+//! Invariant 3: only a commit proposes an entry. A commit succeeds only if the base state is
+//! committed and a quorum has confirmed the leadership, through the entry or through a round.
 
 mod serve;
 
 use crate::deadline::after;
 use crate::state::QueueResponse;
-use crate::write::requests::{Grant, Proposed, TransactionCall};
+use crate::write::queue::ExclusiveRequest;
+use crate::write::requests::{CommitCall, GrantOf, Proposed, Revocation};
 use crate::write::{Writes, Written};
-use crate::{IdempotencyKey, Interrupt, StateMachine, StepOutcome, WriteError};
+use crate::{Epoch, IdempotencyKey, StateMachine, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 
 /// The request bytes from which the digest of a commit's key is computed.
 const COMMIT: &[u8] = b"COMMIT";
 
+/// Options for [`Member::reserve_with`](crate::Member::reserve_with).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReserveOptions {
+    /// Maximum total time to wait for the writer.
+    pub wait_max: Duration,
+    /// Maximum time to wait for other transactions, if shorter than `wait_max`.
+    pub busy_max: Option<Duration>,
+    /// The version on which the transaction must begin (see
+    /// [`Interactive::begin`](crate::Interactive::begin)).
+    pub base: Option<u64>,
+    /// Whether the transaction runs in the epoch, through [`Reserved::run`]. If not, the caller
+    /// computes a request on the applied state, and passes it to [`Reserved::commit_request`].
+    pub interactive: bool,
+    /// Whether the leader's lease may confirm the leadership, as for a weak read. That saves a
+    /// round trip to a quorum.
+    pub trusts_lease: bool,
+    /// Whether results are returned before the preceding commands are committed. The client may
+    /// then see changes that are lost with the leader, in which case its commit fails.
+    pub pipelined: bool,
+    /// A description of the client, for the status and the log.
+    pub client: String,
+}
+
+impl ReserveOptions {
+    /// Returns the options for an interactive transaction with linearizable results.
+    #[must_use]
+    pub const fn new(wait_max: Duration) -> Self {
+        Self {
+            wait_max,
+            busy_max: None,
+            base: None,
+            interactive: true,
+            trusts_lease: false,
+            pipelined: false,
+            client: String::new(),
+        }
+    }
+}
+
 /// An open transaction with exclusive use of the writer. Dropping it rolls back uncommitted
 /// changes.
 pub struct Reserved<M: StateMachine> {
-    grant: Grant<M::Request, M::Reply>,
+    grant: GrantOf<M>,
     writes: Arc<Writes<M>>,
+    pipelined: bool,
 }
 
 /// Outcome of a COMMIT.
@@ -48,55 +91,129 @@ pub enum CommitOutcome<R> {
     Open(R),
 }
 
-/// Interrupts the running request if the caller's future is dropped.
-struct InterruptOnDrop {
-    interrupt: Arc<dyn Interrupt>,
+/// Ends the transaction if the caller's future is dropped during a step.
+struct AbortOnDrop<'a, M: StateMachine> {
+    reserved: &'a mut Reserved<M>,
     completed: bool,
 }
 
-impl Drop for InterruptOnDrop {
+impl<M: StateMachine> Drop for AbortOnDrop<'_, M> {
     fn drop(&mut self) {
         if !self.completed {
-            self.interrupt.interrupt();
+            self.reserved.grant.revocation.abort();
+            self.reserved.release();
         }
     }
 }
 
 impl<M: StateMachine> Writes<M> {
-    /// See [`Member::reserve`](crate::Member::reserve).
+    /// See [`Member::reserve_with`](crate::Member::reserve_with).
     pub(crate) async fn reserve(
         self: &Arc<Self>,
-        base: Option<u64>,
-        wait_max: Duration,
+        options: ReserveOptions,
     ) -> Result<Reserved<M>, WriteError> {
         if !self.state.serves() {
             return Err(self.not_leader());
         }
         let since = Instant::now();
+        let deadline = after(since, options.wait_max);
         self.state.in_flight.commit_delay.record_request();
-        let waits = self.queue.push_exclusive(base)?;
-        let granted = waits.granted(since, after(since, wait_max)).await;
-        let grant = granted.map_err(|error| self.unproposed(error))?;
-        let writes = self.clone();
-        Ok(Reserved { grant, writes })
+        let ticket = self.queue.push_exclusive(ExclusiveRequest {
+            base: options.base,
+            interactive: options.interactive,
+            client: options.client,
+        })?;
+        let granted = ticket.granted(since, deadline, options.busy_max).await;
+        let mut reserved = Reserved {
+            grant: granted.map_err(|error| self.unproposed(error))?,
+            writes: self.clone(),
+            pipelined: options.pipelined,
+        };
+        let confirmation = reserved.confirm_leadership(options.trusts_lease);
+        timeout_at(deadline, confirmation).await.map_err(|_| {
+            let waited = since.elapsed();
+            self.unproposed(WriteError::Expired { waited })
+        })??;
+        Ok(reserved)
     }
 }
 
 impl<M: StateMachine> Reserved<M> {
+    /// Confirms that this node is still the leader of the transaction's term (invariant 2).
+    async fn confirm_leadership(&mut self, trusts_lease: bool) -> Result<(), WriteError> {
+        let term = self.grant.epoch.term;
+        if trusts_lease && self.writes.raft.leased() == Some(term) {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            error = end_reason(&mut self.grant.over) => Err(error),
+            index = self.grant.confirmations.join() => match index {
+                Ok(index) if index.term == term => Ok(()),
+                _ => Err(WriteError::NotDone),
+            },
+        }
+    }
+
+    /// Waits until everything that was written before the transaction is committed, and applied on
+    /// this node.
+    ///
+    /// # Errors
+    ///
+    /// Any error means that the transaction has ended.
+    pub async fn wait_for_base(&mut self) -> Result<(), WriteError> {
+        let is_applied = tokio::select! {
+            biased;
+            error = end_reason(&mut self.grant.over) => return Err(error),
+            is_applied = self.grant.base.is_applied() => is_applied,
+        };
+        if is_applied && self.writes.state.serves() {
+            return Ok(());
+        }
+        self.release();
+        Err(WriteError::NotDone)
+    }
+
     /// Runs one request. Dropping the future before it completes ends the transaction.
     ///
     /// # Errors
     ///
     /// Any error means that the transaction has ended and none of its changes will be applied.
     pub async fn run(&mut self, request: M::Request) -> Result<StepOutcome<M::Reply>, WriteError> {
-        let mut guard = InterruptOnDrop {
-            interrupt: self.grant.interrupt.clone(),
+        let mut guard = AbortOnDrop {
+            reserved: self,
             completed: false,
         };
-        let (to, response) = oneshot::channel();
-        let batch_result = self.call(TransactionCall::Run(request, to), response).await;
+        let outcome = guard.reserved.step(request).await;
         guard.completed = true;
-        batch_result
+        if !outcome.as_ref().is_ok_and(|outcome| outcome.open) {
+            guard.reserved.release();
+        }
+        outcome
+    }
+
+    /// Submits the step directly to the writer. A detour through the proposer would double the
+    /// thread switches per statement.
+    async fn step(&mut self, request: M::Request) -> Result<StepOutcome<M::Reply>, WriteError> {
+        let revocation: Arc<Revocation> = self.grant.revocation.clone();
+        if revocation.is_revoked() {
+            return Err(self.lost().await);
+        }
+        let job = move |epoch: &mut M::Epoch| {
+            let transaction = epoch.interactive().filter(|_| !revocation.is_revoked())?;
+            // An interrupt may have affected the result.
+            Some(transaction.step(request)).filter(|_| !revocation.is_revoked())
+        };
+        let epochs = &self.writes.state.epochs;
+        let Some(outcome) = epochs.within(self.grant.epoch, job).await.flatten() else {
+            self.release();
+            return Err(self.lost().await);
+        };
+        let outcome = outcome?;
+        if !self.pipelined {
+            self.wait_for_base().await?;
+        }
+        Ok(outcome)
     }
 
     /// Commits the transaction.
@@ -124,24 +241,62 @@ impl<M: StateMachine> Reserved<M> {
         key: Option<&IdempotencyKey>,
         wait_max: Duration,
     ) -> Result<CommitOutcome<M::Reply>, WriteError> {
+        self.propose(None, key, wait_max).await
+    }
+
+    /// Ends a transaction that is not [interactive](ReserveOptions::interactive) by writing
+    /// `request`. No other request runs between the transaction's base state and `request`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`commit_keyed`](Self::commit_keyed).
+    pub async fn commit_request(
+        &mut self,
+        request: M::Request,
+        key: Option<&IdempotencyKey>,
+        wait_max: Duration,
+    ) -> Result<Written<M::Reply>, WriteError> {
+        let bytes = self.writes.state.machine.request_bytes(&request);
+        let fits = self.writes.queue.check_size(bytes);
+        fits.inspect_err(|_| self.release())?;
+        match self.propose(Some(request), key, wait_max).await? {
+            CommitOutcome::Done(written) => Ok(written),
+            CommitOutcome::Open(_) => unreachable!("a request always ends the transaction"),
+        }
+    }
+
+    async fn propose(
+        &mut self,
+        request: Option<M::Request>,
+        key: Option<&IdempotencyKey>,
+        wait_max: Duration,
+    ) -> Result<CommitOutcome<M::Reply>, WriteError> {
         let writes = self.writes.clone();
         let key = key.map(|key| key.of_request(COMMIT, writes.state.applied_index()));
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
-        let outcome = match self
-            .call(TransactionCall::Commit(key, to), response)
-            .await?
-        {
-            Proposed::Open(reply) => return Ok(CommitOutcome::Open(reply)),
-            Proposed::InFlight(outcome) => outcome,
+        let call = CommitCall { request, key, to };
+        // If the proposer no longer accepts calls, report why the reservation ended.
+        let proposed = match self.grant.commits.send(call).await {
+            Ok(()) => response.await.ok(),
+            Err(_) => None,
+        };
+        let outcome = match proposed {
+            None => return Err(self.lost().await),
+            Some(Err(error)) => return Err(error),
+            Some(Ok(Proposed::Open(reply))) => return Ok(CommitOutcome::Open(reply)),
+            Some(Ok(Proposed::InFlight(outcome))) => outcome,
         };
         let unknown = |cause: &str| {
             let cause = cause.to_owned();
             Err(WriteError::Unknown { cause })
         };
-        match tokio::time::timeout_at(deadline, outcome).await {
-            Ok(Ok(QueueResponse::Outcome(done))) => Ok(CommitOutcome::Done(writes.own(done?))),
+        match timeout_at(deadline, outcome).await {
+            Ok(Ok(QueueResponse::Outcome(done))) => {
+                let done = writes.withhold_until_confirmed(done?, deadline).await?;
+                Ok(CommitOutcome::Done(writes.own(done)))
+            }
             Ok(Ok(QueueResponse::Back(_, error))) => Err(error),
             Ok(Err(_)) => unknown("the node stopped before the request completed"),
             Err(_) => unknown("timed out after the request was proposed"),
@@ -150,23 +305,28 @@ impl<M: StateMachine> Reserved<M> {
 
     /// Waits until the reservation has ended, and returns the reason.
     pub async fn lost(&mut self) -> WriteError {
-        let over = self.grant.over.wait_for(Option::is_some).await;
-        // If the channel closed without a reason, the node has stopped.
-        let why = over.ok().and_then(|why| why.clone());
-        why.unwrap_or(WriteError::Stopped)
+        end_reason(&mut self.grant.over).await
     }
 
-    async fn call<T>(
-        &mut self,
-        call: TransactionCall<M::Request, M::Reply>,
-        response: oneshot::Receiver<Result<T, WriteError>>,
-    ) -> Result<T, WriteError> {
-        // If the proposer no longer accepts calls, report why the reservation ended.
-        if self.grant.calls_sender.send(call).await.is_ok()
-            && let Ok(result) = response.await
-        {
-            return result;
-        }
-        Err(self.lost().await)
+    /// Ends the reservation. The proposer rolls the transaction back once it sees that the channel
+    /// for commits is closed.
+    fn release(&mut self) {
+        self.grant.revocation.revoke();
+        self.grant.commits = mpsc::channel(1).0;
+        self.writes.queue.release(self.grant.number);
     }
+}
+
+impl<M: StateMachine> Drop for Reserved<M> {
+    fn drop(&mut self) {
+        self.writes.queue.release(self.grant.number);
+    }
+}
+
+/// Waits until a reservation has ended, and returns the reason.
+async fn end_reason(over: &mut watch::Receiver<Option<WriteError>>) -> WriteError {
+    let over = over.wait_for(Option::is_some).await;
+    // If the channel closed without a reason, the node has stopped.
+    let why = over.ok().and_then(|why| why.clone());
+    why.unwrap_or(WriteError::Stopped)
 }

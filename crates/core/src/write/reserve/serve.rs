@@ -5,16 +5,23 @@ use crate::state::in_flight::Claims;
 use crate::state::keys::KeyOutcome;
 use crate::state::{BatchResult, Key, epochs};
 use crate::write::proposer::Proposer;
-use crate::write::queue::Exclusive;
-use crate::write::requests::{Grant, GrantOf, Proposed, ResponseOf, TransactionCall, Waiting};
+use crate::write::queue::{Exclusive, ExclusiveRequest};
+use crate::write::requests::{
+    CommitCall, Grant, GrantOf, Proposed, ResponseOf, Revocation, Waiting,
+};
 use crate::{
-    CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, Step, StepOutcome,
-    WriteError,
+    CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, WriteError,
 };
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
-type CallOf<M> = TransactionCall<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
+/// A transaction that holds the writer for this long is logged. The message is repeated at
+/// doubling intervals.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+
+type CallOf<M> = CommitCall<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 type RanOf<M> = BatchResult<Waiting<M>, <M as StateMachine>::Reply>;
 /// The result of a commit, the claim on its key, and the channel for its outcome.
 type ClosedOf<M> = (
@@ -22,7 +29,7 @@ type ClosedOf<M> = (
     Claims,
     oneshot::Receiver<ResponseOf<M>>,
 );
-type Begun = Result<Arc<dyn Interrupt>, WriteError>;
+type Begun = Result<Option<Arc<dyn Interrupt>>, WriteError>;
 
 /// The result of a step, and the reason why the epoch ended, if it did.
 type StepResult<T> = (T, Option<EpochEnd>);
@@ -33,6 +40,17 @@ enum Closed<R, Run> {
     Over(Run),
 }
 
+/// The proposer's state for the transaction that holds the writer.
+struct Reservation<M: StateMachine> {
+    epoch: EpochId,
+    number: u64,
+    commits: mpsc::Receiver<CallOf<M>>,
+    revocation: Arc<Revocation>,
+    since: Instant,
+    /// The duration after which the transaction is logged next.
+    log_after: Duration,
+}
+
 impl<M: StateMachine> Proposer<M> {
     /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
     /// any uncommitted changes.
@@ -40,42 +58,56 @@ impl<M: StateMachine> Proposer<M> {
         &mut self,
         slot: OwnedSemaphorePermit,
         epoch: EpochId,
+        number: u64,
         exclusive: Exclusive<GrantOf<M>>,
     ) {
-        let Exclusive { base, to } = exclusive;
+        let Exclusive { request, to } = exclusive;
+        let since = Instant::now();
         // Send errors are ignored below: they mean that the client has stopped waiting.
-        let interrupt = match self.begin_in(epoch, base).await {
-            Ok(interrupt) => interrupt,
-            Err(error) => return drop(to.send(Err(error))),
+        let revocation = match self.begin_in(epoch, &request).await {
+            Ok(interrupt) => Revocation::new(interrupt),
+            Err(error) => {
+                self.queue.release(number);
+                return drop(to.send(Err(error)));
+            }
         };
-        match self.confirmed(epoch).await {
-            Ok(()) => self.grant(slot, epoch, to, interrupt).await,
-            Err(error) => drop(to.send(Err(error))),
-        }
-        self.revoke(epoch).await;
-    }
-
-    async fn grant(
-        &mut self,
-        slot: OwnedSemaphorePermit,
-        epoch: EpochId,
-        to: oneshot::Sender<Result<GrantOf<M>, WriteError>>,
-        interrupt: Arc<dyn Interrupt>,
-    ) {
-        let (calls_sender, calls) = mpsc::channel(1);
+        let (commits_sender, commits) = mpsc::channel(1);
         let (over, over_receiver) = watch::channel(None);
-        let grant = Grant {
-            calls_sender,
-            interrupt: interrupt.clone(),
-            over: over_receiver,
-        };
         // If the client has stopped waiting, the grant is dropped and `serve` returns immediately.
-        drop(to.send(Ok(grant)));
-        let end = self.serve(slot, epoch, calls, interrupt).await;
-        over.send_replace(Some(end));
+        drop(to.send(Ok(Grant {
+            commits: commits_sender,
+            revocation: revocation.clone(),
+            over: over_receiver,
+            epoch,
+            number,
+            base: self.state.in_flight.after_newest(),
+            confirmations: self.confirmations.clone(),
+        })));
+        let mut reservation = Reservation {
+            epoch,
+            number,
+            commits,
+            revocation,
+            since,
+            log_after: LOG_AFTER,
+        };
+        let served = self.serve(slot, &mut reservation).await;
+        if reservation.log_after > LOG_AFTER {
+            let (client, held) = (&request.client, since.elapsed());
+            tracing::info!(%client, ?held, "a long transaction released the writer");
+        }
+        over.send_replace(Some(served.clone().err().unwrap_or(WriteError::NotDone)));
+        if served.is_err() {
+            reservation.revocation.abort();
+            self.roll_back(epoch).await;
+        }
     }
 
-    async fn begin_in(&self, epoch: EpochId, base: Option<u64>) -> Begun {
+    async fn begin_in(&self, epoch: EpochId, request: &ExclusiveRequest) -> Begun {
+        if !request.interactive {
+            return Ok(None);
+        }
+        let base = request.base;
         let begun = self.step_in(epoch, move |it| it.begin(base)).await;
         let none = || match self.state.epochs.current() == Some(epoch) {
             true => WriteError::Unsupported {
@@ -83,101 +115,74 @@ impl<M: StateMachine> Proposer<M> {
             },
             false => self.not_leader_error(),
         };
-        begun.unwrap_or_else(|| Err(none()))
+        begun.unwrap_or_else(|| Err(none())).map(Some)
     }
 
-    /// Waits until the base state is committed and leadership is confirmed (invariant 2 of
-    /// `reserve`).
-    async fn confirmed(&self, epoch: EpochId) -> Result<(), WriteError> {
-        let confirmation = self.confirmation(epoch);
-        tokio::select! {
-            biased;
-            error = self.wait_for_abort(epoch) => Err(error),
-            confirmation = confirmation => confirmation.then_some(()).ok_or(WriteError::NotDone),
-        }
-    }
-
-    /// Executes the client's calls. Returns the reason why the reservation ended.
+    /// Waits for the client's commit and proposes it. An error is the reason why the reservation
+    /// ended without a commit.
     async fn serve(
         &mut self,
         slot: OwnedSemaphorePermit,
-        epoch: EpochId,
-        mut calls: mpsc::Receiver<CallOf<M>>,
-        interrupt: Arc<dyn Interrupt>,
-    ) -> WriteError {
+        reservation: &mut Reservation<M>,
+    ) -> Result<(), WriteError> {
+        let epoch = reservation.epoch;
         loop {
-            let call = tokio::select! {
-                biased;
-                error = self.wait_for_abort(epoch) => return error,
-                call = calls.recv() => call,
-            };
-            match call {
-                // The client has dropped its handle, so it never sees this error.
-                None => return WriteError::NotDone,
-                Some(TransactionCall::Run(request, to)) => {
-                    let result = self.run_in(epoch, request, &*interrupt).await;
-                    let end = match &result {
-                        Ok(outcome) if outcome.open => None,
-                        Ok(_) => Some(WriteError::NotDone),
-                        Err(error) => Some(error.clone()),
-                    };
-                    // If the client is gone, the next iteration detects that.
-                    to.send(result).ok();
-                    if let Some(end) = end {
-                        return end;
-                    }
+            let CommitCall { request, key, to } = self.next_commit(reservation).await?;
+            match self.close(epoch, request, key).await {
+                Err(error) => {
+                    self.queue.release(reservation.number);
+                    to.send(Err(error.clone())).ok();
+                    return Err(error);
                 }
-                Some(TransactionCall::Commit(key, to)) => match self.close(epoch, key).await {
-                    Err(error) => {
-                        to.send(Err(error.clone())).ok();
-                        return error;
-                    }
-                    Ok((Closed::Open(reply), ..)) => drop(to.send(Ok(Proposed::Open(reply)))),
-                    Ok((Closed::Over(result), claims, outcome)) => {
-                        // The commit is proposed even if the client has stopped waiting.
-                        to.send(Ok(Proposed::InFlight(outcome))).ok();
-                        self.propose(slot, epoch, result, claims).await;
-                        return WriteError::NotDone;
-                    }
-                },
+                Ok((Closed::Open(reply), ..)) => drop(to.send(Ok(Proposed::Open(reply)))),
+                Ok((Closed::Over(result), claims, outcome)) => {
+                    reservation.revocation.revoke();
+                    self.queue.release(reservation.number);
+                    // The commit is proposed even if the client has stopped waiting.
+                    to.send(Ok(Proposed::InFlight(outcome))).ok();
+                    self.propose(slot, epoch, result, claims).await;
+                    return Ok(());
+                }
             }
         }
     }
 
-    async fn run_in(
+    /// Waits for the client's next commit, and logs a transaction that takes long.
+    async fn next_commit(&self, reservation: &mut Reservation<M>) -> Result<CallOf<M>, WriteError> {
+        loop {
+            let log_at = reservation.since + reservation.log_after;
+            tokio::select! {
+                biased;
+                error = self.wait_for_abort(reservation.epoch) => return Err(error),
+                // The channel closes when the client rolls back or a step ends the transaction.
+                call = reservation.commits.recv() => return call.ok_or(WriteError::NotDone),
+                () = tokio::time::sleep_until(log_at) => reservation.log_after *= 2,
+            }
+            if let Some(holder) = self.queue.holder() {
+                tracing::info!(
+                    client = %holder.client,
+                    held = ?holder.held,
+                    waiting = holder.waiting,
+                    "a transaction is holding the writer"
+                );
+            }
+        }
+    }
+
+    async fn close(
         &self,
         epoch: EpochId,
-        request: M::Request,
-        interrupt: &dyn Interrupt,
-    ) -> Result<StepOutcome<M::Reply>, WriteError> {
-        let running = self.step_in(epoch, move |it| it.step(request));
-        tokio::pin!(running);
-        tokio::select! {
-            biased;
-            result = &mut running => result.unwrap_or_else(|| Err(self.not_leader_error())),
-            error = self.wait_for_abort(epoch) => {
-                interrupt.interrupt();
-                // Wait for the step to stop, and discard its result.
-                drop(running.await);
-                Err(error)
-            }
-        }
-    }
-
-    async fn close(&self, epoch: EpochId, key: Option<Key>) -> Result<ClosedOf<M>, WriteError> {
+        request: Option<M::Request>,
+        key: Option<Key>,
+    ) -> Result<ClosedOf<M>, WriteError> {
         if self.state.log.is_full() {
             return Err(WriteError::DiskFull);
         }
         let claims = self.claim_key(key.as_ref())?;
         let (client, outcome) = oneshot::channel();
-        let closed = self
-            .state
-            .epochs
-            .within(epoch, |it| commit_and_seal::<M>(it, (client, key)));
-        let closed = closed
-            .await
-            .flatten()
-            .ok_or_else(|| self.not_leader_error())?;
+        let job = |it: &mut M::Epoch| commit_and_seal::<M>(it, request, (client, key));
+        let closed = self.state.epochs.within(epoch, job).await.flatten();
+        let closed = closed.ok_or_else(|| self.not_leader_error())?;
         Ok((closed, claims, outcome))
     }
 
@@ -198,7 +203,7 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    async fn revoke(&self, epoch: EpochId) {
+    async fn roll_back(&self, epoch: EpochId) {
         // If the epoch has ended, there is nothing to roll back.
         let _gone = self.step_in(epoch, |it| it.roll_back()).await;
     }
@@ -241,16 +246,28 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-/// Commits the transaction and seals its command.
+/// Runs `request`, or commits the open transaction if there is no request, and seals the command.
 fn commit_and_seal<M: StateMachine>(
     epoch: &mut M::Epoch,
+    request: Option<M::Request>,
     client: Waiting<M>,
 ) -> Option<Closed<M::Reply, RanOf<M>>> {
-    Some(match epoch.interactive()?.commit() {
-        CommitStep::Open(reply) => Closed::Open(reply),
-        CommitStep::Over(step) => {
-            let steps: Vec<(Waiting<M>, Step<M::Reply>)> = vec![(client, step)];
-            Closed::Over(epochs::seal_batch(epoch, steps))
+    let step = match request {
+        Some(request) => {
+            // A transaction that was open by mistake must not become part of the command.
+            if let Some(transaction) = epoch.interactive() {
+                transaction.roll_back();
+            }
+            match client.1 {
+                Some(_) => epoch.run_keyed(request),
+                None => epoch.run(request),
+            }
         }
-    })
+        None => match epoch.interactive()?.commit() {
+            CommitStep::Open(reply) => return Some(Closed::Open(reply)),
+            CommitStep::Over(step) => step,
+        },
+    };
+    let steps = vec![(client, step)];
+    Some(Closed::Over(epochs::seal_batch(epoch, steps)))
 }

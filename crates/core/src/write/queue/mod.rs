@@ -8,19 +8,22 @@
 //!
 //! Invariant: items leave the queue in FIFO order (safety rule 41: sessions).
 
+mod exclusive;
+#[cfg(test)]
+mod tests;
+
+pub use exclusive::WriterHolder;
+pub(crate) use exclusive::{Exclusive, ExclusiveRequest};
+
+use crate::deadline::after;
 use crate::state::{Client, QueueResponse};
 use crate::{Settings, WriteError};
-use std::collections::BTreeMap;
+use exclusive::Holder;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::Instant;
-
-/// A request for exclusive use of the writer, for an interactive transaction.
-pub(crate) struct Exclusive<G> {
-    /// The version on which the transaction must begin.
-    pub base: Option<u64>,
-    pub to: oneshot::Sender<Result<G, WriteError>>,
-}
+use tokio::time::{Instant, timeout_at};
 
 enum Waiting<Q, R, G> {
     Request {
@@ -56,6 +59,10 @@ impl<Q, R, G> Waiting<Q, R, G> {
 struct State<Q, R, G> {
     /// The queued items, by sequence number.
     waiting: BTreeMap<u64, Waiting<Q, R, G>>,
+    /// The sequence numbers of the queued requests for exclusive use.
+    exclusive: BTreeSet<u64>,
+    /// The transaction that has exclusive use of the writer.
+    holder: Option<Holder>,
     next: u64,
     bytes: usize,
     /// The error for new requests once the queue is closed.
@@ -82,12 +89,6 @@ pub(crate) struct Ticket<'a, Q, R, G> {
     response: oneshot::Receiver<QueueResponse<Q, R>>,
 }
 
-/// A handle to a queued request for exclusive use of the writer.
-pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
-    position: Position<'a, Q, R, G>,
-    response: oneshot::Receiver<Result<G, WriteError>>,
-}
-
 struct Position<'a, Q, R, G> {
     queue: &'a Queue<Q, R, G>,
     number: u64,
@@ -97,6 +98,8 @@ impl<Q, R, G> Queue<Q, R, G> {
     pub(crate) fn new(settings: &Settings) -> Self {
         let state = State {
             waiting: BTreeMap::new(),
+            exclusive: BTreeSet::new(),
+            holder: None,
             next: 0,
             bytes: 0,
             closed: None,
@@ -184,16 +187,6 @@ impl<Q, R, G> Queue<Q, R, G> {
         Ok(())
     }
 
-    /// Queues a request for exclusive use of the writer.
-    pub(crate) fn push_exclusive(
-        &self,
-        base: Option<u64>,
-    ) -> Result<ExclusiveTicket<'_, Q, R, G>, WriteError> {
-        let (to, response) = oneshot::channel();
-        let position = self.enter(Waiting::Exclusive(Exclusive { base, to }))?;
-        Ok(ExclusiveTicket { position, response })
-    }
-
     fn enter(&self, waiting: Waiting<Q, R, G>) -> Result<Position<'_, Q, R, G>, WriteError> {
         let number = {
             let mut state = self.state();
@@ -252,25 +245,6 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.state().waiting.len()
     }
 
-    /// Takes the oldest item if it is a request for exclusive use.
-    pub(crate) fn next_exclusive(&self) -> Option<Exclusive<G>> {
-        let mut state = self.state();
-        if state.pauses > 0 {
-            return None;
-        }
-        match state.waiting.pop_first()? {
-            (_, Waiting::Exclusive(exclusive)) => {
-                // Update the count under the lock, as in `take_batch`.
-                self.out.send_modify(|out| *out += 1);
-                Some(exclusive)
-            }
-            (number, request) => {
-                state.waiting.insert(number, request);
-                None
-            }
-        }
-    }
-
     /// Takes the oldest requests. The batch ends at `requests_max` requests, after the request that
     /// reaches `bytes_max`, or before a request for exclusive use. A request larger than
     /// `bytes_max` forms its own batch. Requests that were queued together are never separated.
@@ -307,6 +281,7 @@ impl<Q, R, G> Queue<Q, R, G> {
         let waiting = {
             let mut state = self.state();
             state.bytes = 0;
+            state.exclusive.clear();
             std::mem::take(&mut state.waiting)
         };
         for waiting in waiting.into_values() {
@@ -354,6 +329,9 @@ impl<Q, R, G> State<Q, R, G> {
     fn insert(&mut self, waiting: Waiting<Q, R, G>) -> u64 {
         self.next += 1;
         self.bytes += waiting.bytes().unwrap_or(0);
+        if matches!(waiting, Waiting::Exclusive(_)) {
+            self.exclusive.insert(self.next);
+        }
         self.waiting.insert(self.next, waiting);
         self.next
     }
@@ -380,6 +358,7 @@ impl<Q, R, G> State<Q, R, G> {
 
     fn remove(&mut self, number: u64) -> Option<Waiting<Q, R, G>> {
         let removed = self.waiting.remove(&number)?;
+        self.exclusive.remove(&number);
         self.bytes -= removed.bytes().unwrap_or(0);
         Some(removed)
     }
@@ -388,20 +367,29 @@ impl<Q, R, G> State<Q, R, G> {
 impl<Q, R, G> Ticket<'_, Q, R, G> {
     /// Waits for the response. A request that is still queued at the deadline is withdrawn, so it
     /// is definitely not executed.
-    pub(crate) async fn response(
+    pub(crate) async fn response(self, since: Instant, deadline: Instant) -> QueueResponse<Q, R> {
+        self.response_unless_busy(since, deadline, None).await
+    }
+
+    /// Like [`response`](Self::response), but also withdraws a request that is still behind an
+    /// interactive transaction after `busy_max`.
+    pub(crate) async fn response_unless_busy(
         mut self,
         since: Instant,
         deadline: Instant,
+        busy_max: Option<Duration>,
     ) -> QueueResponse<Q, R> {
-        match tokio::time::timeout_at(deadline, &mut self.response).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(_)) => unknown("the node stopped before the request completed"),
-            Err(_) if self.position.withdraw() => {
-                QueueResponse::Outcome(Err(WriteError::Expired {
-                    waited: since.elapsed(),
-                }))
-            }
-            Err(_) => match self.response.try_recv() {
+        let position = &self.position;
+        match position
+            .wait(&mut self.response, since, deadline, busy_max)
+            .await
+        {
+            Waited::Received(response) => response,
+            Waited::Closed => unknown("the node stopped before the request completed"),
+            Waited::Withdrawn => QueueResponse::Outcome(Err(WriteError::Expired {
+                waited: since.elapsed(),
+            })),
+            Waited::Late => match self.response.try_recv() {
                 Ok(response) => response,
                 Err(_) => unknown("timed out after the request was proposed"),
             },
@@ -409,27 +397,45 @@ impl<Q, R, G> Ticket<'_, Q, R, G> {
     }
 }
 
-impl<Q, R, G> ExclusiveTicket<'_, Q, R, G> {
-    /// Waits until exclusive use is granted, or withdraws the request at the deadline. A grant that
-    /// arrives too late is released by being dropped.
-    pub(crate) async fn granted(
-        mut self,
-        since: Instant,
-        deadline: Instant,
-    ) -> Result<G, WriteError> {
-        match tokio::time::timeout_at(deadline, &mut self.response).await {
-            Ok(response) => response.unwrap_or(Err(WriteError::Stopped)),
-            Err(_) => {
-                self.position.withdraw();
-                let waited = since.elapsed();
-                let late = |_| Err(WriteError::Expired { waited });
-                self.response.try_recv().unwrap_or_else(late)
-            }
-        }
-    }
+/// The result of waiting for the response to a queued item.
+enum Waited<T> {
+    Received(T),
+    /// The proposer has stopped.
+    Closed,
+    /// The item timed out in the queue.
+    Withdrawn,
+    /// The item timed out after it had been taken out.
+    Late,
 }
 
 impl<Q, R, G> Position<'_, Q, R, G> {
+    /// Waits for `response` until `deadline`. After `busy_max`, gives up early if an interactive
+    /// transaction is ahead. One check is enough, because no later item can overtake this item.
+    async fn wait<T>(
+        &self,
+        response: &mut oneshot::Receiver<T>,
+        since: Instant,
+        deadline: Instant,
+        busy_max: Option<Duration>,
+    ) -> Waited<T> {
+        let received = |result: Result<T, _>| result.map_or(Waited::Closed, Waited::Received);
+        let busy_until = busy_max.map(|busy_max| after(since, busy_max));
+        if let Some(busy_until) = busy_until.filter(|until| *until < deadline) {
+            if let Ok(result) = timeout_at(busy_until, &mut *response).await {
+                return received(result);
+            }
+            let mut state = self.queue.state();
+            if state.is_behind_transaction(self.number) && state.remove(self.number).is_some() {
+                return Waited::Withdrawn;
+            }
+        }
+        match timeout_at(deadline, response).await {
+            Ok(result) => received(result),
+            Err(_) if self.withdraw() => Waited::Withdrawn,
+            Err(_) => Waited::Late,
+        }
+    }
+
     fn withdraw(&self) -> bool {
         self.queue.state().remove(self.number).is_some()
     }
@@ -445,161 +451,4 @@ fn unknown<Q, R>(cause: &str) -> QueueResponse<Q, R> {
     QueueResponse::Outcome(Err(WriteError::Unknown {
         cause: cause.to_owned(),
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    type Small = Queue<u32, u32, &'static str>;
-
-    fn queue(requests_max: usize, bytes_max: usize) -> Small {
-        let settings = Settings {
-            queue_requests_max: requests_max,
-            queue_bytes_max: bytes_max,
-            ..Settings::default()
-        };
-        Queue::new(&settings)
-    }
-
-    fn requests(taken: Vec<(Client<u32, u32>, u32)>) -> Vec<u32> {
-        taken.into_iter().map(|(_, request)| request).collect()
-    }
-
-    #[test]
-    fn count_and_bytes_are_bounded() {
-        let queue = queue(2, 100);
-        let _first = queue.push(1, 60).unwrap();
-        assert!(matches!(queue.push(2, 60), Err(WriteError::Overloaded)));
-        let _second = queue.push(2, 40).unwrap();
-        assert!(matches!(queue.push(3, 0), Err(WriteError::Overloaded)));
-        let limit = Settings::default().request_bytes_max;
-        let error = queue.push(3, limit + 1).err().unwrap();
-        assert!(matches!(error, WriteError::TooLarge { .. }), "{error}");
-    }
-
-    #[test]
-    fn byte_limit_ends_a_batch_and_a_large_request_is_alone() {
-        let queue = queue(100, 1000);
-        let sizes = [10, 30, 5, 200, 5, 5];
-        let tickets: Vec<_> = (0..)
-            .zip(sizes)
-            .map(|(n, bytes)| queue.push(n, bytes))
-            .collect();
-        assert!(tickets.iter().all(Result::is_ok));
-        assert_eq!(requests(queue.take_batch(100, 40)), [0, 1]);
-        assert_eq!(
-            requests(queue.take_batch(100, 40)),
-            [2],
-            "the large request forms the next batch"
-        );
-        assert_eq!(requests(queue.take_batch(100, 40)), [3]);
-        assert_eq!(requests(queue.take_batch(1, 40)), [4]);
-        drop(tickets);
-        assert_eq!(queue.len(), 0, "a dropped ticket withdraws its request");
-    }
-
-    #[test]
-    fn requests_that_are_queued_together_are_taken_out_together() {
-        let queue = queue(100, 1000);
-        let _first = queue.push(0, 10);
-        let _batch = queue.push_all(vec![(1, 10), (2, 500), (3, 10)]).unwrap();
-        let _last = queue.push(4, 10);
-        assert!(queue.push_all(vec![(5, 10), (6, 500)]).is_err());
-        assert_eq!(requests(queue.take_batch(2, 40)), [0, 1, 2, 3]);
-        assert_eq!(requests(queue.take_batch(2, 40)), [4]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn request_still_queued_at_the_deadline_is_definitely_not_executed() {
-        let queue = queue(10, 1000);
-        let since = Instant::now();
-        let deadline = since + Duration::from_secs(3);
-        let waits = queue.push(1, 1).unwrap().response(since, deadline).await;
-        let expired = WriteError::Expired {
-            waited: Duration::from_secs(3),
-        };
-        assert!(matches!(waits, QueueResponse::Outcome(Err(error)) if error == expired));
-        assert_eq!(queue.len(), 0);
-        let ticket = queue.push(2, 1).unwrap();
-        let taken = queue.take_batch(1, 1);
-        let waits = ticket.response(since, deadline).await;
-        assert!(matches!(
-            waits,
-            QueueResponse::Outcome(Err(WriteError::Unknown { .. }))
-        ));
-        drop(taken);
-    }
-
-    /// Rule 20: requests that arrive during a transfer wait in the queue, and none is lost.
-    #[tokio::test(start_paused = true)]
-    async fn paused_queue_accepts_requests_but_releases_none() {
-        let queue = queue(10, 1000);
-        let _first = queue.push(1, 1);
-        assert_eq!(queue.take_batch(1, 10).len(), 1);
-        let _in_line = queue.push(1, 1);
-        assert_eq!(queue.take_batch(1, 10).len(), 1);
-        let pause = queue.pause();
-        for left in [2, 1] {
-            let over = tokio::time::timeout(Duration::from_secs(1), queue.wait_until_submitted());
-            assert!(
-                over.await.is_err(),
-                "{left} batches are still being submitted"
-            );
-            queue.mark_submitted();
-        }
-        queue.wait_until_submitted().await;
-        let _second = queue.push(2, 1).unwrap();
-        assert!(queue.take_batch(10, 100).is_empty());
-        drop(pause);
-        queue.filled().await;
-        assert_eq!(requests(queue.take_batch(10, 100)), [2]);
-    }
-
-    /// Rule 41: ordinary and exclusive requests share one FIFO queue, and a withdrawn exclusive
-    /// request does not block it.
-    #[tokio::test(start_paused = true)]
-    async fn exclusive_request_is_served_in_arrival_order() {
-        let queue = queue(10, 1000);
-        let _first = queue.push(1, 1);
-        let exclusive = queue.push_exclusive(Some(7)).unwrap();
-        let withdrawn = queue.push_exclusive(None).unwrap();
-        let _second = queue.push(2, 1);
-        assert!(
-            queue.next_exclusive().is_none(),
-            "an ordinary request arrived first"
-        );
-        assert_eq!(requests(queue.take_batch(10, 100)), [1]);
-        assert!(
-            queue.take_batch(10, 100).is_empty(),
-            "an exclusive request is next"
-        );
-        let taken = queue.next_exclusive().unwrap();
-        assert_eq!(taken.base, Some(7));
-        taken.to.send(Ok("granted")).unwrap();
-        let now = Instant::now();
-        assert_eq!(exclusive.granted(now, now).await, Ok("granted"));
-        let expired = WriteError::Expired {
-            waited: Duration::from_secs(3),
-        };
-        let deadline = now + Duration::from_secs(3);
-        assert_eq!(withdrawn.granted(now, deadline).await, Err(expired));
-        assert_eq!(requests(queue.take_batch(10, 100)), [2]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn closed_queue_returns_requests_and_accepts_none() {
-        let queue = queue(10, 1000);
-        let ticket = queue.push(1, 1).unwrap();
-        queue.close(&WriteError::Stopped);
-        let now = Instant::now();
-        let back = ticket.response(now, now).await;
-        assert!(matches!(back, QueueResponse::Back(1, WriteError::Stopped)));
-        assert!(matches!(queue.push(1, 1), Err(WriteError::Stopped)));
-        assert!(matches!(
-            queue.push_exclusive(None),
-            Err(WriteError::Stopped)
-        ));
-    }
 }

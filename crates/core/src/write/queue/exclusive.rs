@@ -1,0 +1,140 @@
+//! Requests for exclusive use of the writer, and the record of the transaction that holds it.
+
+use super::{Position, Queue, State, Waited, Waiting};
+use crate::WriteError;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// What a transaction asks for when it queues for the writer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExclusiveRequest {
+    /// The version on which the transaction must begin.
+    pub base: Option<u64>,
+    /// Whether the transaction's statements run in the epoch.
+    pub interactive: bool,
+    /// A description of the client, for the status and the log.
+    pub client: String,
+}
+
+/// A queued request for exclusive use of the writer.
+pub(crate) struct Exclusive<G> {
+    pub request: ExclusiveRequest,
+    pub to: oneshot::Sender<Result<G, WriteError>>,
+}
+
+/// A handle to a queued request for exclusive use of the writer.
+pub(crate) struct ExclusiveTicket<'a, Q, R, G> {
+    position: Position<'a, Q, R, G>,
+    response: oneshot::Receiver<Result<G, WriteError>>,
+}
+
+pub(super) struct Holder {
+    /// The sequence number that the transaction had in the queue.
+    number: u64,
+    client: String,
+    since: Instant,
+}
+
+/// The interactive transaction that holds the leader's writer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriterHolder {
+    /// The description of the transaction's client.
+    pub client: String,
+    /// Time since the transaction obtained the writer.
+    pub held: Duration,
+    /// Number of writes and transactions that wait for the writer.
+    pub waiting: usize,
+}
+
+impl<Q, R, G> Queue<Q, R, G> {
+    /// Queues a request for exclusive use of the writer.
+    pub(crate) fn push_exclusive(
+        &self,
+        request: ExclusiveRequest,
+    ) -> Result<ExclusiveTicket<'_, Q, R, G>, WriteError> {
+        let (to, response) = oneshot::channel();
+        let position = self.enter(Waiting::Exclusive(Exclusive { request, to }))?;
+        Ok(ExclusiveTicket { position, response })
+    }
+
+    /// Returns whether the oldest item is a request for exclusive use.
+    pub(crate) fn is_exclusive_next(&self) -> bool {
+        self.state().first_exclusive().is_some()
+    }
+
+    /// Takes the oldest item if it is a request for exclusive use, and records that it holds the
+    /// writer. The returned number is the argument for [`release`](Self::release).
+    pub(crate) fn next_exclusive(&self) -> Option<(u64, Exclusive<G>)> {
+        let mut state = self.state();
+        let number = state.first_exclusive().filter(|_| state.pauses == 0)?;
+        let Waiting::Exclusive(exclusive) = state.remove(number)? else {
+            unreachable!("`exclusive` lists only requests for exclusive use");
+        };
+        state.holder = Some(Holder {
+            number,
+            client: exclusive.request.client.clone(),
+            since: Instant::now(),
+        });
+        // Update the count under the lock, as in `take_batch`.
+        self.out.send_modify(|out| *out += 1);
+        Some((number, exclusive))
+    }
+
+    /// Records that the transaction `number` no longer blocks other writes. Both the proposer and
+    /// the transaction's handle call this, so that a write that follows a ROLLBACK is never
+    /// rejected as busy merely because the proposer hasn't run yet.
+    pub(crate) fn release(&self, number: u64) {
+        let mut state = self.state();
+        state.holder.take_if(|holder| holder.number == number);
+    }
+
+    /// Returns the transaction that holds the writer, if there is one.
+    pub(crate) fn holder(&self) -> Option<WriterHolder> {
+        let state = self.state();
+        state.holder.as_ref().map(|holder| WriterHolder {
+            client: holder.client.clone(),
+            held: holder.since.elapsed(),
+            waiting: state.waiting.len(),
+        })
+    }
+}
+
+impl<Q, R, G> State<Q, R, G> {
+    fn first_exclusive(&self) -> Option<u64> {
+        let (first, _) = self.waiting.first_key_value()?;
+        self.exclusive.contains(first).then_some(*first)
+    }
+
+    /// Returns whether a transaction holds the writer or will hold it before the item `number`.
+    pub(super) fn is_behind_transaction(&self, number: u64) -> bool {
+        self.holder.is_some() || self.exclusive.first().is_some_and(|first| *first < number)
+    }
+}
+
+impl<Q, R, G> ExclusiveTicket<'_, Q, R, G> {
+    /// Waits until exclusive use is granted. The request is withdrawn at the deadline, or after
+    /// `busy_max` if another transaction is still ahead. A grant that arrives too late is released
+    /// by being dropped.
+    pub(crate) async fn granted(
+        mut self,
+        since: Instant,
+        deadline: Instant,
+        busy_max: Option<Duration>,
+    ) -> Result<G, WriteError> {
+        let position = &self.position;
+        match position
+            .wait(&mut self.response, since, deadline, busy_max)
+            .await
+        {
+            Waited::Received(granted) => granted,
+            Waited::Closed => Err(WriteError::Stopped),
+            Waited::Withdrawn | Waited::Late => {
+                let waited = since.elapsed();
+                let late = |_| Err(WriteError::Expired { waited });
+                self.response.try_recv().unwrap_or_else(late)
+            }
+        }
+    }
+}
