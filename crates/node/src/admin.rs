@@ -403,6 +403,10 @@ impl Admin for NodeService {
         service_role(self.member.role())
     }
 
+    fn writer_holder(&self) -> Option<sqlrep_core::WriterHolder> {
+        self.member.writer_holder()
+    }
+
     fn cluster(&self) -> ClusterId {
         self.member.cluster()
     }

@@ -76,9 +76,9 @@ impl Authorizer {
         request: &PeerRequest,
     ) -> Option<PeerResponse> {
         let reject: fn(WriteError) -> PeerResponse = match request {
-            PeerRequest::Open { .. } | PeerRequest::Session { .. } => {
-                |error| PeerResponse::Session(Err(error.into()))
-            }
+            PeerRequest::Open { .. }
+            | PeerRequest::OpenWriter { .. }
+            | PeerRequest::Session { .. } => |error| PeerResponse::Session(Err(error.into())),
             PeerRequest::Load(_) => |error| PeerResponse::Loaded(Err(error)),
             PeerRequest::Query { .. }
             | PeerRequest::Describe
@@ -97,7 +97,7 @@ mod tests {
     use crate::files::LoadStep;
     use crate::session::SessionCall;
     use async_trait::async_trait;
-    use sqlrep_service::{SessionId, SessionOptions};
+    use sqlrep_service::{SessionId, SessionOptions, WriterWait};
     use sqlrep_sql::Begin;
 
     #[derive(Debug)]
@@ -160,7 +160,12 @@ mod tests {
         let leader = authorizer(1, "strict", "");
         let options = SessionOptions::new(Begin::Immediate);
         let (session, call) = (SessionId::new(node(1), 3), SessionCall::Commit);
+        let open_writer = PeerRequest::OpenWriter {
+            options: options.clone(),
+            wait: WriterWait::new(std::time::Duration::ZERO, ""),
+        };
         for (request, is_rejected) in [
+            (open_writer, true),
             (PeerRequest::Open { options }, true),
             (PeerRequest::Session { session, call }, true),
             (PeerRequest::Load(LoadStep::End { load: 1, parts: 1 }), true),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sqlrep_core::{EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel};
 use sqlrep_replica::codec;
-use sqlrep_service::{BackupStatus, SessionError, SessionId, SessionOptions};
+use sqlrep_service::{BackupStatus, SessionError, SessionId, SessionOptions, WriterWait};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
@@ -49,6 +49,11 @@ pub(crate) enum PeerRequest {
     /// Requests the address at which the node serves clients of `protocol`.
     Address {
         protocol: String,
+    },
+    /// Like [`Open`](Self::Open), for a session that waits for the writer as `wait` specifies.
+    OpenWriter {
+        options: SessionOptions,
+        wait: WriterWait,
     },
 }
 
@@ -223,6 +228,15 @@ mod tests {
                 ..SessionOptions::new(begin)
             };
             let expected = [1, 3, number, 2, 0, 0, 0, 0, 5, 6, 7, 8];
+            let wait = WriterWait::new(Duration::new(9, 10), "x");
+            let open_writer = PeerRequest::OpenWriter {
+                options: options.clone(),
+                wait,
+            };
+            assert_eq!(
+                encode(&open_writer)[..],
+                [&[1, 8], &expected[2..], b"\x09\x0a\x01x"].concat()
+            );
             assert_eq!(encode(&PeerRequest::Open { options })[..], expected);
         }
         let at = LogIndex(5);

@@ -109,9 +109,14 @@ impl NodeService {
     /// with version 5 of the rules. Without handshakes, all members are assumed to run this
     /// release.
     pub(crate) fn supports_version_5(&self, node: NodeId) -> bool {
+        self.supports(node, Rules::V5)
+    }
+
+    /// Returns whether `node` supports `rules`, and the requests that were added with them.
+    pub(crate) fn supports(&self, node: NodeId, rules: Rules) -> bool {
         self.info.tcp.as_ref().is_none_or(|tcp| {
             let release = tcp.release_of(node);
-            release.and_then(|release| parse_rules(&release)) >= Some(Rules::V5)
+            release.and_then(|release| parse_rules(&release)) >= Some(rules)
         })
     }
 

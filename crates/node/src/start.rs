@@ -16,7 +16,7 @@ use crate::options::Net;
 use crate::peer::{self, Description, PeerRequest, PeerResponse};
 use crate::probe::Probes;
 use crate::service::{NodeService, RunOn};
-use crate::session::{Concurrency, Registry, SessionContext, SessionResponse};
+use crate::session::{Registry, SessionContext, SessionResponse};
 use crate::{NodeError, NodeOptions, leave, rules};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -119,9 +119,11 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
             PeerResponse::Session(service.sessions.call(session, call).await)
         }
         PeerRequest::Open { options } => {
-            let opened = service
-                .open_locally(&options, Concurrency::of(service.context.mode))
-                .await;
+            let opened = service.open_as_leader(&options, None).await;
+            PeerResponse::Session(opened.map(SessionResponse::Opened))
+        }
+        PeerRequest::OpenWriter { options, wait } => {
+            let opened = service.open_as_leader(&options, Some(wait)).await;
             PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
         PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),

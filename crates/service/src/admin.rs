@@ -240,6 +240,11 @@ pub trait Admin: Send + Sync {
     /// every request.
     fn cluster(&self) -> ClusterId;
 
+    /// Returns the transaction that holds the writer, if this node is the leader and there is one.
+    fn writer_holder(&self) -> Option<sqlrep_core::WriterHolder> {
+        None
+    }
+
     /// Queries every member for its addresses, waiting up to `wait_max`, and returns their status.
     async fn nodes(&self, wait_max: Duration) -> Vec<NodeStatus>;
 

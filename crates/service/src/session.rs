@@ -1,6 +1,6 @@
 //! Interactive transactions, called sessions: their ids, options, errors and traits.
 //!
-//! A session is one transaction and lives on one node. In page mode, a session that takes the write
+//! A session is one transaction and lives on one node. A session that may take the write
 //! lock lives on the leader. The session id names the session's node and contains an unguessable
 //! secret. Any client that has the id can use the session through any node. After a session ends,
 //! every further call fails with the reason, so a statement never runs in autocommit mode by
@@ -93,7 +93,7 @@ impl FromStr for SessionId {
     }
 }
 
-/// Maximum time that a page-mode session waits for the write lock.
+/// Default for the time that a session waits for the write lock.
 pub const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Options for opening a session.
@@ -101,9 +101,9 @@ pub const WRITER_WAIT_MAX: Duration = Duration::from_secs(10);
 pub struct SessionOptions {
     /// Transaction type.
     pub begin: Begin,
-    /// Consistency level of the snapshot that the transaction starts from. A page-mode session that
-    /// starts as a writer always uses the newest state. On a follower, `weak` is upgraded to
-    /// `linearizable`, because the session stays on that node.
+    /// Consistency level of the snapshot that the transaction starts from. A session that holds the
+    /// write lock runs on the leader, so its level is at least `weak`. On a follower, `weak` is
+    /// upgraded to `linearizable`, because the session stays on that node.
     pub level: ReadLevel,
     /// Limits on the snapshot's staleness and minimum log index.
     pub bound: ReadBound,
@@ -337,8 +337,9 @@ pub enum FoundCommit {
 /// Access to the cluster's sessions by id, for protocols whose clients keep the id between calls.
 #[async_trait]
 pub trait Sessions: Send + Sync {
-    /// Opens a session on this node. In page mode, a session that may write is opened on the
-    /// leader, and an immediate session waits there for the write lock.
+    /// Opens a session. A session that may write is opened on the leader, and an immediate session
+    /// waits there for the write lock. In statement mode, this requires
+    /// [`ConnectionDefaults::writers_wait`], and the session is optimistic otherwise.
     ///
     /// # Errors
     ///
@@ -349,7 +350,7 @@ pub trait Sessions: Send + Sync {
 
     /// Opens an optimistic session on this node, which never blocks other writers. Its writes are
     /// private until COMMIT, and the COMMIT fails with [`WriteError::Conflict`] if the results that
-    /// the session saw have changed. In statement mode, all sessions work this way.
+    /// the session saw have changed.
     ///
     /// # Errors
     ///

@@ -132,6 +132,8 @@ pub(crate) struct SimulationConfig {
     /// Whether loads replace the whole database. If so, only the journal clients run, because the
     /// checks for the other clients assume that their tables persist.
     pub(crate) file_loads: bool,
+    /// The `pipelined_transactions` setting, which has an effect only in page mode.
+    pub(crate) pipelined: bool,
 }
 
 impl SimulationConfig {
@@ -141,6 +143,9 @@ impl SimulationConfig {
         let random = Random::new(seed, "shape");
         let full_disks = random.chance(40);
         let entries_max = *random.pick(&[5, 50, 500, 1_000_000]);
+        // Half of the runs in statement mode behave like a cluster of an earlier release, where
+        // writers don't wait. The rules have no effect in page mode.
+        let is_upgraded = seed.is_multiple_of(4);
         Self {
             // Alternate by seed, so that any range of seeds covers both modes.
             mode: [Mode::Statement, Mode::Page][usize::from(!seed.is_multiple_of(2))],
@@ -160,18 +165,16 @@ impl SimulationConfig {
             sync_us: *random.pick(&[500, 2_000, 8_000]),
             full_disks,
             padding_bytes: if full_disks { 16 << 10 } else { 0 },
-            rules_max: *random.pick(&[
-                Rules::V1,
-                Rules::V2,
-                Rules::V3,
-                Rules::V4,
-                Rules::V5,
-                Rules::V6,
-            ]),
+            rules_max: {
+                let older = [1, 1, 2, 3, 4, 5].map(Rules::from_number);
+                let older = random.pick(&older).expect("these versions exist");
+                if is_upgraded { older } else { Rules::default() }
+            },
             statements_max: random.chance(25).then_some(20),
             backup: random.chance(75).then(|| BackupConfig::generate(&random)),
             // Two consecutive seeds out of every ten, so that both modes are covered.
             file_loads: seed % 10 >= 8,
+            pipelined: seed % 4 == 3,
         }
     }
 }
@@ -369,7 +372,12 @@ impl Machine {
         options.log_segment_bytes = self.shape.log_segment_bytes;
         options.log_retention_entries = self.shape.log_retention_entries;
         let page_bytes = self.shape.page_bytes.to_string();
-        options.cluster_settings = [("page_bytes".to_owned(), page_bytes)].into();
+        options.cluster_settings = [
+            ("page_bytes", page_bytes),
+            ("pipelined_transactions", self.shape.pipelined.to_string()),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+        .into();
         if let Some(limit) = self.shape.statements_max {
             let settings = &mut options.cluster_settings;
             settings.insert("statements_max".to_owned(), limit.to_string());

@@ -64,6 +64,14 @@ fn full_status(router: &Router, status: &Status) -> Value {
         "sqlrep": sqlrep_section(status, options.tls.as_ref()),
     });
     whole["sqlrep"]["auto_backup"] = json!(router.api.admin.auto_backup_status());
+    let writer = router.api.admin.writer_holder().map(|holder| {
+        json!({
+            "client": holder.client,
+            "held": duration::text(holder.held),
+            "waiting": holder.waiting,
+        })
+    });
+    whole["sqlrep"]["writer"] = json!(writer);
     if let Some(origin) = &router.api.options.allow_origin {
         whole["http"]["allow_origin"] = json!(origin);
     }

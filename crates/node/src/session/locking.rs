@@ -15,6 +15,7 @@
 //! is reelected.
 
 use super::context::SessionContext;
+use super::lock::{LeadingPragmas, lock_writer, lost, session_error};
 use super::read_only::{NeedsWriter, ReadTransaction};
 use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
@@ -23,8 +24,8 @@ use async_trait::async_trait;
 use sqlrep_core::{
     CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,
 };
-use sqlrep_service::{Committed, End, SessionError, SessionOptions, WRITER_WAIT_MAX};
-use sqlrep_sql::{Outcome, Reader, Reply, Request, Statement};
+use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
+use sqlrep_sql::{Outcome, Reader, Reply, Request};
 use std::sync::Arc;
 
 pub(super) struct LockingTransaction {
@@ -32,9 +33,8 @@ pub(super) struct LockingTransaction {
     options: SessionOptions,
     leadership: Leadership<Machine>,
     state: State,
-    /// `PRAGMA foreign_keys` statements that preceded all others. They are run before the first
-    /// write.
-    deferred_pragmas: Vec<Statement>,
+    /// Pragmas that are run before the first write.
+    pragmas: LeadingPragmas,
 }
 
 enum State {
@@ -58,7 +58,7 @@ impl LockingTransaction {
             options,
             leadership,
             state: State::Deferred,
-            deferred_pragmas: Vec::new(),
+            pragmas: LeadingPragmas::default(),
         })
     }
 
@@ -66,10 +66,10 @@ impl LockingTransaction {
     pub(super) async fn immediate(
         context: Arc<SessionContext>,
         options: SessionOptions,
+        wait: Option<WriterWait>,
     ) -> Result<Self, SessionError> {
-        let wait_max = options.total_max.min(WRITER_WAIT_MAX);
         let mut begun = Self::deferred(context, options)?;
-        let writer = begun.context.member.reserve(None, wait_max).await?;
+        let writer = lock_writer(&begun.context, &begun.options, wait, None).await?;
         begun.state = State::Writing(Box::new(writer));
         Ok(begun)
     }
@@ -102,9 +102,11 @@ impl LockingTransaction {
     /// the transaction.
     async fn reserve_writer(
         &mut self,
+        request: &Request,
         base: Option<u64>,
     ) -> Result<Reserved<Machine>, SessionError> {
-        let reserved = self.context.member.reserve(base, WRITER_WAIT_MAX).await;
+        let wait = self.pragmas.wait(request);
+        let reserved = lock_writer(&self.context, &self.options, wait, base).await;
         reserved.map_err(|error| match error {
             WriteError::Conflict => SessionError::Outdated,
             error => session_error(error),
@@ -115,25 +117,6 @@ impl LockingTransaction {
     fn index(&self) -> LogIndex {
         let applied = self.context.replica.applied().id;
         applied.map_or(LogIndex(0), |id| id.index)
-    }
-}
-
-/// Returns the reason why a transaction ended when it lost the writer.
-fn lost(error: WriteError) -> End {
-    match error {
-        WriteError::NotLeader { .. } | WriteError::NotDone => End::LeaderChanged,
-        WriteError::Stopped => End::NodeStopped,
-        error => End::Failed(error.to_string()),
-    }
-}
-
-/// Converts a write error into a session error. A loss of leadership ends the session.
-fn session_error(error: WriteError) -> SessionError {
-    match error {
-        WriteError::NotLeader { .. } | WriteError::NotDone => {
-            SessionError::Ended(End::LeaderChanged)
-        }
-        error => error.into(),
     }
 }
 
@@ -154,41 +137,27 @@ fn committed(written: Written<Reply>) -> Committed {
 #[async_trait]
 impl Transaction for LockingTransaction {
     async fn run(&mut self, mut request: Request) -> Result<RunResult, SessionError> {
-        if matches!(self.state, State::Deferred) && request.only_sets_foreign_keys() {
-            let written = |_: &Statement| Outcome::Written(sqlrep_sql::Written::default());
-            let outcomes = request.statements.iter().map(written).collect();
-            self.deferred_pragmas.append(&mut request.statements);
-            let reply = Reply { outcomes };
-            return Ok(RunResult { reply, over: None });
+        if matches!(self.state, State::Deferred)
+            && let Some(result) = self.pragmas.hold(&mut request)
+        {
+            return Ok(result);
         }
         let base = match self.read(&request).await? {
             Ok(ran) => return Ok(ran),
             Err(base) => base,
         };
         if !matches!(self.state, State::Writing(_)) {
-            self.state = State::Writing(Box::new(self.reserve_writer(base).await?));
+            self.state = State::Writing(Box::new(self.reserve_writer(&request, base).await?));
         }
         let State::Writing(writer) = &mut self.state else {
             let what = "the transaction lost the writer".to_owned();
             return Err(SessionError::Ended(End::Failed(what)));
         };
-        let deferred_pragmas = self.deferred_pragmas.len();
-        request
-            .statements
-            .splice(..0, self.deferred_pragmas.drain(..));
+        let pragmas = self.pragmas.prepend_to(&mut request);
         let ran = writer.run(request).await;
         let StepOutcome { mut reply, open } =
             ran.map_err(|error| SessionError::Ended(lost(error)))?;
-        // Hide the results of the deferred pragmas, unless one failed: its error is then the
-        // response.
-        let is_done = |one: &Outcome| !matches!(one, Outcome::Failed(_));
-        let done = reply
-            .outcomes
-            .iter()
-            .take(deferred_pragmas)
-            .filter(|one| is_done(one));
-        let done = done.count();
-        reply.outcomes.drain(..done);
+        LeadingPragmas::strip(&mut reply, pragmas);
         let over = (!open).then_some(End::Statement);
         Ok(RunResult { reply, over })
     }

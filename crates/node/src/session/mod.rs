@@ -4,7 +4,8 @@
 //!   session ID ─► owning node ─► Registry ─► SessionTask ─► Transaction
 //!                                                            ├ ReadTransaction
 //!                                                            ├ OptimisticTransaction
-//!                                                            └ LockingTransaction
+//!                                                            ├ LockingTransaction
+//!                                                            └ ReplayedTransaction
 //! ```
 //!
 //! The registry finds a session's task, and remembers for a while why a session ended. The task
@@ -20,10 +21,13 @@
 
 mod context;
 mod dedup;
+mod lock;
 mod locking;
+mod open;
 mod optimistic;
 mod read_only;
 mod registry;
+mod replayed;
 mod resolve_commit;
 mod routing;
 mod task;
@@ -31,7 +35,7 @@ mod transaction;
 
 pub(crate) use context::SessionContext;
 pub(crate) use registry::Registry;
-pub(crate) use routing::{Concurrency, SessionCall, SessionResponse};
+pub(crate) use routing::{SessionCall, SessionResponse};
 
 /// Maximum number of sessions that a node has open at the same time.
 pub const SESSIONS_MAX: usize = 256;

@@ -1,5 +1,4 @@
-//! Optimistic write transactions, which never block other writers. They are used for all write
-//! transactions in statement mode, and for private sessions in page mode (safety rule 41:
+//! Optimistic write transactions, which never block other writers, in either mode (safety rule 41:
 //! sessions).
 //!
 //! ```text
@@ -16,10 +15,10 @@ use super::transaction::{RunResult, Transaction};
 use crate::machine::last_stamp;
 use crate::{Mode, WRITE_WAIT_MAX};
 use async_trait::async_trait;
-use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError};
+use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
 use sqlrep_replica::ContextGenerator;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
-use sqlrep_sql::{Draft, Request, SqlFailure, TransactionReply};
+use sqlrep_sql::{Draft, Reply, Request, SqlFailure, TransactionReply};
 use sqlrep_vfs::rusqlite::InterruptHandle;
 use std::sync::Arc;
 
@@ -57,8 +56,17 @@ enum LocalCommit {
     Nothing,
     Proposal(Box<Request>),
     StillOpen(Box<Open>, sqlrep_sql::SqlError),
-    Over,
+    /// The COMMIT failed and rolled the transaction back, for example at the page limit.
+    Over(sqlrep_sql::SqlError),
     Failed(Version, SqlFailure),
+}
+
+/// A transaction that has been committed on its private writer.
+pub(super) struct Finished {
+    /// The log index of the transaction's snapshot.
+    pub(super) at: LogIndex,
+    /// The request that replays the transaction, or `None` if the transaction wrote nothing.
+    pub(super) request: Option<Request>,
 }
 
 impl OptimisticTransaction {
@@ -81,6 +89,34 @@ impl OptimisticTransaction {
             options,
             state,
         })
+    }
+
+    /// Commits on the private writer. Only [`SessionError::Open`] leaves the transaction open.
+    pub(super) async fn finish(&mut self) -> Result<Finished, SessionError> {
+        if let State::Deferred = self.state {
+            let applied = self.context.replica.applied().id;
+            let at = applied.map_or(LogIndex(0), |id| id.index);
+            return Ok(Finished { at, request: None });
+        }
+        self.context.check_trusted().await?;
+        let open = self.take_open().await?;
+        let at = open.version.index();
+        let request = match self.context.on_worker(move || commit(open)).await? {
+            LocalCommit::Nothing => None,
+            LocalCommit::Proposal(request) => Some(*request),
+            LocalCommit::StillOpen(open, error) => {
+                self.state = State::Open(open);
+                return Err(SessionError::Open(error));
+            }
+            LocalCommit::Over(error) => {
+                let what = error.client_message().into_owned();
+                return Err(WriteError::Unsupported { what }.into());
+            }
+            LocalCommit::Failed(version, failure) => {
+                return Err(self.context.failed(&version, failure));
+            }
+        };
+        Ok(Finished { at, request })
     }
 
     /// Takes the open transaction, beginning it first if it was deferred. If beginning fails, the
@@ -151,10 +187,15 @@ async fn propose(
     request: Request,
     key: Option<IdempotencyKey>,
 ) -> Result<Committed, SessionError> {
+    let wait_max = WRITE_WAIT_MAX.saturating_add(request.busy_timeout().unwrap_or_default());
     let written = context
         .member
-        .write_keyed(request, key, Route::Forward, WRITE_WAIT_MAX);
-    let written = Box::pin(written).await?;
+        .write_keyed(request, key, Route::Forward, wait_max);
+    replay_outcome(&Box::pin(written).await?)
+}
+
+/// Converts the reply to a replay into the outcome of its COMMIT.
+pub(super) fn replay_outcome(written: &Written<Reply>) -> Result<Committed, SessionError> {
     if !written.reply.outcomes.is_empty() {
         return Err(WriteError::Conflict.into());
     }
@@ -173,7 +214,7 @@ fn commit(mut open: Box<Open>) -> LocalCommit {
         Ok(Ok(None)) => LocalCommit::Nothing,
         Ok(Ok(Some(request))) => LocalCommit::Proposal(Box::new(request)),
         Ok(Err(error)) if open.draft.is_open() => LocalCommit::StillOpen(open, error),
-        Ok(Err(_)) => LocalCommit::Over,
+        Ok(Err(error)) => LocalCommit::Over(error),
         Err(failure) => LocalCommit::Failed(open.version, failure),
     }
 }
@@ -205,23 +246,12 @@ impl Transaction for OptimisticTransaction {
     }
 
     async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError> {
-        if let State::Deferred = self.state {
-            let applied = self.context.replica.applied().id;
-            let at = applied.map_or(LogIndex(0), |id| id.index);
-            return Ok(Committed { at, wrote: false });
-        }
-        self.context.check_trusted().await?;
-        let open = self.take_open().await?;
-        let at = open.version.index();
-        match self.context.on_worker(move || commit(open)).await? {
-            LocalCommit::Nothing => Ok(Committed { at, wrote: false }),
-            LocalCommit::Proposal(request) => propose(&self.context, *request, key).await,
-            LocalCommit::StillOpen(open, error) => {
-                self.state = State::Open(open);
-                Err(SessionError::Open(error))
-            }
-            LocalCommit::Over => Err(over(End::Statement)),
-            LocalCommit::Failed(version, failure) => Err(self.context.failed(&version, failure)),
+        match self.finish().await? {
+            Finished { at, request: None } => Ok(Committed { at, wrote: false }),
+            Finished {
+                request: Some(request),
+                ..
+            } => propose(&self.context, request, key).await,
         }
     }
 }

@@ -159,10 +159,12 @@ impl Registry {
         tokio::spawn(async move {
             let (end, respond) = task.run_to_end().await;
             entry.end = end;
-            // Record the end first, then respond to the last call, and then fail the queued calls.
+            // Record the end and release the writer first, then respond to the last call, and then
+            // fail the queued calls.
             drop(entry);
+            drop(task.transaction);
             respond();
-            drop(task);
+            drop(task.calls);
         });
         id
     }

@@ -1,33 +1,24 @@
-//! Routes session calls to the node that owns the session. A session that may lock the writer is
-//! opened on the leader, whichever node receives the request.
+//! Routes session calls to the node that owns the session.
 
 use super::Registry;
-use super::locking::LockingTransaction;
-use super::optimistic::OptimisticTransaction;
-use super::read_only::ReadTransaction;
 use super::resolve_commit::{find_commit, is_uncertain, named_key, resolve, session_key};
-use super::transaction::Transaction;
+use crate::WRITE_WAIT_MAX;
 use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::{NodeService, QUERY_WAIT_MAX};
-use crate::{Mode, WRITE_WAIT_MAX};
+use crate::service::NodeService;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{NodeId, PeerError, WriteError};
 use sqlrep_service::{
-    CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
-    SessionOptions, Sessions, WRITER_WAIT_MAX,
+    CallNumber, CommitName, Committed, ConnectionDefaults, FoundCommit, SESSION_MAX, Session,
+    SessionError, SessionId, SessionOptions, Sessions, WriterWait,
 };
 use sqlrep_sql::{Begin, Reply, Request};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Extra time to wait for a response from a session's node, beyond the session's own timeout.
-const GRACE: Duration = Duration::from_secs(5);
-
-/// Delay between attempts to open a session on the leader.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const GRACE: Duration = Duration::from_secs(5);
 
 /// A call to a session on another node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,25 +29,6 @@ pub(crate) enum SessionCall {
     RunOnce(CallNumber, Request),
     CommitOnce,
     CommitNamed(CommitName),
-}
-
-/// The concurrency control of a session that may write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Concurrency {
-    /// The session writes to a private copy until it commits.
-    Optimistic,
-    /// The session locks the leader's writer.
-    Locking,
-}
-
-impl Concurrency {
-    /// Returns the default for `mode`.
-    pub(crate) fn of(mode: Mode) -> Self {
-        match mode {
-            Mode::Statement => Self::Optimistic,
-            Mode::Page => Self::Locking,
-        }
-    }
 }
 
 /// The response to a session call.
@@ -122,72 +94,6 @@ impl Registry {
 }
 
 impl NodeService {
-    /// Begins the type of transaction that the options select.
-    async fn transaction(
-        &self,
-        options: &SessionOptions,
-        concurrency: Concurrency,
-    ) -> Result<Box<dyn Transaction>, SessionError> {
-        let context = self.context.clone();
-        if options.begin == Begin::Read {
-            return Ok(Box::new(ReadTransaction::begin(context, options).await?));
-        }
-        let options = options.clone();
-        let is_immediate = options.begin == Begin::Immediate;
-        Ok(match (concurrency, is_immediate) {
-            (Concurrency::Optimistic, true) => {
-                Box::new(OptimisticTransaction::immediate(context, options).await?)
-            }
-            (Concurrency::Optimistic, false) => {
-                Box::new(OptimisticTransaction::deferred(context, options))
-            }
-            (Concurrency::Locking, true) => {
-                Box::new(LockingTransaction::immediate(context, options).await?)
-            }
-            (Concurrency::Locking, false) => {
-                Box::new(LockingTransaction::deferred(context, options)?)
-            }
-        })
-    }
-
-    pub(crate) async fn open_locally(
-        &self,
-        options: &SessionOptions,
-        concurrency: Concurrency,
-    ) -> Result<SessionId, SessionError> {
-        let slot = self.sessions.reserve()?;
-        let options = SessionOptions {
-            idle_max: options.idle_max.min(SESSION_MAX),
-            total_max: options.total_max.min(SESSION_MAX),
-            ..options.clone()
-        };
-        let transaction = Box::pin(self.transaction(&options, concurrency)).await?;
-        Ok(self.sessions.spawn(slot, transaction, &options))
-    }
-
-    /// Opens a session on the leader. Like a write, it waits for a leader to be elected.
-    async fn open_on_leader(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        let until = Instant::now() + WRITER_WAIT_MAX;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let leader = self.member.leader(left).await?;
-            let opened = match leader == self.info.node {
-                true => self.open_locally(&options, Concurrency::Locking).await,
-                false => self.router().open(leader, options.clone()).await,
-            };
-            match opened {
-                Err(SessionError::Write(WriteError::NotLeader { .. } | WriteError::NotDone))
-                    if Instant::now() < until =>
-                {
-                    // The node is no longer the leader, or does not yet know that it has been
-                    // elected.
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-                opened => return opened,
-            }
-        }
-    }
-
     /// Rolls back a session whose ID never reached its client.
     pub(crate) fn abandon(&self, session: SessionId) {
         self.router().abandon(session);
@@ -203,41 +109,13 @@ impl NodeService {
 }
 
 impl SessionRouter {
-    async fn open(
-        &self,
-        leader: NodeId,
-        options: SessionOptions,
-    ) -> Result<SessionId, SessionError> {
-        let wait_max = WRITER_WAIT_MAX + options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
-        match self
-            .call_peer(leader, &PeerRequest::Open { options }, wait_max)
-            .await
-        {
-            Ok(SessionResponse::Opened(session)) => Ok(session),
-            Ok(other) => Err(unexpected_response(other)),
-            // Nothing was opened: the node is down or still starting. Another leader may be elected
-            // soon.
-            Err(SessionError::Unreachable(_)) => Err(WriteError::NotLeader { leader: None }.into()),
-            // If the session was opened anyway, it has no effect and ends at its idle timeout.
-            Err(SessionError::Write(WriteError::Unknown { cause })) => {
-                Err(SessionError::Unreachable(cause))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
     async fn call_peer(
         &self,
         node: NodeId,
         request: &PeerRequest,
         wait_max: Duration,
     ) -> Result<SessionResponse, SessionError> {
-        let pending = peer::call(&self.member, node, request, wait_max + GRACE).await;
-        match pending.map_err(peer_error)? {
-            PeerResponse::Session(outcome) => outcome,
-            PeerResponse::Rejected(what) => Err(SessionError::Unreachable(what)),
-            _ => Err(unknown("the session's node sent an unexpected response")),
-        }
+        session_response(peer::call(&self.member, node, request, wait_max + GRACE).await)
     }
 
     async fn session_call(
@@ -330,6 +208,17 @@ impl SessionRouter {
     }
 }
 
+/// Extracts the response to a session call from a peer's response.
+pub(super) fn session_response(
+    response: Result<PeerResponse, PeerError>,
+) -> Result<SessionResponse, SessionError> {
+    match response.map_err(peer_error)? {
+        PeerResponse::Session(outcome) => outcome,
+        PeerResponse::Rejected(what) => Err(SessionError::Unreachable(what)),
+        _ => Err(unknown("the session's node sent an unexpected response")),
+    }
+}
+
 fn unknown(cause: &str) -> SessionError {
     let cause = cause.to_owned();
     WriteError::Unknown { cause }.into()
@@ -348,21 +237,32 @@ fn peer_error(error: PeerError) -> SessionError {
     }
 }
 
-fn unexpected_response(_: SessionResponse) -> SessionError {
+pub(super) fn unexpected_response(_: SessionResponse) -> SessionError {
     unknown("the session's node sent a response of the wrong type")
 }
 
 #[async_trait]
 impl Sessions for NodeService {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        if options.begin == Begin::Read || self.context.mode == Mode::Statement {
-            return self.open_private(options).await;
-        }
-        Box::pin(self.open_on_leader(options)).await
+        self.open_locking(options, None).await
+    }
+
+    async fn open_writer(
+        &self,
+        options: SessionOptions,
+        wait: WriterWait,
+    ) -> Result<SessionId, SessionError> {
+        let begin = Begin::Immediate;
+        self.open_locking(SessionOptions { begin, ..options }, Some(wait))
+            .await
+    }
+
+    fn connection_defaults(&self) -> ConnectionDefaults {
+        self.shared_settings.get().connection_defaults()
     }
 
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.open_locally(&options, Concurrency::Optimistic).await
+        self.open_optimistic(&options).await
     }
 
     async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {

@@ -1,7 +1,7 @@
-//! Locking transactions in page mode. One transaction at a time holds the write lock, and other
-//! writers wait in a queue.
+//! Locking transactions. One transaction at a time holds the write lock, and other writers wait in
+//! a queue.
 
-use super::mode::test_in_mode;
+use super::mode::{test_in_both_modes, test_in_mode};
 use super::sessions::{
     assert_same_state, commit, integers, leader, open, query_integer, request_of, rollback, run,
     start_with_rows,
@@ -422,19 +422,23 @@ fn transaction_over_the_page_limit_is_rejected() {
     });
 }
 
-test_in_mode!(
-    page, Page:
+test_in_both_modes!(
     writers_run_in_arrival_order,
     transaction_sees_the_writes_of_the_previous_transaction,
     foreign_keys_pragma_takes_no_write_lock_and_applies_to_later_writes,
     a_deferred_transaction_may_begin_with_a_temporary_table,
     queue_advances_when_a_session_times_out_or_is_dropped,
     session_opened_for_a_disconnected_client_is_rolled_back,
-    reader_can_start_writing_only_on_the_newest_version,
     wait_for_the_write_lock_times_out,
-    leadership_transfer_ends_writable_sessions,
     leader_crash_discards_an_open_session,
     the_outcome_of_a_lost_commit_is_unknown,
     a_rollback_leaves_no_trace,
     transaction_over_the_page_limit_is_rejected,
+);
+
+// In statement mode, a deferred transaction that reads first is optimistic.
+test_in_mode!(
+    reads_first, Page:
+    reader_can_start_writing_only_on_the_newest_version,
+    leadership_transfer_ends_writable_sessions,
 );

@@ -21,3 +21,4 @@ mod settings;
 mod slow_disk;
 mod snapshot;
 mod world;
+mod writer_wait;

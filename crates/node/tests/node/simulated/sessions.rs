@@ -1,12 +1,13 @@
 //! Interactive transactions on complete nodes, with simulated disks, network and time.
 
-use super::mode::{mode, test_in_both_modes};
+use super::mode::{mode, test_in_both_modes, test_in_mode};
 use super::world::{LIMIT, World, rows, simulated, write};
 use sqlrep_core::{ReadError, ReadLevel, WriteError};
 use sqlrep_disk::Loss;
 use sqlrep_node::{Mode, Node, SESSIONS_MAX};
 use sqlrep_service::{Committed, Database, End, Role, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Statement, Value};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,15 +65,26 @@ pub(crate) fn leader(nodes: &[Node]) -> usize {
         .expect("the cluster should have a leader")
 }
 
+thread_local! {
+    /// The setting `writers_wait` of the clusters that the current test starts.
+    static WRITERS_WAIT: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Returns whether a writable session is opened on the leader, where it may lock the writer.
+fn sessions_lock() -> bool {
+    mode() == Mode::Page || WRITERS_WAIT.get()
+}
+
 /// Returns the index of the node that owns a writable session opened through node `at`.
 pub(crate) fn session_owner(nodes: &[Node], at: usize) -> usize {
-    match mode() {
-        Mode::Statement => at,
-        Mode::Page => leader(nodes),
-    }
+    if sessions_lock() { leader(nodes) } else { at }
 }
 
 pub(crate) async fn start_with_rows(world: &mut World) -> Vec<Node> {
+    if !WRITERS_WAIT.get() {
+        let setting = ("writers_wait".to_owned(), "false".to_owned());
+        world.cluster_settings.extend([setting]);
+    }
     let nodes = world.ready().await;
     write(
         &nodes[0],
@@ -262,11 +274,11 @@ fn read_only_session_reads_one_version() {
 /// Rule 41: the leader loses power at various points during a COMMIT. The reported outcome
 /// (committed, rejected or unknown) is accurate, and the transaction is never applied twice.
 fn leader_crash_during_commit_reports_an_accurate_outcome() {
-    // In page mode the transaction exists only on the leader, and is lost if the leader dies before
+    // A locking transaction exists only on the leader, and is lost if the leader dies before
     // it is replicated. The steps are longer so that some of the crashes come after the commit.
-    let step = match mode() {
-        Mode::Statement => Duration::from_micros(60),
-        Mode::Page => Duration::from_micros(500),
+    let step = match sessions_lock() {
+        false => Duration::from_micros(60),
+        true => Duration::from_micros(500),
     };
     let mut outcomes = Vec::new();
     for round in 0..12_u32 {
@@ -321,10 +333,10 @@ fn number_of_open_sessions_is_limited() {
         let nodes = start_with_rows(&mut world).await;
         let mut open = Vec::new();
         for number in 0..SESSIONS_MAX {
-            // In page mode only one session can hold the write lock.
-            let second = match mode() {
-                Mode::Statement => Begin::Immediate,
-                Mode::Page => Begin::Deferred,
+            // Only one session can hold the write lock.
+            let second = match sessions_lock() {
+                false => Begin::Immediate,
+                true => Begin::Deferred,
             };
             let begin = [Begin::Deferred, second, Begin::Read][number % 3];
             open.push(self::open(&nodes[0], begin).await);
@@ -419,3 +431,16 @@ test_in_both_modes!(
     stopping_node_rolls_back_its_sessions_and_reports_why,
     read_level_determines_whether_a_session_needs_a_leader,
 );
+
+/// In a cluster that an earlier release formed, all sessions in statement mode are optimistic.
+fn sessions_work_without_waiting_writers() {
+    WRITERS_WAIT.set(false);
+    session_of_any_node_is_usable_through_every_node();
+    rollback_savepoints_and_a_dropped_session();
+    timed_out_session_rejects_statements_instead_of_autocommitting();
+    leader_crash_during_commit_reports_an_accurate_outcome();
+    number_of_open_sessions_is_limited();
+    stopping_node_rolls_back_its_sessions_and_reports_why();
+}
+
+test_in_mode!(upgraded, Statement: sessions_work_without_waiting_writers);

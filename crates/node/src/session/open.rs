@@ -1,0 +1,168 @@
+//! Opens sessions. A session that may lock the writer is opened on the leader, whichever node
+//! receives the request.
+
+use super::lock::lock_wait_max;
+use super::locking::LockingTransaction;
+use super::optimistic::OptimisticTransaction;
+use super::read_only::ReadTransaction;
+use super::replayed::ReplayedTransaction;
+use super::routing::{GRACE, SessionResponse, session_response, unexpected_response};
+use super::transaction::Transaction;
+use crate::Mode;
+use crate::peer::{self, PeerRequest};
+use crate::service::{NodeService, QUERY_WAIT_MAX};
+use sqlrep_core::{NodeId, WriteError};
+use sqlrep_service::{
+    SESSION_MAX, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX, WriterWait,
+};
+use sqlrep_sql::{Begin, Rules};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Delay between attempts to open a session on the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The concurrency control of a session that may write.
+enum Concurrency {
+    /// The session writes to a private copy until it commits.
+    Optimistic,
+    /// The session locks the leader's writer.
+    Locking(Option<WriterWait>),
+}
+
+impl NodeService {
+    /// Begins the type of transaction that the options select.
+    async fn transaction(
+        &self,
+        options: &SessionOptions,
+        concurrency: Concurrency,
+    ) -> Result<Box<dyn Transaction>, SessionError> {
+        let context = self.context.clone();
+        if options.begin == Begin::Read {
+            return Ok(Box::new(ReadTransaction::begin(context, options).await?));
+        }
+        let options = options.clone();
+        let is_immediate = options.begin == Begin::Immediate;
+        Ok(match (concurrency, context.mode, is_immediate) {
+            (Concurrency::Optimistic, _, true) => {
+                Box::new(OptimisticTransaction::immediate(context, options).await?)
+            }
+            (Concurrency::Optimistic, _, false) => {
+                Box::new(OptimisticTransaction::deferred(context, options))
+            }
+            (Concurrency::Locking(wait), Mode::Page, true) => {
+                Box::new(LockingTransaction::immediate(context, options, wait).await?)
+            }
+            (Concurrency::Locking(_), Mode::Page, false) => {
+                Box::new(LockingTransaction::deferred(context, options)?)
+            }
+            (Concurrency::Locking(wait), Mode::Statement, true) => {
+                Box::new(ReplayedTransaction::immediate(context, options, wait).await?)
+            }
+            (Concurrency::Locking(_), Mode::Statement, false) => {
+                Box::new(ReplayedTransaction::deferred(context, options))
+            }
+        })
+    }
+
+    async fn open_locally(
+        &self,
+        options: &SessionOptions,
+        concurrency: Concurrency,
+    ) -> Result<SessionId, SessionError> {
+        let slot = self.sessions.reserve()?;
+        let options = SessionOptions {
+            idle_max: options.idle_max.min(SESSION_MAX),
+            total_max: options.total_max.min(SESSION_MAX),
+            ..options.clone()
+        };
+        let transaction = Box::pin(self.transaction(&options, concurrency)).await?;
+        Ok(self.sessions.spawn(slot, transaction, &options))
+    }
+
+    /// Opens a session on this node that never blocks other writers.
+    pub(super) async fn open_optimistic(
+        &self,
+        options: &SessionOptions,
+    ) -> Result<SessionId, SessionError> {
+        self.open_locally(options, Concurrency::Optimistic).await
+    }
+
+    /// Opens a session that may lock the writer on this node, which must be the leader.
+    pub(crate) async fn open_as_leader(
+        &self,
+        options: &SessionOptions,
+        wait: Option<WriterWait>,
+    ) -> Result<SessionId, SessionError> {
+        self.open_locally(options, Concurrency::Locking(wait)).await
+    }
+
+    /// Opens a session that may lock the writer, if the cluster's settings allow that. Like a
+    /// write, it waits for a leader to be elected.
+    pub(super) async fn open_locking(
+        &self,
+        options: SessionOptions,
+        mut wait: Option<WriterWait>,
+    ) -> Result<SessionId, SessionError> {
+        let may_lock = self.context.mode == Mode::Page || self.shared_settings.get().writers_wait;
+        if options.begin == Begin::Read || !may_lock {
+            return self.open_optimistic(&options).await;
+        }
+        let since = Instant::now();
+        let busy_max = wait.as_ref().map_or(Duration::ZERO, |wait| wait.wait_max);
+        let until = since + lock_wait_max(busy_max);
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            let leader = self.member.leader(left).await?;
+            let opened = match leader == self.info.node {
+                true => self.open_as_leader(&options, wait.clone()).await,
+                false => Box::pin(self.open_remotely(leader, &options, wait.clone())).await,
+            };
+            match opened {
+                Err(SessionError::Write(WriteError::NotLeader { .. } | WriteError::NotDone))
+                    if Instant::now() < until =>
+                {
+                    // The node is no longer the leader, or does not yet know that it has been
+                    // elected.
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                opened => return opened,
+            }
+            if let Some(wait) = &mut wait {
+                wait.wait_max = busy_max.saturating_sub(since.elapsed());
+            }
+        }
+    }
+
+    async fn open_remotely(
+        &self,
+        leader: NodeId,
+        options: &SessionOptions,
+        wait: Option<WriterWait>,
+    ) -> Result<SessionId, SessionError> {
+        let options = options.clone();
+        let permit_max = options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
+        let (lock_max, request) = match wait.filter(|_| self.supports(leader, Rules::V6)) {
+            Some(wait) => (
+                lock_wait_max(wait.wait_max),
+                PeerRequest::OpenWriter { options, wait },
+            ),
+            None => (WRITER_WAIT_MAX, PeerRequest::Open { options }),
+        };
+        let wait_max = lock_max + permit_max + GRACE;
+        let response = peer::call_leader(&self.member, leader, &request, wait_max).await;
+        match session_response(response) {
+            Ok(SessionResponse::Opened(session)) => Ok(session),
+            Ok(other) => Err(unexpected_response(other)),
+            // Nothing was opened: the node is down or still starting. Another leader may be elected
+            // soon.
+            Err(SessionError::Unreachable(_)) => Err(WriteError::NotLeader { leader: None }.into()),
+            // The response was lost, most likely with the leader. If the session was opened anyway,
+            // it has no effect and ends at its idle timeout, so another attempt is safe.
+            Err(SessionError::Write(WriteError::Unknown { .. })) => {
+                Err(WriteError::NotLeader { leader: None }.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
