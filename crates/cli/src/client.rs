@@ -1,6 +1,6 @@
 //! A blocking HTTP client for one node.
 //!
-//! Timeouts and size limits keep a node from hanging the shell or exhausting its memory. A redirect
+//! Timeouts and size limits keep a node from hanging a command or exhausting its memory. A redirect
 //! is reported as an error and never followed, because it may lead to a host that the user didn't
 //! choose. Proxy settings in the environment are ignored, because nodes are expected to be on a
 //! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
@@ -31,16 +31,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum size of a response that is read into memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
-
-/// Idle timeout of a transaction, long enough for a person to type the next statement.
-const SESSION_IDLE_MS: u64 = 60_000;
-
-/// Maximum total duration of a transaction.
-const SESSION_TOTAL_MS: u64 = 600_000;
-
-/// The prefix of the API's error message for a COMMIT that SQLite rejected without ending the
-/// transaction. It must match the text that nodes of every release send.
-const STILL_OPEN: &str = "not committed, the transaction is still open";
 
 /// Maximum number of characters that are shown from an error response.
 const ERROR_CHARS_MAX: usize = 500;
@@ -92,9 +82,6 @@ pub(crate) enum ClientError {
     /// The node rejected the request.
     #[error("the node rejected the request: {0}")]
     Rejected(String),
-    /// SQLite rejected a COMMIT, and the transaction is still open.
-    #[error("{0}")]
-    StillOpen(String),
     /// The node responded with a redirect.
     #[error("the node redirects to {0}; pass that address as --addr if you trust it")]
     Redirected(String),
@@ -124,12 +111,15 @@ struct ResponseBody {
 }
 
 /// An HTTP response whose body has been read.
-struct RawResponse {
-    status: StatusCode,
-    text: String,
+pub(crate) struct RawResponse {
+    pub(crate) status: StatusCode,
+    pub(crate) text: String,
     /// Whether the response has the `x-sqlrep-outcome` header, in which case an error in its body
     /// means that the outcome is unknown.
-    unknown: bool,
+    pub(crate) unknown: bool,
+    /// Whether the response has the `x-sqlrep-level` header, with which a node confirms that it has
+    /// applied the `level` parameter of a Hrana request.
+    pub(crate) has_level: bool,
 }
 
 /// Middleware that adds the `Authorization` header to every request.
@@ -167,9 +157,14 @@ impl Client {
         Self::with_timeout(target, auth, Some(REQUEST_TIMEOUT))
     }
 
-    /// Returns a client for the same node without a request timeout, for file transfers.
+    /// Returns a client for the same node without a request timeout, for SQL and file transfers.
     pub(crate) fn unlimited(&self) -> Self {
         Self::with_timeout(self.target.clone(), self.auth.clone(), None)
+    }
+
+    /// Returns a client for the same node with the default request timeout.
+    pub(crate) fn limited(&self) -> Self {
+        Self::with_auth(self.target.clone(), self.auth.clone())
     }
 
     fn with_timeout(target: Target, auth: ClientAuth, timeout: Option<Duration>) -> Self {
@@ -224,47 +219,6 @@ impl Client {
         outcomes(&response.text, response.unknown)
     }
 
-    /// Opens a session and returns its ID.
-    pub(crate) fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError> {
-        let body = serde_json::json!({
-            "begin": begin,
-            "level": level,
-            "idle_ms": SESSION_IDLE_MS,
-            "total_ms": SESSION_TOTAL_MS,
-        });
-        let response = self.post("/v1/sessions", &body)?;
-        check_status(response.status, &response.text)?;
-        let parsed: Value = serde_json::from_str(&response.text)
-            .map_err(|error| ClientError::Malformed(error.to_string()))?;
-        let name = parsed["session"].as_str().map(str::to_owned);
-        name.ok_or_else(|| ClientError::Malformed("the session ID is missing".to_owned()))
-    }
-
-    /// Runs statements in a session.
-    pub(crate) fn statements(
-        &self,
-        session: &str,
-        statements: &Value,
-    ) -> Result<Vec<Outcome>, ClientError> {
-        let response = self.post(&format!("/v1/sessions/{session}/statements"), statements)?;
-        check_status(response.status, &response.text)?;
-        outcomes(&response.text, response.unknown)
-    }
-
-    /// Commits or rolls back a session.
-    pub(crate) fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
-        let how = if commit { "commit" } else { "rollback" };
-        let response = self.post(&format!("/v1/sessions/{session}/{how}"), &Value::Null)?;
-        if response.status == StatusCode::CONFLICT && response.text.starts_with(STILL_OPEN) {
-            return Err(ClientError::StillOpen(response.text.trim().to_owned()));
-        }
-        check_status(response.status, &response.text)?;
-        if response.unknown {
-            outcomes(&response.text, true)?;
-        }
-        Ok(())
-    }
-
     fn post(&self, path: &str, body: &Value) -> Result<RawResponse, ClientError> {
         self.send("POST", path, body)
     }
@@ -274,11 +228,25 @@ impl Client {
             Value::Null => String::new(),
             body => body.to_string(),
         };
-        let request = ureq::http::Request::builder()
+        self.send_text(method, path, None, &body)
+    }
+
+    /// Sends a JSON text, with an `Idempotency-Key` header if there is a key.
+    pub(crate) fn send_text(
+        &self,
+        method: &str,
+        path: &str,
+        key: Option<&str>,
+        body: &str,
+    ) -> Result<RawResponse, ClientError> {
+        let mut request = ureq::http::Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.target))
-            .header("content-type", "application/json")
-            .body(body);
+            .header("content-type", "application/json");
+        if let Some(key) = key {
+            request = request.header("idempotency-key", key);
+        }
+        let request = request.body(body);
         let request = request.map_err(|error| ClientError::Malformed(error.to_string()))?;
         let response = match self.agent.run(request) {
             Ok(response) => response,
@@ -286,11 +254,13 @@ impl Client {
             Err(error) => return Err(ClientError::Unknown(error.to_string())),
         };
         let unknown = response.headers().contains_key("x-sqlrep-outcome");
+        let has_level = response.headers().contains_key("x-sqlrep-level");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
         Ok(RawResponse {
             status,
             text,
             unknown,
+            has_level,
         })
     }
 
@@ -392,7 +362,7 @@ fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> 
     Ok((status, String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn check_status(status: StatusCode, text: &str) -> Result<(), ClientError> {
+pub(crate) fn check_status(status: StatusCode, text: &str) -> Result<(), ClientError> {
     let shown: String = text.trim().chars().take(ERROR_CHARS_MAX).collect();
     if status.is_success() {
         Ok(())

@@ -290,7 +290,9 @@ fn https_clients_are_limited_to_their_permissions() {
     let created = secured.shell(1, "ann", "first", "CREATE TABLE t (x)");
     assert_eq!(created.code, Some(0), "{created:?}");
     for (user, password, sql, code) in [
-        ("eve", "other", "SELECT count(*) FROM t", 1),
+        ("eve", "other", "SELECT count(*) FROM t", 0),
+        ("eve", "other", "BEGIN; SELECT count(*) FROM t; COMMIT", 0),
+        ("eve", "other", "INSERT INTO t VALUES (2)", 1),
         ("eve", "wrong", "SELECT count(*) FROM t", 1),
         ("ann", "first", "INSERT INTO t VALUES (1)", 0),
     ] {

@@ -1,14 +1,25 @@
 //! The output formats of the shell.
 //!
 //! `table` and `line` are for people, and escape control characters. `csv` and `json` are for
-//! programs, and output the values of the API's response unchanged.
+//! programs. Every format prints a float with enough digits to identify it, and every byte of a
+//! BLOB: as a SQL literal for people, and in base64 for programs.
 
-use crate::client::Outcome;
 use crate::terminal::escape_control;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
-use serde_json::Value;
+use rusqlite::types::Value;
+use serde_json::Value as Json;
 use std::fmt::Write;
+
+/// The result of a statement.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Rows {
+    /// The column names. The list is empty for a statement that can't return rows.
+    pub(super) columns: Vec<String>,
+    pub(super) values: Vec<Vec<Value>>,
+}
 
 /// An output format for result rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -34,11 +45,11 @@ impl Format {
     }
 
     /// Formats the rows. Returns an empty string for a statement that has no result columns.
-    pub(super) fn show(self, outcome: &Outcome) -> String {
-        let Some(columns) = &outcome.columns else {
+    pub(super) fn show(self, result: &Rows) -> String {
+        let (columns, rows) = (&result.columns, &result.values);
+        if columns.is_empty() {
             return String::new();
-        };
-        let rows = &outcome.values;
+        }
         match self {
             Self::Table => table(columns, rows),
             Self::Csv => csv(columns, rows),
@@ -52,8 +63,23 @@ impl Format {
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
+        Value::Integer(integer) => integer.to_string(),
+        Value::Real(f64::INFINITY) => "Inf".to_owned(),
+        Value::Real(f64::NEG_INFINITY) => "-Inf".to_owned(),
+        Value::Real(real) => Json::from(*real).to_string(),
+        Value::Text(text) => text.clone(),
+        Value::Blob(bytes) => STANDARD.encode(bytes),
+    }
+}
+
+/// Formats a value as JSON. As in SQLite's JSON functions, infinity is a number that overflows.
+fn json_value(value: &Value) -> String {
+    match value {
+        Value::Null => "null".to_owned(),
+        Value::Real(f64::INFINITY) => "9.0e+999".to_owned(),
+        Value::Real(f64::NEG_INFINITY) => "-9.0e+999".to_owned(),
+        Value::Integer(_) | Value::Real(_) => plain(value),
+        Value::Text(_) | Value::Blob(_) => Json::from(plain(value)).to_string(),
     }
 }
 
@@ -61,6 +87,13 @@ fn plain(value: &Value) -> String {
 fn visible(value: &Value) -> String {
     match value {
         Value::Null => "NULL".to_owned(),
+        Value::Blob(bytes) => {
+            let mut literal = "X'".to_owned();
+            for byte in bytes {
+                write!(literal, "{byte:02X}").expect("writing to a String can't fail");
+            }
+            literal + "'"
+        }
         other => escape_control(&plain(other)),
     }
 }
@@ -106,7 +139,8 @@ fn csv_row(text: &mut String, fields: impl Iterator<Item = String>) {
 fn json(columns: &[String], rows: &[Vec<Value>]) -> String {
     let object = |row: &Vec<Value>| {
         let pairs = columns.iter().zip(row);
-        let pairs = pairs.map(|(name, value)| format!("{}:{value}", Value::from(name.as_str())));
+        let pairs = pairs
+            .map(|(name, value)| format!("{}:{}", Json::from(name.as_str()), json_value(value)));
         format!("{{{}}}", pairs.collect::<Vec<_>>().join(","))
     };
     let objects: Vec<String> = rows.iter().map(object).collect();
@@ -136,23 +170,49 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn rows(columns: &[&str], values: &[&[Value]]) -> Outcome {
-        Outcome {
-            columns: Some(columns.iter().map(|&name| name.to_owned()).collect()),
+    fn rows(columns: &[&str], values: &[&[Value]]) -> Rows {
+        Rows {
+            columns: columns.iter().map(|&name| name.to_owned()).collect(),
             values: values.iter().map(|row| row.to_vec()).collect(),
-            ..Outcome::default()
         }
     }
 
-    fn sample() -> Outcome {
+    fn string(text: &str) -> Value {
+        Value::Text(text.to_owned())
+    }
+
+    fn sample() -> Rows {
         rows(
             &["id", "name"],
             &[
-                &[json!(1), json!("a,\"b\"")],
-                &[json!(9_223_372_036_854_775_807_i64), Value::Null],
-                &[json!(1.5), json!("two\nlines")],
+                &[Value::Integer(1), string("a,\"b\"")],
+                &[Value::Integer(i64::MAX), Value::Null],
+                &[Value::Real(1.5), string("two\nlines")],
             ],
         )
+    }
+
+    #[test]
+    fn blobs_and_floats_lose_nothing() {
+        let sum = "0.30000000000000004";
+        for (value, [line, csv, json]) in [
+            (
+                Value::Blob(vec![0x41, 0xff]),
+                ["X'41FF'", "Qf8=", "\"Qf8=\""],
+            ),
+            (Value::Real(f64::INFINITY), ["Inf", "Inf", "9.0e+999"]),
+            (
+                Value::Real(f64::NEG_INFINITY),
+                ["-Inf", "-Inf", "-9.0e+999"],
+            ),
+            (Value::Real(0.1 + 0.2), [sum; 3]),
+            (Value::Real(2.0), ["2.0"; 3]),
+        ] {
+            let result = rows(&["a"], &[&[value]]);
+            assert_eq!(Format::Line.show(&result), format!("a = {line}\n"));
+            assert_eq!(Format::Csv.show(&result), format!("a\n{csv}\n"));
+            assert_eq!(Format::Json.show(&result), format!("[{{\"a\":{json}}}]\n"));
+        }
     }
 
     #[test]
@@ -164,12 +224,15 @@ mod tests {
     #[test]
     fn json_preserves_values_and_duplicate_column_names() {
         let text = Format::Json.show(&sample());
-        let back: Value = serde_json::from_str(&text).unwrap();
+        let back: Json = serde_json::from_str(&text).unwrap();
         assert_eq!(
             back[1],
             json!({"id": 9_223_372_036_854_775_807_i64, "name": null})
         );
-        let twice = Format::Json.show(&rows(&["a", "a"], &[&[json!(1), json!(2)]]));
+        let twice = Format::Json.show(&rows(
+            &["a", "a"],
+            &[&[Value::Integer(1), Value::Integer(2)]],
+        ));
         assert_eq!(twice, "[{\"a\":1,\"a\":2}]\n");
         assert_eq!(Format::Json.show(&rows(&["a"], &[])), "[]\n");
     }
@@ -182,7 +245,7 @@ mod tests {
 
     #[test]
     fn tables_have_a_header_and_escape_control_characters() {
-        let text = Format::Table.show(&rows(&["x"], &[&[json!("\u{1b}[2J")], &[Value::Null]]));
+        let text = Format::Table.show(&rows(&["x"], &[&[string("\u{1b}[2J")], &[Value::Null]]));
         assert!(
             text.contains("\\u{1b}[2J") && !text.contains('\u{1b}'),
             "{text}"
@@ -193,19 +256,15 @@ mod tests {
 
     #[test]
     fn a_write_shows_nothing() {
-        let written = Outcome {
-            rows_affected: Some(1),
-            ..Outcome::default()
-        };
-        assert_eq!(Format::Table.show(&written), "");
+        assert_eq!(Format::Table.show(&Rows::default()), "");
     }
 
     proptest! {
         #[test]
         fn rows_of_different_lengths_never_panic(widths in proptest::collection::vec(0usize..4, 0..4), text in "\\PC{0,6}") {
-            let row = |width: &usize| vec![json!(text.as_str()); *width];
+            let row = |width: &usize| vec![string(&text); *width];
             let values: Vec<Vec<Value>> = widths.iter().map(row).collect();
-            let outcome = Outcome { columns: Some(vec![text.clone(), "b".to_owned()]), values, ..Outcome::default() };
+            let outcome = Rows { columns: vec![text.clone(), "b".to_owned()], values };
             for format in [Format::Table, Format::Csv, Format::Json, Format::Line] {
                 prop_assert!(format.show(&outcome).ends_with('\n') || outcome.values.iter().all(Vec::is_empty));
             }

@@ -1,28 +1,31 @@
 //! `sqlrep shell`: runs SQL on a node over HTTP, with input from a terminal, a pipe or `-c`.
 //!
 //! On a terminal, the shell shows an error and continues. With a pipe or `-c`, it exits with code 1
-//! at the first error, because later statements of a script usually depend on earlier ones. Each
-//! statement is a separate request, except between BEGIN and COMMIT or ROLLBACK, where statements
-//! run in one session. A transaction that is still open when the shell exits is rolled back.
+//! at the first error, because later statements of a script usually depend on earlier ones. All
+//! statements run on one emulated SQLite connection. A transaction that is still open when the
+//! shell exits is rolled back.
 
 mod command;
+mod connection;
 mod format;
+mod hrana;
 mod level;
 mod session;
+mod stateless;
 mod statements;
-mod transaction;
 
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
 use crate::terminal;
 use clap::Args;
+use connection::Connection;
 use format::Format;
 use level::Level;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{Config, Editor};
 use session::{Next, Node, Session, ShellError};
-use sqlrep_env::SystemClock;
+use sqlrep_env::Env;
 use statements::Statements;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
@@ -55,17 +58,16 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         Err(exit) => return exit,
     };
     let target = client.target().clone();
-    let clock = SystemClock::start();
+    let env = Env::real();
     let mut out = io::stdout();
     let mut session = Session {
-        node: client,
-        clock: &clock,
+        node: Connection::new(client.unlimited(), env.clone()),
+        clock: &*env.clock,
         out: &mut out,
         format: arguments.format,
         level: arguments.level,
         timer: false,
         depth: 0,
-        transaction: None,
     };
     let done = if !arguments.commands.is_empty() {
         session.texts(&arguments.commands)
@@ -115,9 +117,9 @@ fn prompt<N: Node>(
 ) -> Result<(), ReadlineError> {
     let mut pending = Statements::default();
     loop {
-        let prompt = match (pending.is_empty(), &session.transaction) {
-            (true, None) => "sqlrep> ",
-            (true, Some(_)) => "sqlrep*> ",
+        let prompt = match (pending.is_empty(), session.node.in_transaction()) {
+            (true, false) => "sqlrep> ",
+            (true, true) => "sqlrep*> ",
             (false, _) => "   ...> ",
         };
         let line = match editor.readline(prompt) {

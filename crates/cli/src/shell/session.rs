@@ -2,20 +2,16 @@
 //!
 //! Invariant: [`Session::run`] returns every failure as an error. A failed statement prints
 //! nothing, although earlier statements on the same line have printed their results.
-//!
-//! Invariant: between BEGIN and the user's COMMIT or ROLLBACK, every statement is sent to the
-//! transaction's session. If the server has ended that session, it rejects the statement, so no
-//! statement runs outside the transaction by mistake.
 
 use super::command::{DotCommand, HELP};
-use super::format::Format;
+use super::connection::Connection;
+use super::format::{Format, Rows};
 use super::level::Level;
 use super::statements::{Part, Statements};
-use super::transaction::Control;
-use crate::client::{Client, ClientError, Outcome};
+use crate::client::{Client, ClientError};
 use crate::files::{self, FileError};
 use crate::status;
-use serde_json::{Value, json};
+use rusqlite::types::Value;
 use sqlrep_env::Clock;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -56,11 +52,10 @@ pub(super) enum Next {
 
 /// The requests that the shell sends to a node. Tests implement this trait with a mock.
 pub(super) trait Node {
-    fn request(&self, statements: &Value, level: &str) -> Result<Vec<Outcome>, ClientError>;
-    /// Opens a transaction and returns the ID of its session.
-    fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError>;
-    fn statements(&self, session: &str, statements: &Value) -> Result<Vec<Outcome>, ClientError>;
-    fn end(&self, session: &str, commit: bool) -> Result<(), ClientError>;
+    /// Runs one statement with text parameters on the shell's connection.
+    fn execute(&mut self, sql: &str, parameters: &[&str], level: Level)
+    -> Result<Rows, ShellError>;
+    fn in_transaction(&self) -> bool;
     fn status(&self) -> Result<String, ClientError>;
     fn nodes(&self) -> Result<String, ClientError>;
     /// Writes the database to a file.
@@ -71,33 +66,30 @@ pub(super) trait Node {
     fn import(&self, file: &Path, table: &str) -> Result<(), FileError>;
 }
 
-impl Node for Client {
-    fn request(&self, statements: &Value, level: &str) -> Result<Vec<Outcome>, ClientError> {
-        Self::request(self, statements, level)
+impl Node for Connection<Client> {
+    fn execute(
+        &mut self,
+        sql: &str,
+        parameters: &[&str],
+        level: Level,
+    ) -> Result<Rows, ShellError> {
+        Self::execute(self, sql, parameters, level)
     }
 
-    fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError> {
-        Self::begin(self, begin, level)
-    }
-
-    fn statements(&self, session: &str, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
-        Self::statements(self, session, statements)
-    }
-
-    fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
-        Self::end(self, session, commit)
+    fn in_transaction(&self) -> bool {
+        Self::in_transaction(self)
     }
 
     fn status(&self) -> Result<String, ClientError> {
-        status::summary(self)
+        status::summary(&self.link().limited())
     }
 
     fn nodes(&self) -> Result<String, ClientError> {
-        status::nodes(self)
+        status::nodes(&self.link().limited())
     }
 
     fn save(&self, file: &Path) -> Result<(), FileError> {
-        files::save(&self.unlimited(), file, false)
+        files::save(self.link(), file, false)
     }
 
     fn dump(&self, tables: &[String], mut out: &mut dyn Write) -> Result<(), FileError> {
@@ -105,15 +97,15 @@ impl Node for Client {
             "/db/backup?fmt=sql&tables={}",
             percent_encode(&tables.join(","))
         );
-        files::download(&self.unlimited(), &path, &mut out, Path::new("the dump"))
+        files::download(self.link(), &path, &mut out, Path::new("the dump"))
     }
 
     fn restore(&self, file: &Path) -> Result<(), FileError> {
-        files::restore(&self.unlimited(), file)
+        files::restore(self.link(), file)
     }
 
     fn import(&self, file: &Path, table: &str) -> Result<(), FileError> {
-        files::import(&self.unlimited(), file, table)
+        files::import(self.link(), file, table)
     }
 }
 
@@ -137,9 +129,6 @@ pub(super) struct Session<'a, N> {
     pub(super) level: Level,
     pub(super) timer: bool,
     pub(super) depth: usize,
-    /// The session ID of the transaction that the user has begun and not yet ended. The server may
-    /// have rolled that transaction back in the meantime.
-    pub(super) transaction: Option<String>,
 }
 
 impl<N: Node> Session<'_, N> {
@@ -192,66 +181,20 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a statement and prints its results.
     pub(super) fn run(&mut self, statement: &str) -> Result<(), ShellError> {
-        match Control::of(statement) {
-            None => self.execute(&json!([statement])),
-            Some(Control::Begin(begin)) => self.begin(begin),
-            Some(Control::Commit) => self.end(true),
-            Some(Control::Rollback) => self.end(false),
+        let begun = self.clock.now();
+        let rows = self.node.execute(statement, &[], self.level)?;
+        let took = self.clock.now().since(begun);
+        self.print(&self.format.show(&rows))?;
+        if self.timer {
+            self.print(&format!("{:.3} ms\n", took.as_secs_f64() * 1000.0))?;
         }
-    }
-
-    fn begin(&mut self, begin: &str) -> Result<(), ShellError> {
-        if self.transaction.is_some() {
-            let text = "cannot start a transaction within a transaction; COMMIT or ROLLBACK first";
-            return Err(ShellError::Sql(text.to_owned()));
-        }
-        self.transaction = Some(self.node.begin(begin, self.level.name())?);
         Ok(())
-    }
-
-    /// Commits or rolls back. The shell then leaves the transaction, unless SQLite reports that the
-    /// transaction is still open.
-    fn end(&mut self, commit: bool) -> Result<(), ShellError> {
-        let Some(session) = self.transaction.take() else {
-            let what = if commit { "commit" } else { "rollback" };
-            let text = format!("cannot {what} - no transaction is active");
-            return Err(ShellError::Sql(text));
-        };
-        let result = self.node.end(&session, commit);
-        if let Err(ClientError::StillOpen(_)) = &result {
-            self.transaction = Some(session);
-        }
-        Ok(result?)
     }
 
     /// Rolls back the open transaction, if any, when the shell exits.
     pub(super) fn close(&mut self) -> Result<(), ShellError> {
-        match self.transaction {
-            Some(_) => self.end(false),
-            None => Ok(()),
-        }
-    }
-
-    /// Sends statements to the open transaction, or as an independent request if there is none.
-    fn request(&self, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
-        match &self.transaction {
-            Some(session) => self.node.statements(session, statements),
-            None => self.node.request(statements, self.level.name()),
-        }
-    }
-
-    fn execute(&mut self, statements: &Value) -> Result<(), ShellError> {
-        let begun = self.clock.now();
-        let outcomes = self.request(statements)?;
-        let took = self.clock.now().since(begun);
-        for outcome in &outcomes {
-            if let Some(error) = &outcome.error {
-                return Err(ShellError::Sql(error.clone()));
-            }
-            self.print(&self.format.show(outcome))?;
-        }
-        if self.timer {
-            self.print(&format!("{:.3} ms\n", took.as_secs_f64() * 1000.0))?;
+        if self.node.in_transaction() {
+            self.node.execute("ROLLBACK", &[], self.level)?;
         }
         Ok(())
     }
@@ -283,20 +226,18 @@ impl<N: Node> Session<'_, N> {
                 let status = self.node.status()?;
                 self.print(&status)?;
             }
-            DotCommand::Tables => self.print_first_column(&json!([TABLES]))?,
-            DotCommand::Schema(None) => self.print_first_column(&json!([SCHEMA]))?,
-            DotCommand::Schema(Some(table)) => {
-                self.print_first_column(&json!([[SCHEMA_OF, table]]))?
-            }
+            DotCommand::Tables => self.print_first_column(TABLES, &[])?,
+            DotCommand::Schema(None) => self.print_first_column(SCHEMA, &[])?,
+            DotCommand::Schema(Some(table)) => self.print_first_column(SCHEMA_OF, &[&table])?,
         }
         Ok(Next::Continue)
     }
 
     /// Returns the node for an operation that can't run in a transaction. Fails if one is open.
     fn outside_transaction(&self) -> Result<&N, ShellError> {
-        match self.transaction {
-            None => Ok(&self.node),
-            Some(_) => {
+        match self.node.in_transaction() {
+            false => Ok(&self.node),
+            true => {
                 let text = "a transaction is open; COMMIT or ROLLBACK first";
                 Err(ShellError::Command(text.to_owned()))
             }
@@ -304,13 +245,9 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Prints the first column of each row as plain text, regardless of the output format.
-    fn print_first_column(&mut self, statements: &Value) -> Result<(), ShellError> {
-        for outcome in self.request(statements)? {
-            if let Some(error) = outcome.error {
-                return Err(ShellError::Sql(error));
-            }
-            for row in &outcome.values {
-                let text = row.first().and_then(Value::as_str).unwrap_or_default();
+    fn print_first_column(&mut self, sql: &str, parameters: &[&str]) -> Result<(), ShellError> {
+        for row in self.node.execute(sql, parameters, self.level)?.values {
+            if let Some(Value::Text(text)) = row.first() {
                 self.print(&format!("{}\n", crate::terminal::escape_control(text)))?;
             }
         }

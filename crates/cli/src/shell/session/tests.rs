@@ -17,43 +17,31 @@ impl MockNode {
 }
 
 impl Node for &MockNode {
-    fn request(&self, statements: &Value, level: &str) -> Result<Vec<Outcome>, ClientError> {
-        let text = statements.to_string();
-        self.0.borrow_mut().push((text.clone(), level.to_owned()));
-        let error = text
-            .contains("bad")
-            .then(|| "no such table: bad".to_owned());
-        let columns = Some(vec!["x".to_owned()]);
-        let digits: String = text.chars().filter(char::is_ascii_digit).collect();
-        Ok(vec![Outcome {
-            columns,
-            values: vec![vec![Value::from(digits)]],
-            rows_affected: None,
-            error,
-        }])
-    }
-
-    fn begin(&self, begin: &str, level: &str) -> Result<String, ClientError> {
-        let requests = (format!("begin {begin}"), level.to_owned());
-        self.0.borrow_mut().push(requests);
-        Ok("s".to_owned())
-    }
-
-    fn statements(&self, session: &str, statements: &Value) -> Result<Vec<Outcome>, ClientError> {
-        if statements.to_string().contains("late") {
-            return Err(ClientError::Rejected("the transaction is over".to_owned()));
+    fn execute(
+        &mut self,
+        sql: &str,
+        parameters: &[&str],
+        level: Level,
+    ) -> Result<Rows, ShellError> {
+        let text = serde_json::json!([&[sql], parameters].concat()).to_string();
+        self.0.borrow_mut().push((text, level.name().to_owned()));
+        if sql.contains("bad") {
+            return Err(ShellError::Sql("no such table: bad".to_owned()));
         }
-        Node::request(self, statements, session)
+        if !sql.contains("SELECT") {
+            return Ok(Rows::default());
+        }
+        let digits: String = sql.chars().filter(char::is_ascii_digit).collect();
+        Ok(Rows {
+            columns: vec!["x".to_owned()],
+            values: vec![vec![Value::Text(digits)]],
+        })
     }
 
-    fn end(&self, session: &str, commit: bool) -> Result<(), ClientError> {
-        let times = self.0.borrow().len();
-        let requests = (format!("end {commit}"), session.to_owned());
-        self.0.borrow_mut().push(requests);
-        match (commit, times) {
-            (true, 2) => Err(ClientError::StillOpen("still open".to_owned())),
-            _ => Ok(()),
-        }
+    fn in_transaction(&self) -> bool {
+        let requests = self.0.borrow();
+        let last = |word: &str| requests.iter().rposition(|(text, _)| text.contains(word));
+        last("BEGIN") > last("COMMIT").max(last("ROLLBACK"))
     }
 
     fn status(&self) -> Result<String, ClientError> {
@@ -95,7 +83,6 @@ fn session<'a>(
         level: Level::Weak,
         timer: false,
         depth: 0,
-        transaction: None,
     }
 }
 
@@ -156,9 +143,12 @@ fn comments_and_byte_order_marks_may_precede_commands() {
     assert_eq!(out, "csv\nx\n1\nx\n2\ncsv\n");
     assert!(end.is_ok(), "{end:?}");
     let requests: Vec<&str> = requests.iter().map(|(text, _)| text.as_str()).collect();
-    assert_eq!((requests[0], requests[3]), ("begin deferred", "end true"));
+    assert_eq!(
+        (requests[0], requests[3]),
+        (r#"["-- a\nBEGIN;"]"#, r#"["/* b */ COMMIT;"]"#)
+    );
     let (_, _, requests) = shell("\u{feff}BEGIN; SELECT 1; SELECT 2; -- x\nROLLBACK");
-    assert_eq!(requests.last().unwrap().0, "end false");
+    assert_eq!(requests.last().unwrap().0, r#"["-- x\nROLLBACK"]"#);
 }
 
 #[test]
@@ -184,7 +174,7 @@ fn a_failing_command_returns_its_error() {
 #[test]
 fn the_table_name_of_schema_is_sent_as_a_parameter() {
     let (_, _, requests) = shell(".schema x'y");
-    assert!(requests[0].0.ends_with(r#","x'y"]]"#), "{}", requests[0].0);
+    assert!(requests[0].0.ends_with(r#","x'y"]"#), "{}", requests[0].0);
 }
 
 #[test]
@@ -203,55 +193,18 @@ fn the_timer_shows_a_time() {
     assert!(out.ends_with(" ms\n"), "{out}");
 }
 
-fn requests(script: &str) -> (Option<String>, Vec<String>) {
-    let (_, end, requests) = shell(script);
-    let requests = requests.iter().map(|(text, to)| format!("{text} {to}"));
-    (end.err().map(|error| error.to_string()), requests.collect())
-}
-
+/// Rule 41: a script that ends or fails inside a transaction rolls it back.
 #[test]
-fn a_transaction_spans_several_statements() {
-    let (error, requests) = requests("BEGIN IMMEDIATE; SELECT 1; SELECT 2; COMMIT; SELECT 3;");
-    assert_eq!(error, None);
-    let expected = [
-        "begin immediate weak",
-        r#"["SELECT 1;"] s"#,
-        r#"["SELECT 2;"] s"#,
-        "end true s",
-        r#"["SELECT 3;"] weak"#,
-    ];
-    assert_eq!(requests, expected);
-}
-
-/// Rule 41: after the server has rolled back, no statement runs outside the transaction. A script
-/// that ends inside a transaction rolls it back.
-#[test]
-fn statements_stay_in_a_rolled_back_transaction_until_the_user_ends_it() {
-    let (error, requests) = requests("BEGIN; SELECT 1; INSERT late; INSERT late;");
-    assert_eq!(
-        error.unwrap(),
-        "the node rejected the request: the transaction is over"
-    );
-    assert_eq!(
-        requests,
-        ["begin deferred weak", r#"["SELECT 1;"] s"#, "end false s"]
-    );
-}
-
-#[test]
-fn a_rejected_commit_leaves_the_transaction_open() {
-    let (error, requests) = requests("BEGIN; SELECT 1; COMMIT;");
-    assert_eq!(error.unwrap(), "still open");
-    assert_eq!(requests[2..], ["end true s", "end false s"]);
-}
-
-#[test]
-fn nested_begin_and_commit_without_begin_fail() {
-    let (error, _) = requests("BEGIN; BEGIN;");
-    assert!(error.unwrap().contains("within a transaction"));
-    let (error, requests) = requests("COMMIT;");
-    assert_eq!(error.unwrap(), "cannot commit - no transaction is active");
-    assert!(requests.is_empty());
+fn only_an_open_transaction_is_rolled_back_at_exit() {
+    for (script, last) in [
+        ("BEGIN; SELECT 1;", "ROLLBACK"),
+        ("BEGIN; SELECT bad; COMMIT;", "ROLLBACK"),
+        ("BEGIN; SELECT 1; COMMIT;", "COMMIT;"),
+    ] {
+        let (_, _, requests) = shell(script);
+        let sent: Vec<&str> = requests.iter().map(|(text, _)| text.as_str()).collect();
+        assert_eq!(sent[2..], [format!("[\"{last}\"]")], "{script}");
+    }
 }
 
 #[test]
@@ -266,7 +219,7 @@ fn file_commands_reach_the_node_but_cannot_load_inside_a_transaction() {
         requests("save", "a.db"),
         requests("restore", "b c.sql"),
         requests("import into t", "d.csv"),
-        requests("begin deferred", "weak"),
+        requests(r#"["BEGIN;"]"#, "weak"),
     ];
     assert_eq!(*node.0.borrow(), expected);
     assert_eq!(out, b"dump of [\"t\", \"u\"]\n");

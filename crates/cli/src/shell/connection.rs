@@ -1,0 +1,246 @@
+//! The shell's SQL connection, which is a Hrana stream over HTTP.
+//!
+//! The node emulates the SQLite connection, and a baton carries its state from one request to the
+//! next. A request that is sent again with the same baton writes nothing twice. The shell uses that
+//! to recover a lost response, and to wait for a write that outlasts the node's timeout.
+//!
+//! Invariant: a baton is used for only one statement. The node would take a second statement for a
+//! retry of the first.
+//!
+//! Invariant: once an attempt has an unknown outcome, the rejection of a later attempt is never
+//! reported as the outcome of the statement.
+
+use super::format::Rows;
+use super::hrana::{self, Failure, Reply};
+use super::level::Level;
+use super::session::ShellError;
+use super::stateless;
+use crate::client::{Client, ClientError, Outcome, RawResponse, check_status};
+use crate::terminal;
+use sqlrep_env::Env;
+use sqlrep_lexer::{StatementKind, classify};
+use std::time::Duration;
+use ureq::http::StatusCode;
+
+/// Idle timeout of a transaction, long enough for a person to type the next statement.
+const IDLE_MS: u64 = 60_000;
+
+/// Maximum total duration of a transaction, which is the most that a node allows.
+const TOTAL_MS: u64 = 3_600_000;
+
+/// The time for which a node waits for a write before it responds that the outcome is unknown.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time for which the shell retries if there is no sign that its write is still running. It is
+/// long enough for an election or a restart.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The API's error message for a cluster without a leader, which is the same in every release.
+const NO_LEADER: &str = "leader not found";
+
+/// The effects of a [`Connection`]. Tests implement this trait with a mock.
+pub(super) trait Link {
+    /// Posts a body, with an `Idempotency-Key` header if there is a key.
+    fn post(&self, path: &str, key: Option<&str>, body: &str) -> Result<RawResponse, ClientError>;
+    /// Runs statements through rqlite's API.
+    fn request(&self, body: &serde_json::Value, level: Level) -> Result<Vec<Outcome>, ClientError>;
+    fn sleep(&self, duration: Duration);
+    fn warn(&self, text: &str);
+}
+
+impl Link for Client {
+    fn post(&self, path: &str, key: Option<&str>, body: &str) -> Result<RawResponse, ClientError> {
+        self.send_text("POST", path, key, body)
+    }
+
+    fn request(&self, body: &serde_json::Value, level: Level) -> Result<Vec<Outcome>, ClientError> {
+        Self::request(self, body, level.name())
+    }
+
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the shell never runs in a simulation"
+    )]
+    fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+
+    fn warn(&self, text: &str) {
+        terminal::note(&format!("warning: {text}\n"));
+    }
+}
+
+enum Stream {
+    /// The node hasn't responded to any request yet.
+    New,
+    /// The next request uses this baton.
+    Ready(String),
+    /// A request with this baton failed without a new baton, but may have been executed.
+    Used(String),
+    /// The node doesn't support Hrana.
+    Unsupported,
+}
+
+pub(super) struct Connection<L> {
+    link: L,
+    env: Env,
+    stream: Stream,
+    in_transaction: bool,
+    has_warned_about_level: bool,
+}
+
+impl<L: Link> Connection<L> {
+    pub(super) const fn new(link: L, env: Env) -> Self {
+        Self {
+            link,
+            env,
+            stream: Stream::New,
+            in_transaction: false,
+            has_warned_about_level: false,
+        }
+    }
+
+    pub(super) const fn link(&self) -> &L {
+        &self.link
+    }
+
+    /// Returns whether the user has begun a transaction and not yet ended it. The cluster may have
+    /// rolled that transaction back in the meantime.
+    pub(super) const fn in_transaction(&self) -> bool {
+        self.in_transaction
+    }
+
+    /// Runs one statement with text parameters.
+    pub(super) fn execute(
+        &mut self,
+        sql: &str,
+        parameters: &[&str],
+        level: Level,
+    ) -> Result<Rows, ShellError> {
+        let sql = match classify(sql) {
+            (StatementKind::Empty, _) => return Ok(Rows::default()),
+            (StatementKind::Begin, words) if is_read(words.clone()) => "BEGIN READONLY",
+            _ => sql,
+        };
+        if let Stream::Used(baton) = &self.stream {
+            self.exchange(&hrana::renew(baton), level)?;
+        }
+        let baton = match &self.stream {
+            Stream::New => None,
+            Stream::Ready(baton) | Stream::Used(baton) => Some(baton.as_str()),
+            Stream::Unsupported => return stateless::execute(&self.link, sql, parameters, level),
+        };
+        let result = self.exchange(&hrana::execute(baton, sql, parameters), level);
+        if matches!(self.stream, Stream::Unsupported) {
+            self.link.warn(stateless::WARNING);
+            return stateless::execute(&self.link, sql, parameters, level);
+        }
+        result
+    }
+
+    /// Sends a request, and repeats it for as long as its outcome is unknown and can still become
+    /// known.
+    fn exchange(&mut self, body: &str, level: Level) -> Result<Rows, ShellError> {
+        let mut key = None;
+        match &mut self.stream {
+            Stream::Ready(baton) => self.stream = Stream::Used(std::mem::take(baton)),
+            Stream::New => {
+                let entropy = &self.env.entropy;
+                key = Some(format!("{:016x}{:016x}", entropy.next(), entropy.next()));
+            }
+            Stream::Used(_) | Stream::Unsupported => {}
+        }
+        let mut cause = match self.attempt(key.as_deref(), body, level) {
+            Ok(Ok(rows)) => return Ok(rows),
+            Ok(Err(failure)) if failure.is_unknown() => failure.message().to_owned(),
+            Ok(Err(failure)) => return Err(ShellError::Sql(failure.message().to_owned())),
+            Err(ClientError::Unknown(cause)) => cause,
+            Err(error) => return Err(error.into()),
+        };
+        let mut since = self.env.clock.now();
+        while self.env.clock.now().since(since) < RETRY_TIMEOUT {
+            self.link.sleep(RETRY_INTERVAL);
+            let sent = self.env.clock.now();
+            match self.attempt(key.as_deref(), body, level) {
+                Ok(Ok(rows)) => return Ok(rows),
+                Ok(Err(failure)) if failure.is_outcome() => {
+                    return Err(ShellError::Sql(failure.message().to_owned()));
+                }
+                Ok(Err(failure)) if failure.is_unknown() || failure.is_busy() => {
+                    // A retry that times out under a leader is queued behind the first attempt.
+                    let now = self.env.clock.now();
+                    let timed_out = now.since(sent) >= ATTEMPT_TIMEOUT / 2;
+                    if timed_out && !failure.message().contains(NO_LEADER) {
+                        since = now;
+                    }
+                }
+                Ok(Err(failure)) => {
+                    cause = format!("{cause}; a retry failed: {}", failure.message());
+                    break;
+                }
+                // The node may be restarting.
+                Err(_) => {}
+            }
+        }
+        let cause = cause.trim_start_matches("the outcome is unknown: ");
+        Err(ClientError::Unknown(cause.to_owned()).into())
+    }
+
+    /// Sends a request once, and adopts the state of the stream from its response.
+    fn attempt(
+        &mut self,
+        key: Option<&str>,
+        body: &str,
+        level: Level,
+    ) -> Result<Result<Rows, Failure>, ClientError> {
+        let path = format!(
+            "/v3/pipeline?level={}&defaults=sqlite&timeout={}s&idle_ms={IDLE_MS}&total_ms={TOTAL_MS}",
+            level.name(),
+            ATTEMPT_TIMEOUT.as_secs(),
+        );
+        let response = self.link.post(&path, key, body)?;
+        if response.status == StatusCode::NOT_FOUND && matches!(self.stream, Stream::New) {
+            self.stream = Stream::Unsupported;
+        }
+        check(&response)?;
+        let reply = Reply::parse(&response.text)?;
+        if level != Level::Weak && !response.has_level && !self.has_warned_about_level {
+            self.has_warned_about_level = true;
+            self.link.warn(
+                "this node runs an older release, which ignores the shell's consistency level; it \
+                 reads at weak on the leader, linearizable on a follower and none on a read replica",
+            );
+        }
+        self.stream = Stream::Ready(reply.baton);
+        self.in_transaction = reply.in_transaction;
+        Ok(reply.result)
+    }
+}
+
+/// Returns whether the words after BEGIN are `READ`, the shell's name for Hrana's `READONLY`.
+fn is_read<'a>(words: impl Iterator<Item = &'a str>) -> bool {
+    let mut words = words.filter(|word| *word != ";" && !word.eq_ignore_ascii_case("TRANSACTION"));
+    let first = words.next();
+    first.is_some_and(|word| word.eq_ignore_ascii_case("READ")) && words.next().is_none()
+}
+
+/// Fails unless the request as a whole has succeeded.
+fn check(response: &RawResponse) -> Result<(), ClientError> {
+    let status = response.status;
+    if status.is_success() {
+        return Ok(());
+    }
+    // A proxy sends these if it gets no response from the node.
+    if status == StatusCode::BAD_GATEWAY || status == StatusCode::GATEWAY_TIMEOUT {
+        return Err(ClientError::Unknown(status.to_string()));
+    }
+    match serde_json::from_str::<Failure>(&response.text) {
+        Ok(failure) => check_status(status, failure.message()),
+        Err(_) => check_status(status, &response.text),
+    }
+}
+
+#[cfg(test)]
+mod tests;

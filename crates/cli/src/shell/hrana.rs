@@ -1,0 +1,236 @@
+//! The JSON of the Hrana requests that the shell sends, and of their responses.
+
+use super::format::Rows;
+use crate::client::ClientError;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use rusqlite::types::Value;
+use serde::Deserialize;
+use serde_json::json;
+use std::fmt::Display;
+
+/// The prefix of an error that a statement caused, as opposed to the cluster.
+const SQL_ERROR: &str = "SQLite error: ";
+
+/// Builds a request that runs a statement with text parameters, and then asks whether a transaction
+/// is open.
+pub(super) fn execute(baton: Option<&str>, sql: &str, parameters: &[&str]) -> String {
+    let text = |value: &&str| json!({"type": "text", "value": value});
+    let args: Vec<_> = parameters.iter().map(text).collect();
+    let execute = json!({"type": "execute", "stmt": {"sql": sql, "args": args}});
+    json!({"baton": baton, "requests": [execute, {"type": "get_autocommit"}]}).to_string()
+}
+
+/// Builds a request that has no effect, other than that its response has a new baton.
+pub(super) fn renew(baton: &str) -> String {
+    json!({"baton": baton, "requests": [{"type": "get_autocommit"}]}).to_string()
+}
+
+/// The error of a statement or of a whole request.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct Failure {
+    message: String,
+    code: Option<String>,
+    extended_code: Option<String>,
+}
+
+impl Failure {
+    pub(super) fn message(&self) -> &str {
+        let message = &self.message;
+        message.strip_prefix(SQL_ERROR).unwrap_or(message)
+    }
+
+    /// Returns whether the statement may or may not have taken effect.
+    pub(super) fn is_unknown(&self) -> bool {
+        self.code.as_deref() == Some("OUTCOME_UNKNOWN")
+    }
+
+    /// Returns whether this attempt wasn't executed, although a later one may be.
+    pub(super) fn is_busy(&self) -> bool {
+        self.code.as_deref() == Some("SQLITE_BUSY") && !self.is_conflict()
+    }
+
+    fn is_conflict(&self) -> bool {
+        self.extended_code.as_deref() == Some("SQLITE_BUSY_SNAPSHOT")
+    }
+
+    /// Returns whether the error is the outcome of the statement, and not only of this attempt.
+    pub(super) fn is_outcome(&self) -> bool {
+        (self.message.starts_with(SQL_ERROR) && !self.is_busy())
+            || self.is_conflict()
+            || self.code.as_deref() == Some("REPLY_NOT_KEPT")
+    }
+}
+
+/// The response to a request.
+#[derive(Debug, PartialEq)]
+pub(super) struct Reply {
+    pub(super) baton: String,
+    pub(super) in_transaction: bool,
+    pub(super) result: Result<Rows, Failure>,
+}
+
+#[derive(Deserialize)]
+struct Pipeline {
+    baton: String,
+    results: Vec<StreamResult>,
+}
+
+#[derive(Deserialize)]
+struct StreamResult {
+    response: Option<Response>,
+    error: Option<Failure>,
+}
+
+#[derive(Deserialize)]
+struct Response {
+    result: Option<StatementResult>,
+    is_autocommit: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct StatementResult {
+    cols: Vec<Column>,
+    rows: Vec<Vec<EncodedValue>>,
+}
+
+#[derive(Deserialize)]
+struct Column {
+    name: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum EncodedValue {
+    Null,
+    Integer { value: String },
+    Float { value: String },
+    Text { value: String },
+    Blob { base64: String },
+}
+
+fn malformed(error: impl Display) -> ClientError {
+    ClientError::Malformed(error.to_string())
+}
+
+impl EncodedValue {
+    fn decode(self) -> Result<Value, ClientError> {
+        match self {
+            Self::Null => Ok(Value::Null),
+            Self::Integer { value } => value.parse().map(Value::Integer).map_err(malformed),
+            Self::Float { value } => value.parse().map(Value::Real).map_err(malformed),
+            Self::Text { value } => Ok(Value::Text(value)),
+            Self::Blob { base64 } => {
+                let bytes = STANDARD_NO_PAD.decode(base64.trim_end_matches('='));
+                bytes.map(Value::Blob).map_err(malformed)
+            }
+        }
+    }
+}
+
+impl StatementResult {
+    fn decode(self) -> Result<Rows, ClientError> {
+        let name = |column: Column| column.name.unwrap_or_default();
+        let row = |row: Vec<EncodedValue>| row.into_iter().map(EncodedValue::decode).collect();
+        Ok(Rows {
+            columns: self.cols.into_iter().map(name).collect(),
+            values: self.rows.into_iter().map(row).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl Reply {
+    /// Parses the response to [`execute`] or [`renew`].
+    pub(super) fn parse(text: &str) -> Result<Self, ClientError> {
+        let Pipeline { baton, mut results } =
+            serde_json::from_str(&quote_numbers(text)).map_err(malformed)?;
+        let is_autocommit = results.pop().and_then(|last| last.response?.is_autocommit);
+        let is_autocommit = is_autocommit.ok_or_else(|| malformed("is_autocommit is missing"))?;
+        let result = match results.pop() {
+            None => Ok(Rows::default()),
+            Some(StreamResult {
+                error: Some(failure),
+                ..
+            }) => Err(failure),
+            Some(StreamResult { response, .. }) => {
+                let result = response.and_then(|response| response.result);
+                Ok(result
+                    .ok_or_else(|| malformed("the result is missing"))?
+                    .decode()?)
+            }
+        };
+        Ok(Self {
+            baton,
+            in_transaction: !is_autocommit,
+            result,
+        })
+    }
+}
+
+/// Turns each number in a JSON text into a string. `serde_json` rejects `1e999`, which is how Hrana
+/// writes infinity, and doesn't always parse other numbers to the nearest float.
+fn quote_numbers(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    let (mut in_string, mut is_escaped, mut in_number) = (false, false, false);
+    for letter in json.chars() {
+        let is_number = !in_string
+            && (matches!(letter, '0'..='9' | '-')
+                || (in_number && matches!(letter, '.' | 'e' | 'E' | '+')));
+        if is_number != in_number {
+            out.push('"');
+        }
+        in_number = is_number;
+        in_string ^= letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        out.push(letter);
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn parse_row(values: &str) -> Result<Vec<Value>, ClientError> {
+        let text = format!(
+            r#"{{"baton":"b","results":[{{"type":"ok","response":{{"type":"execute","result":
+            {{"cols":[{{"name":"a"}}],"rows":[[{values}]],"query_duration_ms":0.120}}}}}},
+            {{"type":"ok","response":{{"type":"get_autocommit","is_autocommit":true}}}}]}}"#
+        );
+        Ok(Reply::parse(&text)?.result.unwrap().values.remove(0))
+    }
+
+    #[test]
+    fn every_type_of_value_is_decoded() {
+        let row = parse_row(
+            r#"{"type":"null"},{"type":"integer","value":"-9223372036854775808"},
+            {"type":"float","value":-1e999},{"type":"blob","base64":"Qf8"}"#,
+        );
+        let expected = [
+            Value::Null,
+            Value::Integer(i64::MIN),
+            Value::Real(f64::NEG_INFINITY),
+            Value::Blob(vec![0x41, 0xff]),
+        ];
+        assert_eq!(row.unwrap(), expected);
+        let invalid = parse_row(r#"{"type":"integer","value":"x"}"#);
+        assert!(matches!(invalid, Err(ClientError::Malformed(_))));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
+
+        #[test]
+        fn floats_and_texts_arrive_unchanged(real in proptest::num::f64::NORMAL, text in "[\\\\\"1e.é-]{0,8}") {
+            let values = [json!({"type": "text", "value": text}), json!({"type": "float", "value": real})];
+            let row = parse_row(&format!("{},{}", values[0], values[1])).unwrap();
+            prop_assert_eq!(row, [Value::Text(text), Value::Real(real)]);
+        }
+
+        #[test]
+        fn arbitrary_text_is_a_malformed_response(text in "\\PC{0,80}") {
+            prop_assert!(matches!(Reply::parse(&text), Err(ClientError::Malformed(_))));
+        }
+    }
+}
