@@ -26,6 +26,7 @@ const LEVELS: [(&str, u32); 30] = [
     ("statement-sm", 30),
     ("wal-sm", 30),
     ("service", 30),
+    ("connection", 33),
     ("hrana", 35),
     ("dqlite", 40),
     ("http-api", 40),

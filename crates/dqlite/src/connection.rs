@@ -68,10 +68,11 @@ where
 
 impl Dqlite {
     /// Serves a client until it disconnects or `stopping` completes. A request in flight at
-    /// shutdown still gets its response.
+    /// shutdown still gets its response. `client` describes the client in the status and the log.
     pub(crate) async fn serve_connection<S>(
         &self,
         stream: S,
+        client: String,
         stopping: impl Future<Output = ()> + Send,
     ) -> io::Result<()>
     where
@@ -94,7 +95,7 @@ impl Dqlite {
                 return output.fail(&Failure::new(code::PARSE, text)).await;
             }
         };
-        let mut handler = RequestHandler::new(self, has_node_ids);
+        let mut handler = RequestHandler::new(self, client, has_node_ids);
         let mut stopping = std::pin::pin!(stopping);
         loop {
             tokio::select! {

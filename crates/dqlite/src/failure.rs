@@ -11,8 +11,8 @@
 //! | the message is invalid | 1005 |
 
 use crate::request::DecodeError;
+use sqlrep_connection::{ConnectionError, LOCKED_MESSAGE};
 use sqlrep_core::{ReadError, Retry, WriteError};
-use sqlrep_hrana::HranaError;
 use sqlrep_service::{AdminError, End, SessionError};
 
 /// SQLite's result codes (<https://sqlite.org/rescode.html>) and dqlite's additions.
@@ -62,21 +62,18 @@ impl From<DecodeError> for Failure {
     }
 }
 
-impl From<HranaError> for Failure {
-    fn from(error: HranaError) -> Self {
-        let text = error.to_string();
+impl From<ConnectionError> for Failure {
+    fn from(error: ConnectionError) -> Self {
+        let text = match error.is_locked() {
+            true => LOCKED_MESSAGE.to_owned(),
+            false => error.to_string(),
+        };
         let code = match error {
-            HranaError::Sql(error) => {
-                let code = u64::try_from(error.code).unwrap_or(code::ERROR);
-                return Self::new(code, error.client_message());
-            }
-            HranaError::Write(error) => write_error_code(&error),
-            HranaError::Read(error) => read_error_code(&error),
-            HranaError::Session(error) => session_error_code(&error),
-            HranaError::Request {
-                code: "RESPONSE_TOO_LARGE",
-                ..
-            } => code::TOO_BIG,
+            ConnectionError::Sql(error) => u64::try_from(error.code).unwrap_or(code::ERROR),
+            ConnectionError::Write(error) => write_error_code(&error),
+            ConnectionError::Read(error) => read_error_code(&error),
+            ConnectionError::Session(error) => session_error_code(&error),
+            ConnectionError::RowsTooLarge { .. } => code::TOO_BIG,
             _ => code::ERROR,
         };
         Self::new(code, text)
@@ -157,8 +154,15 @@ mod tests {
             ),
             (ReadError::NotLeader { leader: None }.into(), 10_250),
         ] {
-            let error: HranaError = error;
-            assert_eq!(Failure::from(error.clone()).code, code, "{error:?}");
+            let error: ConnectionError = error;
+            let failure = Failure::from(error.clone());
+            assert_eq!(failure.code, code, "{error:?}");
+            let is_busy = code & 0xff == code::BUSY;
+            assert_eq!(
+                failure.message == "database is locked",
+                is_busy,
+                "{error:?}"
+            );
         }
     }
 }

@@ -3,15 +3,14 @@
 
 use crate::failure::{Failure, code};
 use crate::members::Leader;
-use crate::pragmas::Pragma;
 use crate::prepared::Prepared;
 use crate::request::{Request, ResultKind};
 use crate::response::{self, Counts, RowMessages};
-use crate::{Dqlite, names};
+use crate::{Dqlite, names, pragmas};
+use sqlrep_connection::{Connection, Options, Output, Rows, State, parameter_names, statements};
 use sqlrep_env::Reservation;
-use sqlrep_hrana::{Column, Connection, StatementResult, parameters, statements};
 use sqlrep_service::Backup;
-use sqlrep_sql::{Value, tokens};
+use sqlrep_sql::{Parameter, Statement, Value, tokens};
 use std::sync::atomic::Ordering;
 
 /// A response to send to the client.
@@ -37,23 +36,24 @@ pub(crate) struct RequestHandler<'a> {
     /// `SQLITE_BUSY` and treat "no transaction is active" as success, so a retry must get the same
     /// error.
     failed_commit: Option<Failure>,
-    /// The value of `PRAGMA query_only`.
-    query_only: bool,
     /// Whether the client's protocol version has node ids, as dqlite 1.0 and later do.
     has_node_ids: bool,
 }
 
 impl<'a> RequestHandler<'a> {
-    pub(crate) fn new(dqlite: &'a Dqlite, has_node_ids: bool) -> Self {
+    pub(crate) fn new(dqlite: &'a Dqlite, client: String, has_node_ids: bool) -> Self {
+        let mut options = Options::default();
+        options.client = client;
+        // As in dqlite, foreign keys are enabled by default.
+        let state = State::default().with_foreign_keys(true);
         Self {
             dqlite,
-            sqlite: dqlite.sqlite.connect(true),
+            sqlite: dqlite.connector.connect(state, options),
             is_open: false,
             acts_as_leader: false,
             prepared: Prepared::default(),
             counts: Counts::default(),
             failed_commit: None,
-            query_only: false,
             has_node_ids,
         }
     }
@@ -182,7 +182,13 @@ impl<'a> RequestHandler<'a> {
             );
             return Err(Failure::new(code::ERROR, text));
         }
-        self.dqlite.names.add(name);
+        if let Some(other) = self.dqlite.names.add(name) {
+            tracing::warn!(
+                ?name,
+                ?other,
+                "a dqlite client opened another database name; all names refer to the same database"
+            );
+        }
         self.is_open = true;
         Ok(response::database())
     }
@@ -201,7 +207,8 @@ impl<'a> RequestHandler<'a> {
     ) -> Result<Vec<u8>, Failure> {
         self.check(database)?;
         let first = first(sql, takes_tail)?;
-        self.sqlite.compile(first).await?;
+        self.sqlite.start_request(true);
+        self.sqlite.describe(first).await?;
         let number = self.prepared.insert(first, &self.dqlite.options)?;
         let tail = first.as_ptr().addr() - sql.as_ptr().addr() + first.len();
         let tail = takes_tail.then_some(tail as u64);
@@ -229,7 +236,7 @@ impl<'a> RequestHandler<'a> {
         for statement in statements(sql) {
             let own = values.by_ref().take(parameters(statement)).collect();
             let result = self.statement(statement, own).await?;
-            if result.counted.is_none() && !result.rows.is_empty() {
+            if !result.changes_rows && !result.rows.is_empty() {
                 let text = "rows yielded when none expected for EXEC request";
                 return Err(Failure::new(code::ERROR, text));
             }
@@ -237,24 +244,24 @@ impl<'a> RequestHandler<'a> {
         Ok(Response::Whole(response::result(self.counts)))
     }
 
-    async fn statement(
-        &mut self,
-        sql: &str,
-        values: Vec<Value>,
-    ) -> Result<StatementResult, Failure> {
-        match Pragma::of(sql) {
-            Pragma::Refused => return Err(Failure::new(code::AUTH, "not authorized")),
-            Pragma::QueryOnly(Some(on)) => {
-                self.sqlite.set_read_only(on)?;
-                self.query_only = on;
-                return Ok(StatementResult::default());
-            }
-            Pragma::QueryOnly(None) => return Ok(pragma_result("query_only", self.query_only)),
-            Pragma::Other => {}
+    async fn statement(&mut self, sql: &str, mut values: Vec<Value>) -> Result<Output, Failure> {
+        if pragmas::is_rejected(sql) {
+            return Err(Failure::new(code::AUTH, "not authorized"));
         }
+        // Parameters without a value are NULL.
+        values.resize(parameters(sql), Value::Null);
+        let statement = Statement {
+            sql: sql.to_owned(),
+            parameters: values.into_iter().map(Parameter::Positional).collect(),
+        };
+        self.sqlite.start_request(true);
         let result = match (commits(sql), self.failed_commit.take()) {
             (true, Some(failure)) => Err(failure),
-            _ => self.sqlite.run(sql, values).await.map_err(Failure::from),
+            _ => self
+                .sqlite
+                .run(statement, Rows::Keep)
+                .await
+                .map_err(Failure::from),
         };
         if let Err(failure) = &result
             && commits(sql)
@@ -263,14 +270,14 @@ impl<'a> RequestHandler<'a> {
             self.failed_commit = Some(failure.clone());
         }
         let result = result?;
-        if let Some(counted) = result.counted {
-            self.counts.rows = counted.rows;
-            self.counts.rowid = counted.rowid.unwrap_or(self.counts.rowid);
+        if result.changes_rows {
+            self.counts.rows = result.affected;
+            self.counts.rowid = result.rowid.unwrap_or(self.counts.rowid);
         }
         Ok(result)
     }
 
-    fn rows(&self, result: StatementResult) -> Result<Response, Failure> {
+    fn rows(&self, result: Output) -> Result<Response, Failure> {
         let mut reservation = self.dqlite.traffic.reservation();
         if !reservation.grow(result.bytes()) {
             let text = "the statement was executed, but its rows were dropped: response memory limit reached";
@@ -302,16 +309,8 @@ fn commits(sql: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(first))
 }
 
-/// Returns the result of reading a boolean pragma.
-fn pragma_result(pragma: &str, on: bool) -> StatementResult {
-    StatementResult {
-        columns: vec![Column {
-            name: pragma.to_owned(),
-            declared: None,
-        }],
-        rows: vec![vec![Value::Integer(on.into())]],
-        counted: None,
-    }
+fn parameters(sql: &str) -> usize {
+    parameter_names(sql).len()
 }
 
 fn check_count(parameters: usize, values: &[Value]) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 //! `database/sql` and Python DB-API drivers, work unchanged.
 //!
 //! ```text
-//!   socket ─► server ─► connection ─► request ─► handler ─► hrana::Connection (statements)
+//!   socket ─► server ─► connection ─► request ─► handler ─► Connection (statements)
 //!                           ▲                       │  └──► members (leader, roles, dumps)
 //!                           └────── response ◄──────┘
 //! ```
@@ -48,8 +48,8 @@ pub use server::Server;
 pub use sqlrep_access::Tls;
 
 use names::Names;
+use sqlrep_connection::{Connector, Limits};
 use sqlrep_env::{Entropy, MemoryBudget};
-use sqlrep_hrana::{Hrana, Limits};
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -95,7 +95,7 @@ impl Default for Options {
 
 /// A node's handler for the dqlite protocol.
 pub struct Dqlite {
-    sqlite: Hrana,
+    connector: Connector,
     admin: Arc<dyn Admin>,
     names: Names,
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
@@ -107,20 +107,18 @@ pub struct Dqlite {
 }
 
 impl Dqlite {
-    /// Creates a handler for `database`.
+    /// Creates a handler for `database`. The protocol needs no randomness, so `_entropy` is unused.
     #[must_use]
     pub fn new(
         database: Arc<dyn Database>,
         admin: Arc<dyn Admin>,
-        entropy: Arc<dyn Entropy>,
+        _entropy: Arc<dyn Entropy>,
         options: Options,
     ) -> Self {
-        let limits = Limits {
-            rows_bytes_max: options.rows_bytes_max,
-            ..Limits::default()
-        };
+        let mut limits = Limits::default();
+        limits.rows_bytes_max = options.rows_bytes_max;
         Self {
-            sqlite: Hrana::new(database, admin.clone(), entropy, limits),
+            connector: Connector::new(database, admin.clone(), limits),
             admin,
             names: Names::default(),
             weight: AtomicU64::new(0),

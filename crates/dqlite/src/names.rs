@@ -14,14 +14,19 @@ const NAMES_MAX: usize = 1024;
 pub(crate) struct Names(Mutex<BTreeSet<String>>);
 
 impl Names {
-    pub(crate) fn add(&self, name: &str) {
+    /// Records that a client opened `name`. If the name is new but not the first, returns one of the
+    /// earlier names.
+    pub(crate) fn add(&self, name: &str) -> Option<String> {
         let mut names = self
             .0
             .lock()
             .expect("no code panics while holding this lock");
-        if names.len() < NAMES_MAX && !names.contains(name) {
-            names.insert(name.to_owned());
+        if names.len() >= NAMES_MAX || names.contains(name) {
+            return None;
         }
+        let other = names.first().cloned();
+        names.insert(name.to_owned());
+        other
     }
 
     /// Returns whether a client has opened `name`. Until the first name is opened, every name
@@ -40,12 +45,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_further_name_is_reported_once() {
+        let names = Names::default();
+        let reported = ["app", "app", "logs", "logs"].map(|name| names.add(name));
+        assert_eq!(reported, [None, None, Some("app".to_owned()), None]);
+    }
+
+    #[test]
     fn a_name_is_known_once_it_was_opened() {
         let names = Names::default();
         assert!(names.is_known("app"));
-        names.add("app");
+        assert_eq!(names.add("app"), None);
         assert!(names.is_known("app") && !names.is_known("ap"));
-        (0..NAMES_MAX).for_each(|number| names.add(&number.to_string()));
+        for number in 0..NAMES_MAX {
+            names.add(&number.to_string());
+        }
         assert!(names.is_known("ap"));
     }
 }

@@ -1,14 +1,9 @@
-//! Classifies the pragmas that dqlite rejects, and those that the connection handles itself.
+//! The pragmas that dqlite rejects.
 
 use sqlrep_sql::tokens;
 
 /// Pragmas that can be neither read nor set.
-const FORBIDDEN: [&str; 4] = [
-    "wal_checkpoint",
-    "busy_timeout",
-    "read_uncommitted",
-    "locking_mode",
-];
+const FORBIDDEN: [&str; 3] = ["wal_checkpoint", "read_uncommitted", "locking_mode"];
 
 /// Pragmas that can be read but not set.
 const READ_ONLY: [&str; 4] = [
@@ -18,45 +13,20 @@ const READ_ONLY: [&str; 4] = [
     "synchronous",
 ];
 
-/// The special handling that a pragma needs, if any.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pragma {
-    Refused,
-    /// `query_only`, which is connection state. Holds the new value, or `None` if the pragma is
-    /// read.
-    QueryOnly(Option<bool>),
-    /// Any other pragma, or a statement that is not a pragma.
-    Other,
-}
-
-impl Pragma {
-    pub(crate) fn of(sql: &str) -> Self {
-        let mut words = tokens(sql);
-        if !words
-            .next()
-            .is_some_and(|word| word.eq_ignore_ascii_case("PRAGMA"))
-        {
-            return Self::Other;
-        }
-        let (mut name, mut sign) = (words.next().unwrap_or_default(), words.next());
-        if sign == Some(".") {
-            (name, sign) = (words.next().unwrap_or_default(), words.next());
-        }
-        let is = |known: &&str| name.eq_ignore_ascii_case(known);
-        let sets = matches!(sign, Some("=" | "("));
-        if is(&"query_only") {
-            return Self::QueryOnly(sets.then(|| is_on(words.next().unwrap_or_default())));
-        }
-        match FORBIDDEN.iter().any(is) || (READ_ONLY.iter().any(is) && sets) {
-            true => Self::Refused,
-            false => Self::Other,
-        }
+/// Returns whether `sql` is a pragma that dqlite rejects.
+pub(crate) fn is_rejected(sql: &str) -> bool {
+    let mut words = tokens(sql);
+    let first = words.next().unwrap_or_default();
+    if !first.eq_ignore_ascii_case("PRAGMA") {
+        return false;
     }
-}
-
-fn is_on(value: &str) -> bool {
-    let on = ["1", "on", "yes", "true"];
-    on.iter().any(|one| one.eq_ignore_ascii_case(value))
+    let (mut name, mut sign) = (words.next().unwrap_or_default(), words.next());
+    if sign == Some(".") {
+        (name, sign) = (words.next().unwrap_or_default(), words.next());
+    }
+    let is = |known: &&str| name.eq_ignore_ascii_case(known);
+    let sets = matches!(sign, Some("=" | "("));
+    FORBIDDEN.iter().any(is) || (READ_ONLY.iter().any(is) && sets)
 }
 
 #[cfg(test)]
@@ -71,19 +41,17 @@ mod tests {
             "PRAGMA wal_checkpoint",
             "PRAGMA locking_mode;",
         ] {
-            assert_eq!(Pragma::of(sql), Pragma::Refused, "{sql}");
+            assert!(is_rejected(sql), "{sql}");
         }
         for sql in [
             "PRAGMA journal_mode",
             "PRAGMA page_size;",
+            "PRAGMA busy_timeout = 5",
             "SELECT 1",
             "",
             "PRAGMA",
         ] {
-            assert_eq!(Pragma::of(sql), Pragma::Other, "{sql}");
+            assert!(!is_rejected(sql), "{sql}");
         }
-        let set = Pragma::of("PRAGMA query_only = 1");
-        assert_eq!(set, Pragma::QueryOnly(Some(true)));
-        assert_eq!(Pragma::of("PRAGMA query_only"), Pragma::QueryOnly(None));
     }
 }

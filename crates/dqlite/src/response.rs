@@ -1,7 +1,7 @@
 //! Encoding of response messages.
 
 use crate::wire::{Writer, code};
-use sqlrep_hrana::Column;
+use sqlrep_connection::Column;
 use sqlrep_sql::Value;
 
 /// Size at which the current message of rows is finished and a new message is started.

@@ -99,18 +99,19 @@ async fn negotiate_tls(
     dqlite: &Dqlite,
     stopping: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
+    let client = format!("dqlite at {}", stream.peer_addr()?);
     let Some(tls) = &dqlite.options.tls else {
-        return dqlite.serve_connection(stream, stopping).await;
+        return dqlite.serve_connection(stream, client, stopping).await;
     };
     let limit = dqlite.options.stall_max;
     let mut first = [0];
     timeout(limit, stream.peek(&mut first)).await??;
     if begins_tls(first[0]) {
         let stream = timeout(limit, tls.acceptor.accept(stream)).await??;
-        return Box::pin(dqlite.serve_connection(stream, stopping)).await;
+        return Box::pin(dqlite.serve_connection(stream, client, stopping)).await;
     }
     if tls.plain_too {
-        return dqlite.serve_connection(stream, stopping).await;
+        return dqlite.serve_connection(stream, client, stopping).await;
     }
     let text = "this port requires TLS; configure the client with a TLS dial function";
     stream.try_write(&response::failure(code::AUTH, text))?;

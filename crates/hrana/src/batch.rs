@@ -60,15 +60,16 @@ impl Stream<'_> {
         let mut results = Vec::with_capacity(steps.len());
         while let Some(step) = steps.get_mut(results.len()) {
             let condition = step.condition.as_ref();
-            if !condition.is_none_or(|condition| condition.holds(&results, self.is_autocommit())) {
+            if !condition
+                .is_none_or(|condition| condition.holds(&results, self.connection.is_autocommit()))
+            {
                 results.push(StepResult::Skipped);
-                self.advance(1);
+                self.connection.skip(1);
                 continue;
             }
             let at = results.len();
             if let Some(atomic) = self.match_atomic_batch(&steps, at) {
                 results.extend(self.run_atomic_batch(&mut steps, at, atomic).await);
-                self.advance(results.len() - at);
                 continue;
             }
             let stmt = std::mem::take(&mut steps[at].stmt);

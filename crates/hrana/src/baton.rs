@@ -4,69 +4,29 @@
 //! A client that tampers with a baton affects only its own stream, because permissions are checked
 //! on every request.
 
-use crate::temp_tables::TempTables;
 use crate::{HranaError, Limits};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use sqlrep_core::{ClusterId, LogIndex};
-use sqlrep_service::SessionId;
+use sqlrep_connection::State;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The prefix of a baton that earlier releases must not resume. It is not valid base64, so they
+/// reject the baton.
+const VERSION_2: &str = "2.";
+
 /// The state of a stream between two requests.
 ///
-/// The field names here and in [`Transaction`] are part of the baton format, which nodes of
-/// different releases exchange through their clients.
+/// The field names are part of the baton format, which nodes of different releases exchange through
+/// their clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct BatonState {
-    /// The stream id, from which idempotency keys are derived.
-    pub(crate) name: (u64, u64),
-    /// Number of requests so far, which makes each baton unique.
-    pub(crate) turn: u64,
-    /// The current transaction. It remains set until the client ends it, even if the cluster has
-    /// already aborted it.
-    pub(crate) transaction: Option<Transaction>,
-    /// Whether a failure has just ended the transaction. Clients then send a ROLLBACK, which must
-    /// succeed.
-    pub(crate) undone: bool,
-    /// The newest log entry that the stream wrote, or that the client passed as
-    /// `replication_index`.
-    pub(crate) seen: Option<(ClusterId, LogIndex)>,
-    /// The stream's `PRAGMA foreign_keys` setting, if it differs from the cluster's.
-    pub(crate) foreign_keys: Option<bool>,
+    #[serde(flatten)]
+    pub(crate) connection: State,
     /// Stored SQL texts by `sql_id`.
+    #[serde(default)]
     pub(crate) texts: StoredSql,
-    /// TEMP tables. Only persistent connections have them, and those don't use batons.
-    #[serde(skip)]
-    pub(crate) temporary: TempTables,
-}
-
-/// An open transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Transaction {
-    #[serde(with = "token")]
-    pub(crate) session: SessionId,
-    /// Names of the open savepoints, outermost first.
-    pub(crate) savepoints: Vec<String>,
-    /// Whether a SAVEPOINT began the transaction. If so, releasing that savepoint commits it.
-    pub(crate) nested: bool,
-    /// Whether no statement has been sent yet. The connection's foreign key setting and TEMP tables
-    /// must be restored before the first statement.
-    #[serde(default)]
-    pub(crate) fresh: bool,
-    /// Whether TEMP tables may have changed.
-    #[serde(default)]
-    pub(crate) temporary: bool,
-    /// Whether a statement that may write has been sent. A client can tamper with its baton, so
-    /// this flag only selects an error message and never grants a permission.
-    #[serde(default)]
-    pub(crate) wrote: bool,
-    /// Log index of the commit, if the request that began this transaction is a retry and its
-    /// earlier attempt already committed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) committed: Option<LogIndex>,
 }
 
 /// SQL texts stored with `store_sql`. Clones share the strings.
@@ -94,6 +54,10 @@ impl From<StoredSql> for BTreeMap<i32, String> {
 impl StoredSql {
     pub(crate) fn get(&self, id: i32) -> Option<&str> {
         self.0.get(&id).map(|text| &**text)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.values().map(|text| &**text)
     }
 
     /// Stores `sql` under `id`.
@@ -146,7 +110,12 @@ impl BatonState {
     pub(crate) fn baton(&self) -> String {
         let json =
             serde_json::to_vec(self).expect("the stream state contains only numbers and strings");
-        URL_SAFE_NO_PAD.encode(json)
+        let mut baton = match self.connection.is_backward_compatible() {
+            true => String::new(),
+            false => VERSION_2.to_owned(),
+        };
+        URL_SAFE_NO_PAD.encode_string(json, &mut baton);
+        baton
     }
 
     /// Decodes the state from a baton.
@@ -155,7 +124,8 @@ impl BatonState {
     ///
     /// Fails if the baton is malformed.
     pub(crate) fn from_baton(baton: &str) -> Result<Self, HranaError> {
-        let json = URL_SAFE_NO_PAD.decode(baton).ok();
+        let encoded = baton.strip_prefix(VERSION_2).unwrap_or(baton);
+        let json = URL_SAFE_NO_PAD.decode(encoded).ok();
         let state = json.and_then(|json| serde_json::from_slice(&json).ok());
         state.ok_or_else(|| {
             HranaError::protocol(
@@ -166,57 +136,22 @@ impl BatonState {
     }
 }
 
-/// Serializes a session id as its token.
-mod token {
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-    use sqlrep_service::SessionId;
-
-    pub(super) fn serialize<S: Serializer>(
-        session: &SessionId,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&session.token())
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<SessionId, D::Error> {
-        String::deserialize(deserializer)?
-            .parse()
-            .map_err(D::Error::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use sqlrep_core::NodeId;
+
+    /// A state with every field that release a834171 has, in that release's encoding.
+    const RELEASED: &str = r#"{"name":[18446744073709551615,1],"turn":7,"transaction":{"session":"3-ffffffffffffffffffffffffffffffff","savepoints":["a"],"nested":true,"fresh":true,"temporary":false,"wrote":true,"committed":8},"undone":true,"seen":[18446744073709551615,9],"foreign_keys":false,"texts":{"-1":"SELECT 'é\u0000'"}}"#;
 
     fn full() -> BatonState {
-        let mut texts = StoredSql::default();
-        texts
-            .store(-1, "SELECT 'é\0'".to_owned(), &Limits::default())
-            .unwrap();
-        BatonState {
-            name: (u64::MAX, 1),
-            turn: 7,
-            transaction: Some(Transaction {
-                session: SessionId::new(NodeId::MAX, u128::MAX),
-                savepoints: vec!["a".to_owned()],
-                nested: true,
-                fresh: true,
-                temporary: false,
-                wrote: true,
-                committed: Some(LogIndex(8)),
-            }),
-            undone: true,
-            seen: Some((ClusterId(u64::MAX), LogIndex(9))),
-            foreign_keys: Some(false),
-            texts,
-            temporary: TempTables::default(),
-        }
+        BatonState::from_baton(&URL_SAFE_NO_PAD.encode(RELEASED)).unwrap()
+    }
+
+    #[test]
+    fn released_baton_keeps_its_encoding() {
+        assert_eq!(full().baton(), URL_SAFE_NO_PAD.encode(RELEASED));
+        assert_eq!(full().texts.get(-1), Some("SELECT 'é\0'"));
     }
 
     #[test]

@@ -1,15 +1,14 @@
-//! An emulated SQLite connection for other protocols whose clients stay connected, such as dqlite.
+//! The interface to the emulated SQLite connection that earlier releases exported from this crate.
+//! New protocols should use [`sqlrep_connection`] directly.
 
-use crate::classify::{self, Kind};
-use crate::parameters::names;
-use crate::result::Column;
-use crate::stream::Stream;
-use crate::{Hrana, HranaError, Rights};
-use sqlrep_sql::{Parameter, Statement, Value};
+use crate::{Column, Hrana, HranaError};
+use sqlrep_connection::{Options, Rows, State, parameter_names};
+use sqlrep_sql::{Parameter, SqlError, Statement, Value};
 
 /// An emulated SQLite connection. Dropping it rolls back its open transaction.
 pub struct Connection<'a> {
-    stream: Stream<'a>,
+    inner: sqlrep_connection::Connection<'a>,
+    read_only: bool,
 }
 
 /// The result of one statement.
@@ -44,13 +43,13 @@ pub struct ChangeCounts {
 /// Splits `sql` into statements, skipping those that contain only comments. Each item is a slice of
 /// `sql`.
 pub fn statements(sql: &str) -> impl Iterator<Item = &str> {
-    classify::statements(sql)
+    sqlrep_connection::statements(sql)
 }
 
 /// Returns the number of parameters in a statement.
 #[must_use]
 pub fn parameters(sql: &str) -> usize {
-    names(sql).len()
+    parameter_names(sql).len()
 }
 
 impl Hrana {
@@ -58,9 +57,11 @@ impl Hrana {
     /// `PRAGMA foreign_keys`.
     #[must_use]
     pub fn connect(&self, foreign_keys: bool) -> Connection<'_> {
-        let mut stream = Stream::persistent(self, Rights { write: true });
-        stream.set_foreign_keys(foreign_keys);
-        Connection { stream }
+        let state = State::default().with_foreign_keys(foreign_keys);
+        Connection {
+            inner: self.connector.connect(state, Options::default()),
+            read_only: false,
+        }
     }
 }
 
@@ -75,17 +76,14 @@ impl Connection<'_> {
         sql: &str,
         mut values: Vec<Value>,
     ) -> Result<StatementResult, HranaError> {
-        self.stream.row_budget = self.stream.hrana.limits.rows_bytes_max;
-        self.stream.begin_failed = false;
+        self.inner.start_request(!self.read_only);
         values.resize(parameters(sql).max(values.len()), Value::Null);
-        let kind = Kind::of(sql);
         let statement = Statement {
             sql: sql.to_owned(),
             parameters: values.into_iter().map(Parameter::Positional).collect(),
         };
-        let output = self.stream.run(&kind, statement).await?;
-        let output = self.stream.limit_rows(output, None)?;
-        let counted = matches!(kind, Kind::Change(_)).then_some(ChangeCounts {
+        let output = self.inner.run(statement, Rows::Keep).await?;
+        let counted = output.changes_rows.then_some(ChangeCounts {
             rowid: output.rowid,
             rows: output.affected,
         });
@@ -102,7 +100,8 @@ impl Connection<'_> {
     ///
     /// Fails if the statement doesn't compile or the database is unavailable.
     pub async fn compile(&mut self, sql: &str) -> Result<(), HranaError> {
-        self.stream.describe(sql).await.map(drop)
+        self.inner.start_request(!self.read_only);
+        Ok(self.inner.describe(sql).await.map(drop)?)
     }
 
     /// Makes the connection read-only, or writable again.
@@ -111,12 +110,13 @@ impl Connection<'_> {
     ///
     /// Fails inside a transaction, whose access mode is fixed when it begins.
     pub fn set_read_only(&mut self, read_only: bool) -> Result<(), HranaError> {
-        if !self.stream.is_autocommit() {
-            let text =
-                "query_only can't be changed within a transaction; commit or roll back first";
-            return Err(HranaError::sqlite(crate::execute::ERROR, text));
+        if !self.inner.is_autocommit() {
+            let message =
+                "query_only can't be changed within a transaction; commit or roll back first"
+                    .to_owned();
+            return Err(SqlError { code: 1, message }.into());
         }
-        self.stream.rights.write = !read_only;
+        self.read_only = read_only;
         Ok(())
     }
 
@@ -124,15 +124,11 @@ impl Connection<'_> {
     /// aborted counts as open until the client ends it.
     #[must_use]
     pub const fn is_autocommit(&self) -> bool {
-        self.stream.is_autocommit()
+        self.inner.is_autocommit()
     }
 
     /// Rolls back any open transaction and drops all TEMP tables.
     pub async fn reset(&mut self) {
-        if !self.stream.is_autocommit() {
-            let ended = self.stream.roll_back().await;
-            tracing::debug!(?ended, "connection reset; rolled back its open transaction");
-        }
-        self.stream.state.temporary = crate::temp_tables::TempTables::default();
+        self.inner.reset().await;
     }
 }

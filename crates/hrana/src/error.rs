@@ -11,6 +11,7 @@
 //! | the request is invalid | a code specific to the problem |
 
 use crate::codes;
+use sqlrep_connection::{ConnectionError, LOCKED_MESSAGE};
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::{End, SessionError};
 use sqlrep_sql::SqlError;
@@ -65,6 +66,25 @@ impl From<SessionError> for HranaError {
     }
 }
 
+impl From<ConnectionError> for HranaError {
+    fn from(error: ConnectionError) -> Self {
+        let code = match error {
+            ConnectionError::Sql(error) => return Self::Sql(error),
+            ConnectionError::Write(error) => return Self::Write(error),
+            ConnectionError::Read(error) => return Self::Read(error),
+            ConnectionError::Session(error) => return Self::Session(error),
+            ConnectionError::StateExpired => return Self::sqlite(BUSY, &error.to_string()),
+            ConnectionError::NoStatement => "SQL_NO_STATEMENT",
+            ConnectionError::ManyStatements => "SQL_MANY_STATEMENTS",
+            ConnectionError::BeginFailed => "TRANSACTION_CLOSED",
+            ConnectionError::RowsTooLarge { .. } => "RESPONSE_TOO_LARGE",
+            ConnectionError::TempTablesLost => "STREAM_EXPIRED",
+            _ => "UNSUPPORTED",
+        };
+        Self::request(code, error.to_string())
+    }
+}
+
 /// A SQLite result code or a Hrana error code.
 enum Code {
     Sqlite(i32),
@@ -96,6 +116,20 @@ impl HranaError {
             Self::Read(error) => error.retry(),
             Self::Session(error) => error.retry(),
             Self::Sql(_) | Self::Request { .. } | Self::Protocol { .. } => Retry::Useless,
+        }
+    }
+
+    /// Returns the message for the client. Where SQLite has a message for the situation, drivers
+    /// and ORMs expect that message.
+    pub(crate) fn message(&self) -> String {
+        let is_locked = match self {
+            Self::Write(error) => ConnectionError::from(error.clone()).is_locked(),
+            Self::Session(error) => ConnectionError::from(error.clone()).is_locked(),
+            _ => false,
+        };
+        match is_locked {
+            true => format!("SQLite error: {LOCKED_MESSAGE}"),
+            false => self.to_string(),
         }
     }
 

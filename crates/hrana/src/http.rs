@@ -10,12 +10,13 @@
 //! The HTTP server must send the content type unchanged, without adding a charset, because clients
 //! compare the whole header.
 
-use crate::baton::BatonState;
+use crate::baton::{BatonState, StoredSql};
 use crate::request::{Batch, PipelineBody, RequestKind, SingleBody, StreamRequest, read};
 use crate::stream::Stream;
 use crate::websocket::auth_error;
-use crate::{Hrana, HranaError, Rights, offload, render};
+use crate::{Hrana, HranaError, RequestOptions, Rights, offload, render};
 use bytes::Bytes;
+use sqlrep_connection::{Retryable, may_commit};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The HTTP paths of the protocol.
@@ -66,6 +67,15 @@ impl HttpResponse {
     }
 }
 
+/// An HTTP request and the permissions of its client.
+struct Call<'a> {
+    body: &'a [u8],
+    /// The `Idempotency-Key` header.
+    key: Option<&'a str>,
+    rights: Rights,
+    options: RequestOptions,
+}
+
 /// Ends the stream's current request and renders the response with the next baton.
 async fn finish_request(
     stream: Stream<'_>,
@@ -92,10 +102,30 @@ impl Hrana {
         key: Option<&str>,
         rights: Rights,
     ) -> HttpResponse {
+        let options = RequestOptions::default();
+        self.handle_http_with(path, body, key, rights, options)
+            .await
+    }
+
+    /// Like [`handle_http`](Self::handle_http), with options.
+    pub async fn handle_http_with(
+        &self,
+        path: &str,
+        body: &[u8],
+        key: Option<&str>,
+        rights: Rights,
+        options: RequestOptions,
+    ) -> HttpResponse {
+        let call = Call {
+            body,
+            key,
+            rights,
+            options,
+        };
         let result = match path {
-            "/v1/execute" | "/v1/batch" => self.single(path, body, key, rights).await,
-            "/v2/pipeline" | "/v3/pipeline" => self.pipeline(body, key, rights).await,
-            "/v3/cursor" => self.cursor(body, key, rights).await,
+            "/v1/execute" | "/v1/batch" => self.single(path, call).await,
+            "/v2/pipeline" | "/v3/pipeline" => self.pipeline(call).await,
+            "/v3/cursor" => self.cursor(call).await,
             _ => Ok(Bytes::from_static(b"{\"protocol\":\"hrana\"}")),
         };
         let (status, body) = match result {
@@ -118,44 +148,44 @@ impl Hrana {
     fn restore_state(
         &self,
         baton: Option<&str>,
-        key: Option<&str>,
+        call: &Call<'_>,
     ) -> Result<BatonState, HranaError> {
-        let name = match (baton, key) {
+        let id = match (baton, call.key) {
             (Some(baton), _) => return BatonState::from_baton(baton),
             (None, Some(key)) => halves(xxh3_128(key.as_bytes())),
             (None, None) => (self.entropy.next(), self.entropy.next()),
         };
         Ok(BatonState {
-            name,
-            ..BatonState::default()
+            connection: self.new_state(id, &call.options),
+            texts: StoredSql::default(),
         })
     }
 
-    /// Returns the stream that a request belongs to.
-    fn stream<'a>(
+    /// Returns the stream that a request belongs to. `texts` are the SQL texts in the request.
+    fn stream<'a, 't>(
         &'a self,
-        body: &'a [u8],
+        call: Call<'a>,
         baton: Option<&str>,
-        key: Option<&str>,
-        rights: Rights,
+        mut texts: impl Iterator<Item = &'t str>,
     ) -> Result<Stream<'a>, HranaError> {
-        let state = self.restore_state(baton, key)?;
-        Ok(Stream::new(
-            self,
-            rights,
-            state,
-            baton.or(key).map(|_| body),
-        ))
+        let state = self.restore_state(baton, &call)?;
+        let options = call.options.into_connection_options();
+        let connection = if baton.is_some() || call.key.is_some() {
+            let may_commit = texts.any(may_commit) || state.texts.iter().any(may_commit);
+            let request = Retryable::new(call.body, may_commit);
+            self.connector.resume(state.connection, options, request)
+        } else {
+            self.connector.connect(state.connection, options)
+        };
+        let mut stream = Stream::new(self, connection);
+        stream.start_request(call.rights, state.texts);
+        Ok(stream)
     }
 
-    async fn pipeline(
-        &self,
-        body: &[u8],
-        key: Option<&str>,
-        rights: Rights,
-    ) -> Result<Bytes, HranaError> {
-        let parsed: PipelineBody = read(body, self.limits.items_max)?;
-        let mut stream = self.stream(body, parsed.baton.as_deref(), key, rights)?;
+    async fn pipeline(&self, call: Call<'_>) -> Result<Bytes, HranaError> {
+        let parsed: PipelineBody = read(call.body, self.limits.items_max)?;
+        let texts = parsed.requests.iter().flat_map(StreamRequest::texts);
+        let mut stream = self.stream(call, parsed.baton.as_deref(), texts)?;
         let mut results = Vec::with_capacity(parsed.requests.len());
         for request in parsed.requests {
             let kind = request.kind.word();
@@ -172,15 +202,10 @@ impl Hrana {
         Ok(finish_request(stream, move |baton| render::pipeline(&results, baton)).await)
     }
 
-    async fn cursor(
-        &self,
-        body: &[u8],
-        key: Option<&str>,
-        rights: Rights,
-    ) -> Result<Bytes, HranaError> {
-        let parsed: SingleBody = read(body, self.limits.items_max)?;
+    async fn cursor(&self, call: Call<'_>) -> Result<Bytes, HranaError> {
+        let parsed: SingleBody = read(call.body, self.limits.items_max)?;
         let batch = parsed.batch.ok_or_else(|| missing_field("batch"))?;
-        let mut stream = self.stream(body, parsed.baton.as_deref(), key, rights)?;
+        let mut stream = self.stream(call, parsed.baton.as_deref(), batch.texts())?;
         let steps = match stream.batch(batch).await {
             Ok(steps) => steps,
             Err(error) => {
@@ -192,14 +217,8 @@ impl Hrana {
     }
 
     /// Handles a version 1 request, which runs on a single-use stream.
-    async fn single(
-        &self,
-        path: &str,
-        body: &[u8],
-        key: Option<&str>,
-        rights: Rights,
-    ) -> Result<Bytes, HranaError> {
-        let parsed: SingleBody = read(body, self.limits.items_max)?;
+    async fn single(&self, path: &str, call: Call<'_>) -> Result<Bytes, HranaError> {
+        let parsed: SingleBody = read(call.body, self.limits.items_max)?;
         let request = match (path, parsed.stmt, parsed.batch) {
             ("/v1/execute", Some(stmt), _) => StreamRequest {
                 kind: RequestKind::Execute,
@@ -211,7 +230,7 @@ impl Hrana {
             ("/v1/execute", None, _) => return Err(missing_field("stmt")),
             (_, _, batch) => batch_request(batch.ok_or_else(|| missing_field("batch"))?),
         };
-        let mut stream = self.stream(body, None, key, rights)?;
+        let mut stream = self.stream(call, None, request.texts())?;
         let result = stream.handle(request).await?;
         stream.close().await;
         let body = offload(stream.row_bytes(), move || render::single(&result));

@@ -3,11 +3,8 @@
 //! <https://github.com/tursodatabase/libsql/tree/main/docs>.
 //!
 //! ```text
-//!   HTTP body or WebSocket message ─► request ─► Stream (an emulated SQLite connection)
-//!       │ autocommit statement:              Database::query or Database::execute
-//!       │ whole transaction in one batch:    one atomic request
-//!       │ transaction over several requests: Sessions, on any node
-//!       └─► render ─► HTTP body or WebSocket message
+//!   HTTP body or WebSocket message ─► request ─► Stream ─► sqlrep_connection::Connection
+//!   HTTP body or WebSocket message ◄─ render  ◄────┘
 //! ```
 //!
 //! # Invariants
@@ -15,14 +12,8 @@
 //! 1. Between HTTP requests, a stream's state travels in its baton, and nodes store only its open
 //!    transaction. A stream without a transaction therefore never expires, and any node can resume
 //!    a stream.
-//! 2. If the cluster aborts a transaction, all further statements fail until the client ends the
-//!    transaction too. No statement runs in autocommit mode by accident.
-//! 3. A request that is retried with the same baton, on any node, writes nothing twice.
-//! 4. TEMP tables last as long as a persistent connection, although the cluster keeps them only
-//!    within a transaction (see `temp_tables`).
-//! 5. Client input never causes a panic, and memory use stays within [`Limits`].
-//!
-//! [`Connection`] makes the emulated SQLite connection available to other protocols.
+//! 2. A request that is retried with the same baton, on any node, writes nothing twice.
+//! 3. Client input never causes a panic, and memory use stays within [`Limits`].
 //!
 //! The crate is independent of sockets, HTTP headers, users and the replication mode.
 #![forbid(unsafe_code)]
@@ -30,25 +21,20 @@
 mod atomic_batch;
 mod batch;
 mod baton;
-mod classify;
 mod codes;
 mod connection;
 mod deprecated;
-mod describe;
 mod error;
-mod execute;
 mod http;
 mod offload;
+mod options;
 mod parameters;
 mod render;
 mod request;
 mod result;
-mod retry;
 mod stream;
-mod temp_tables;
 #[cfg(test)]
 mod tests;
-mod transaction;
 mod websocket;
 mod ws_session;
 
@@ -58,9 +44,11 @@ pub use deprecated::{Answer, Counted, Door, Ran};
 pub use error::HranaError;
 pub use http::{HttpResponse, PATHS};
 pub use offload::{OFFLOAD_BYTES_MIN, offload};
-pub use result::Column;
+pub use options::RequestOptions;
+pub use sqlrep_connection::Column;
 pub use websocket::{Authenticator, accept_key, auth_error, subprotocol};
 
+use sqlrep_connection::Connector;
 use sqlrep_env::Entropy;
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
@@ -78,7 +66,7 @@ pub struct Limits {
     /// Maximum number of SQL texts that a stream can store with `store_sql`.
     pub texts_max: usize,
     /// Maximum total size of the stored SQL texts, which travel with every HTTP request. The same
-    /// limit applies to the TEMP tables of a persistent connection.
+    /// limit applies to the TEMP tables of a stream.
     pub texts_bytes_max: usize,
 }
 
@@ -103,8 +91,7 @@ pub struct Rights {
 
 /// A node's handler for the Hrana protocol.
 pub struct Hrana {
-    database: Arc<dyn Database>,
-    admin: Arc<dyn Admin>,
+    connector: Connector,
     entropy: Arc<dyn Entropy>,
     limits: Limits,
 }
@@ -118,9 +105,11 @@ impl Hrana {
         entropy: Arc<dyn Entropy>,
         limits: Limits,
     ) -> Self {
+        let mut connection_limits = sqlrep_connection::Limits::default();
+        connection_limits.rows_bytes_max = limits.rows_bytes_max;
+        connection_limits.temp_bytes_max = limits.texts_bytes_max;
         Self {
-            database,
-            admin,
+            connector: Connector::new(database, admin, connection_limits),
             entropy,
             limits,
         }

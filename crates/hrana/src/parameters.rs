@@ -1,42 +1,9 @@
-//! Finds a statement's parameters, numbered as in SQLite
-//! (<https://sqlite.org/lang_expr.html#varparam>), and matches the arguments to them.
+//! Matches the arguments of a statement to its parameters.
 
 use crate::HranaError;
 use crate::request::{NamedArg, Stmt, WireValue};
-use sqlrep_sql::{Parameter, tokens};
-
-/// Largest parameter number that SQLite allows (`SQLITE_MAX_VARIABLE_NUMBER`).
-const NUMBER_MAX: usize = 32_766;
-
-/// Returns the name of each parameter including its prefix, or `None` for an unnamed parameter.
-pub(crate) fn names(sql: &str) -> Vec<Option<String>> {
-    let mut names: Vec<Option<String>> = Vec::new();
-    let mut tokens = tokens(sql).peekable();
-    while let Some(token) = tokens.next() {
-        let name = match token {
-            "?" => {
-                let number =
-                    tokens.next_if(|next| next.starts_with(|first: char| first.is_ascii_digit()));
-                let Some(number) = number.and_then(|digits| digits.parse::<usize>().ok()) else {
-                    names.push(None);
-                    continue;
-                };
-                if (1..=NUMBER_MAX).contains(&number) {
-                    names.resize(names.len().max(number), None);
-                    names[number - 1].get_or_insert_with(|| format!("?{number}"));
-                }
-                continue;
-            }
-            ":" | "@" => format!("{token}{}", tokens.next().unwrap_or_default()),
-            token if token.starts_with('$') => token.to_owned(),
-            _ => continue,
-        };
-        if !names.iter().flatten().any(|known| *known == name) {
-            names.push(Some(name));
-        }
-    }
-    names
-}
+use sqlrep_connection::parameter_names;
+use sqlrep_sql::Parameter;
 
 /// Removes the prefix character from a parameter name.
 fn bare(name: &str) -> &str {
@@ -67,7 +34,7 @@ pub(crate) fn check(sql: &str, stmt: &Stmt) -> Result<(), HranaError> {
     if args.is_empty() && named.is_empty() && !sql.contains(['?', ':', '@', '$']) {
         return Ok(());
     }
-    fit(&names(sql), args, named)
+    fit(&parameter_names(sql), args, named)
 }
 
 fn fit(names: &[Option<String>], args: &[WireValue], named: &[NamedArg]) -> Result<(), HranaError> {
@@ -105,29 +72,7 @@ fn fit(names: &[Option<String>], args: &[WireValue], named: &[NamedArg]) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
     use sqlrep_sql::Value;
-
-    fn named(sql: &str) -> Vec<String> {
-        let names = names(sql).into_iter();
-        names
-            .map(|name| name.unwrap_or_else(|| "-".to_owned()))
-            .collect()
-    }
-
-    #[test]
-    fn parameters_are_numbered_as_in_sqlite() {
-        for (sql, expected) in [
-            ("SELECT ?, ?", vec!["-", "-"]),
-            ("SELECT ?2, :a", vec!["-", "?2", ":a"]),
-            ("SELECT ?3, ?", vec!["-", "-", "?3", "-"]),
-            ("SELECT :b, :a, :b, @a, $a", vec![":b", ":a", "@a", "$a"]),
-            ("SELECT '?', \":a\" -- ?\n/* :b */", vec![]),
-        ] {
-            assert_eq!(named(sql), expected, "{sql}");
-        }
-        assert!(names("SELECT ?99999999999999999999999, ?4000000000").len() < 2);
-    }
 
     fn bind(sql: &str, args: usize, named: &[&str]) -> Result<usize, String> {
         let value = || WireValue(Value::Integer(1));
@@ -168,15 +113,6 @@ mod tests {
         ] {
             let error = bind(sql, args, named).unwrap_err();
             assert!(error.contains(expected_text), "{sql}: {error}");
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
-        #[test]
-        fn parameter_count_is_bounded_for_arbitrary_sql(sql in "(\\?|[0-9]{1,6}|:|@|\\$|a| |,|'|\\PC){0,16}") {
-            prop_assert!(names(&sql).len() <= NUMBER_MAX + sql.len());
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Renders responses as JSON, directly into the output buffer.
 
 use crate::HranaError;
-use crate::result::{Column, Description, StatementOutput, StepResult};
+use crate::result::StepResult;
 use crate::stream::StreamResponse;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::Serialize;
+use sqlrep_connection::{Column, Description, Output};
 use sqlrep_sql::Value;
 use std::io::Write;
 
@@ -73,7 +74,7 @@ fn columns(out: &mut Vec<u8>, columns: &[Column]) {
 }
 
 /// Writes the number of affected rows and the last inserted rowid.
-fn counts(out: &mut Vec<u8>, done: &StatementOutput) {
+fn counts(out: &mut Vec<u8>, done: &Output) {
     text(
         out,
         format_args!(
@@ -88,7 +89,7 @@ fn row(out: &mut Vec<u8>, values: &[Value]) {
     list(out, values, value);
 }
 
-fn done(out: &mut Vec<u8>, done: &StatementOutput) {
+fn done(out: &mut Vec<u8>, done: &Output) {
     out.extend_from_slice(b"{\"cols\":");
     columns(out, &done.columns);
     out.extend_from_slice(b",\"rows\":");
@@ -103,7 +104,7 @@ fn done(out: &mut Vec<u8>, done: &StatementOutput) {
 
 fn fields(out: &mut Vec<u8>, error: &HranaError) {
     let extended = error.extended_code();
-    let mut message = error.to_string();
+    let mut message = error.message();
     if let Some((crate::codes::BUSY_SNAPSHOT, name)) = extended {
         // Some clients show only the primary code, which doesn't identify a conflict.
         message = format!("{message} ({name})");
@@ -131,7 +132,7 @@ pub(crate) fn error_body(rejection: &HranaError) -> Vec<u8> {
     let mut out = b"{".to_vec();
     fields(&mut out, rejection);
     out.extend_from_slice(b",\"error\":");
-    json(&mut out, &rejection.to_string());
+    json(&mut out, &rejection.message());
     out.push(b'}');
     out
 }
@@ -374,11 +375,7 @@ mod tests {
         let conflict: serde_json::Value = serde_json::from_slice(&conflict).unwrap();
         assert_eq!(conflict["code"], "SQLITE_BUSY");
         assert_eq!(conflict["sqlite_code"], 517);
-        assert!(
-            conflict["message"]
-                .as_str()
-                .unwrap()
-                .ends_with("(SQLITE_BUSY_SNAPSHOT)")
-        );
+        let message = "SQLite error: database is locked (SQLITE_BUSY_SNAPSHOT)";
+        assert_eq!(conflict["message"], message);
     }
 }

@@ -12,6 +12,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer};
+use sqlrep_connection::Rows;
 use sqlrep_core::LogIndex;
 use sqlrep_sql::Value;
 use std::fmt;
@@ -86,6 +87,33 @@ pub(crate) struct Stmt {
     pub(crate) named_args: Option<Vec<NamedArg>>,
     pub(crate) want_rows: Option<bool>,
     pub(crate) replication_index: Option<ReplicationIndex>,
+}
+
+impl StreamRequest {
+    /// Returns the SQL texts that the request contains, except for those given by id.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        let own = self.stmt.iter().filter_map(|stmt| stmt.sql.as_deref());
+        let own = own.chain(self.sql.as_deref());
+        own.chain(self.batch.iter().flat_map(Batch::texts))
+    }
+}
+
+impl Stmt {
+    pub(crate) fn rows(&self) -> Rows {
+        match self.want_rows {
+            Some(false) => Rows::Discard,
+            _ => Rows::Keep,
+        }
+    }
+}
+
+impl Batch {
+    /// Returns the SQL texts that the batch contains, except for those given by id.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.steps
+            .iter()
+            .filter_map(|step| step.stmt.sql.as_deref())
+    }
 }
 
 #[derive(Debug, Deserialize)]

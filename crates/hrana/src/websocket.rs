@@ -4,7 +4,7 @@
 
 use crate::request::read;
 use crate::ws_session::{ClientMessage, MessageKind, WsSession};
-use crate::{Hrana, HranaError, Rights, render};
+use crate::{Hrana, HranaError, RequestOptions, Rights, render};
 use futures_util::{SinkExt, StreamExt};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -134,6 +134,21 @@ impl Hrana {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
+        let options = RequestOptions::default();
+        self.serve_websocket_with(socket, authenticator, stopping, options)
+            .await;
+    }
+
+    /// Like [`serve_websocket`](Self::serve_websocket), with options for all of its streams.
+    pub async fn serve_websocket_with<S>(
+        &self,
+        socket: S,
+        authenticator: &dyn Authenticator,
+        stopping: impl Future<Output = ()> + Send,
+        options: RequestOptions,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + Send,
+    {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
             .write_buffer_size(BUFFER_BYTES)
@@ -141,7 +156,7 @@ impl Hrana {
             .max_frame_size(Some(self.limits.message_bytes_max));
         let mut socket = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
         let end = tokio::select! {
-            end = self.run_session(&mut socket, authenticator) => end,
+            end = self.run_session(&mut socket, authenticator, options) => end,
             () = stopping => CloseReason::Close(CloseCode::Away, "the node is shutting down".to_owned()),
         };
         let (code, mut reason) = match end {
@@ -170,11 +185,12 @@ impl Hrana {
         &self,
         socket: &mut WebSocketStream<S>,
         authenticator: &dyn Authenticator,
+        options: RequestOptions,
     ) -> CloseReason
     where
         S: AsyncRead + AsyncWrite + Unpin + Send,
     {
-        let mut session = WsSession::new(self);
+        let mut session = WsSession::new(self, options);
         let mut login = None;
         let mut pings = interval(PING_INTERVAL);
         let mut last_received = Instant::now();

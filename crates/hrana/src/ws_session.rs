@@ -12,7 +12,7 @@
 use crate::baton::StoredSql;
 use crate::request::{Batch, RequestKind, Stmt, StreamRequest};
 use crate::stream::{Stream, StreamResponse};
-use crate::{Hrana, HranaError, Rights, offload, render};
+use crate::{Hrana, HranaError, RequestOptions, Rights, offload, render};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Deserialize;
@@ -149,6 +149,7 @@ struct Completion<'a> {
 /// The state of one WebSocket connection.
 pub(crate) struct WsSession<'a> {
     hrana: &'a Hrana,
+    options: RequestOptions,
     /// `None` until the client has sent `hello`.
     rights: Option<Rights>,
     texts: StoredSql,
@@ -166,9 +167,10 @@ fn protocol_error(code: &'static str, text: impl Into<String>) -> HranaError {
 }
 
 impl<'a> WsSession<'a> {
-    pub(crate) fn new(hrana: &'a Hrana) -> Self {
+    pub(crate) fn new(hrana: &'a Hrana, options: RequestOptions) -> Self {
         Self {
             hrana,
+            options,
             rights: None,
             texts: StoredSql::default(),
             queues: BTreeMap::new(),
@@ -210,7 +212,7 @@ impl<'a> WsSession<'a> {
         let kind = ws_request.kind;
         let immediate = match kind {
             WsRequestKind::StoreSql | WsRequestKind::CloseSql => self.store(ws_request),
-            WsRequestKind::OpenStream => self.open_stream(&ws_request, rights),
+            WsRequestKind::OpenStream => self.open_stream(&ws_request),
             _ => {
                 let Some((stream, work)) = self.work(ws_request)? else {
                     let none = HranaError::request("STREAM_NOT_OPEN", "the stream isn't open");
@@ -256,11 +258,7 @@ impl<'a> WsSession<'a> {
             .map(|()| StreamResponse::Nothing)
     }
 
-    fn open_stream(
-        &mut self,
-        ws_request: &WsRequest,
-        rights: Rights,
-    ) -> Result<StreamResponse, HranaError> {
+    fn open_stream(&mut self, ws_request: &WsRequest) -> Result<StreamResponse, HranaError> {
         let id = ws_request
             .stream_id
             .ok_or_else(|| missing_field(ws_request.kind, "stream_id"))?;
@@ -275,7 +273,7 @@ impl<'a> WsSession<'a> {
                 format!("this connection has reached its limit of {STREAMS_MAX} open streams");
             return Err(HranaError::request("STREAM_TOO_MANY", text));
         }
-        let stream = Stream::persistent(self.hrana, rights);
+        let stream = Stream::persistent(self.hrana, self.options.clone());
         let state = Some(StreamState {
             stream,
             entries: None,

@@ -411,6 +411,10 @@ impl Admin for NodeService {
         self.member.cluster()
     }
 
+    fn applied_index(&self) -> Option<LogIndex> {
+        self.member.applied().borrow().map(|entry| entry.index)
+    }
+
     async fn nodes(&self, wait_max: Duration) -> Vec<NodeStatus> {
         let status = self.member.status();
         let probes = status

@@ -245,6 +245,12 @@ pub trait Admin: Send + Sync {
         None
     }
 
+    /// Returns the index of the last entry that this node has applied. Cheap enough to call for
+    /// every request, unless the default implementation is used.
+    fn applied_index(&self) -> Option<LogIndex> {
+        self.status().log.applied.map(|entry| entry.index)
+    }
+
     /// Queries every member for its addresses, waiting up to `wait_max`, and returns their status.
     async fn nodes(&self, wait_max: Duration) -> Vec<NodeStatus>;
 

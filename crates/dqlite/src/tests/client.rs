@@ -44,7 +44,11 @@ impl Client {
     pub(super) async fn with_version(dqlite: &Arc<Dqlite>, first: [u8; 8]) -> Self {
         let (mut near, far) = duplex(16 << 10);
         let dqlite = dqlite.clone();
-        tokio::spawn(async move { dqlite.serve_connection(far, std::future::pending()).await });
+        tokio::spawn(async move {
+            dqlite
+                .serve_connection(far, String::new(), std::future::pending())
+                .await
+        });
         near.write_all(&first).await.unwrap();
         Self(near)
     }

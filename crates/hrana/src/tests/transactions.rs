@@ -203,7 +203,9 @@ async fn foreign_keys_setting_persists_in_the_stream() {
         (&*texts[2], &*texts[3]),
         (&[on.to_owned()][..], &["CREATE TABLE u (x)".to_owned()][..])
     );
-    assert_eq!(texts.last().unwrap(), &["CREATE TABLE u (x)"]);
+    // The value is kept although it equals the cluster's setting, which can change.
+    let off = "PRAGMA foreign_keys=OFF";
+    assert_eq!(texts.last().unwrap(), &[off, "CREATE TABLE u (x)"]);
 }
 
 #[tokio::test]

@@ -16,9 +16,9 @@ pub use samples::{entry, failed, node, response_with, rows, session, status, tex
 pub use sqlite::SqliteBackend;
 
 use crate::{
-    Admin, AdminError, CallNumber, CommitName, Committed, Database, FoundCommit, Health,
-    NodeStatus, QueryOptions, Response, Role, Session, SessionError, SessionId, SessionOptions,
-    Sessions, Status, WriteOptions,
+    Admin, AdminError, CallNumber, CommitName, Committed, ConnectionDefaults, Database,
+    FoundCommit, Health, NodeStatus, QueryOptions, Response, Role, Session, SessionError,
+    SessionId, SessionOptions, Sessions, Status, WriteOptions, WriterWait,
 };
 use async_trait::async_trait;
 use sqlrep_core::{ClusterId, ComparedMember, Comparison, LogIndex, NodeId, ReadError, WriteError};
@@ -40,6 +40,8 @@ pub enum Call {
     Open(SessionOptions),
     /// [`Sessions::open_private`].
     OpenPrivate(SessionOptions),
+    /// [`Sessions::open_writer`].
+    OpenWriter(SessionOptions, WriterWait),
     /// [`Sessions::run`].
     Run(SessionId, Request),
     /// [`Sessions::commit`].
@@ -74,6 +76,8 @@ pub struct Mock {
     pub session: Result<Reply, SessionError>,
     /// Result of [`Database::is_read_only`].
     pub read_only: bool,
+    /// Result of [`Sessions::connection_defaults`].
+    pub connection_defaults: ConnectionDefaults,
     /// The node's status, which also determines its role and the leader.
     pub status: Mutex<Status>,
     /// The dqlite address of each member that has one.
@@ -115,6 +119,7 @@ impl Mock {
             read: Ok(response_with(vec![])),
             session: Ok(Reply::default()),
             read_only: false,
+            connection_defaults: ConnectionDefaults::default(),
             status: Mutex::new(status()),
             dqlite_addresses: BTreeMap::new(),
             health: Health {
@@ -278,6 +283,18 @@ impl Sessions for Mock {
 
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         self.open_session(Call::OpenPrivate(options))
+    }
+
+    async fn open_writer(
+        &self,
+        options: SessionOptions,
+        wait: WriterWait,
+    ) -> Result<SessionId, SessionError> {
+        self.open_session(Call::OpenWriter(options, wait))
+    }
+
+    fn connection_defaults(&self) -> ConnectionDefaults {
+        self.connection_defaults
     }
 
     async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {

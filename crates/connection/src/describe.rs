@@ -1,6 +1,6 @@
-//! The `describe` request: reports a statement's parameters and columns without running it.
+//! Reports a statement's parameters and columns without running it.
 //!
-//! The columns are determined by running a probe query on the stream, so tables that its open
+//! The columns are determined by running a probe query on the connection, so tables that its open
 //! transaction has just created are visible.
 //!
 //! | statement | source of the columns |
@@ -10,29 +10,25 @@
 //! | EXPLAIN, a pragma that reads | the statement itself |
 //! | others | no columns; EXPLAIN checks that the statement compiles |
 
-use crate::HranaError;
 use crate::classify::{Change, Kind, single_statement};
-use crate::execute::take_result;
-use crate::parameters::names;
-use crate::result::{Column, Description, StatementOutput};
-use crate::stream::Stream;
-use sqlrep_sql::{Parameter, Request, Shape, Statement, Value, tokens};
+use crate::output::{Column, Description, Output};
+use crate::parameters::parameter_names;
+use crate::{Connection, ConnectionError};
+use sqlrep_sql::{Parameter, Statement, Value, tokens};
 
-impl Stream<'_> {
+impl Connection<'_> {
     /// Describes one statement.
     ///
     /// # Errors
     ///
     /// Fails if the statement doesn't compile.
-    pub(crate) async fn describe(&mut self, sql: &str) -> Result<Description, HranaError> {
+    pub async fn describe(&mut self, sql: &str) -> Result<Description, ConnectionError> {
         let sql = single_statement(sql)?.trim_end_matches(';');
         let kind = Kind::of(sql);
-        let parameters = names(sql);
+        let parameters = parameter_names(sql);
         let query = match &kind {
             Kind::Select => Some(format!("SELECT * FROM (\n{sql}\n) LIMIT 0")),
-            Kind::Explain | Kind::Pragma { sets: false } | Kind::ForeignKeys(None) => {
-                Some(sql.to_owned())
-            }
+            Kind::Explain | Kind::Pragma { sets: false } => Some(sql.to_owned()),
             Kind::Change(_) | Kind::Other => Some(format!("EXPLAIN {sql}")),
             _ => None,
         };
@@ -45,14 +41,19 @@ impl Stream<'_> {
             Kind::Select => restore_duplicate_names(columns),
             Kind::Change(Change { returns: true, .. }) => self.returning_columns(sql).await?,
             Kind::Change(_) | Kind::Other => Vec::new(),
+            Kind::Setting(setting) => Vec::from_iter(setting.column().map(Column::expression)),
             _ => columns,
+        };
+        let reads = match kind {
+            Kind::Pragma { sets } => !sets,
+            Kind::Setting(_) => true,
+            _ => kind.only_reads(),
         };
         Ok(Description {
             parameters,
             columns,
             explains: kind == Kind::Explain,
-            reads: kind.only_reads()
-                || matches!(kind, Kind::Pragma { sets: false } | Kind::ForeignKeys(None)),
+            reads,
         })
     }
 
@@ -61,37 +62,27 @@ impl Stream<'_> {
         &mut self,
         sql: String,
         parameters: Vec<Parameter>,
-    ) -> Result<StatementOutput, HranaError> {
+    ) -> Result<Output, ConnectionError> {
         let statement = Statement { sql, parameters };
-        if !self.is_autocommit() {
-            // A `describe` isn't counted as a statement of its request, so it has no call number.
-            return self.run_numbered(&Kind::Explain, statement, None).await;
-        }
-        if self.has_temporary() {
+        self.check_temp_tables()?;
+        if self.is_autocommit() || self.state.is_deferred() {
+            // Compiling a statement must not determine the type of a deferred transaction.
             return self
-                .run_in_implicit_transaction(&Kind::Explain, statement)
+                .run_outside_transaction(&Kind::Explain, statement)
                 .await;
         }
-        let request = Request {
-            statements: vec![statement],
-            shape: Shape::Request,
-            ..Request::default()
-        };
-        let response = self
-            .hrana
-            .database
-            .query(request, self.query_options())
-            .await?;
-        take_result(&Kind::Explain, &mut response.reply.outcomes.into_iter())
+        // A `describe` isn't counted as a statement of its request, so it has no call number.
+        self.run_in_transaction(&Kind::Explain, statement, false)
+            .await
     }
 
     /// Returns the columns of a RETURNING clause. The clause can refer only to the modified table,
     /// so a SELECT on that table has the same columns.
-    async fn returning_columns(&mut self, sql: &str) -> Result<Vec<Column>, HranaError> {
+    async fn returning_columns(&mut self, sql: &str) -> Result<Vec<Column>, ConnectionError> {
         let Some(query) = returning_query(sql) else {
             return Ok(Vec::new());
         };
-        let nulls = vec![Parameter::Positional(Value::Null); names(&query).len()];
+        let nulls = vec![Parameter::Positional(Value::Null); parameter_names(&query).len()];
         self.probe(query, nulls).await.map(|output| output.columns)
     }
 }

@@ -1,11 +1,20 @@
 //! Classifies a statement by its leading keywords: transaction control, data change, or read.
 //! Whether any other statement writes depends on the schema.
 
-use crate::HranaError;
-use sqlrep_lexer::{Pragma, StatementKind, classify, tokens, unquote};
-use sqlrep_sql::Begin;
+use crate::ConnectionError;
+use crate::pragmas::Setting;
+use sqlrep_lexer::{Pragma, StatementKind, classify, statements, tokens, unquote};
 
-pub(crate) use sqlrep_lexer::statements;
+/// The transaction type that a BEGIN requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Begin {
+    Deferred,
+    /// IMMEDIATE or EXCLUSIVE, which are equivalent because writers never block readers.
+    Immediate,
+    Concurrent,
+    /// READONLY, a libSQL extension.
+    Read,
+}
 
 /// The properties of a statement that must be known before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,13 +25,14 @@ pub(crate) enum Kind {
     Savepoint(String),
     Release(String),
     RollbackTo(String),
-    /// `PRAGMA foreign_keys`. Holds the new value, or `None` if the pragma is read.
-    ForeignKeys(Option<bool>),
+    /// A pragma that sets or reads the state of the connection.
+    Setting(Setting),
     /// INSERT, REPLACE, UPDATE or DELETE.
     Change(Change),
     /// SELECT or VALUES.
     Select,
     Explain,
+    /// Any other pragma.
     Pragma {
         sets: bool,
     },
@@ -45,25 +55,55 @@ pub(crate) struct Change {
 /// # Errors
 ///
 /// Fails if `sql` contains no statement or more than one.
-pub(crate) fn single_statement(sql: &str) -> Result<&str, HranaError> {
+pub fn single_statement(sql: &str) -> Result<&str, ConnectionError> {
     // Fast path: without a semicolon there can't be a second statement.
     if !sql.contains(';') && tokens(sql).next().is_some() {
         return Ok(sql);
     }
     let mut all = statements(sql);
-    let first = all.next();
-    let first = first
-        .ok_or_else(|| HranaError::request("SQL_NO_STATEMENT", "the SQL text has no statement"))?;
+    let first = all.next().ok_or(ConnectionError::NoStatement)?;
     match all.next() {
         None => Ok(first),
-        Some(_) => Err(HranaError::request(
-            "SQL_MANY_STATEMENTS",
-            "the SQL text has more than one statement; send a sequence or a batch",
-        )),
+        Some(_) => Err(ConnectionError::ManyStatements),
     }
 }
 
-fn is(token: &str, word: &str) -> bool {
+/// Returns whether `sql` is a ROLLBACK of a whole transaction.
+#[must_use]
+pub fn is_rollback(sql: &str) -> bool {
+    Kind::of(sql) == Kind::Rollback
+}
+
+/// Returns whether `sql` contains a statement that can commit a transaction.
+#[must_use]
+pub fn may_commit(sql: &str) -> bool {
+    let commits = |sql| {
+        let kind = StatementKind::of(sql);
+        matches!(kind, StatementKind::Commit | StatementKind::Release)
+    };
+    commits(sql) || (sql.contains(';') && statements(sql).any(commits))
+}
+
+/// Returns whether `sql` is a CREATE, DROP or ALTER statement.
+pub(crate) fn changes_schema(sql: &str) -> bool {
+    let first = tokens(sql).find(|token| *token != ";").unwrap_or_default();
+    ["CREATE", "DROP", "ALTER"]
+        .iter()
+        .any(|verb| is(first, verb))
+}
+
+/// Returns whether a pragma that is given a value stores it in the database.
+pub(crate) fn is_stored_pragma(sql: &str) -> bool {
+    let name = unquote(Pragma::parse(&mut classify(sql).1).name);
+    is(&name, "user_version") || is(&name, "application_id")
+}
+
+/// Quotes an identifier.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub(crate) fn is(token: &str, word: &str) -> bool {
     token.eq_ignore_ascii_case(word)
 }
 
@@ -93,16 +133,33 @@ impl Kind {
         matches!(self, Self::Select | Self::Explain)
     }
 
+    /// Returns whether the statement can change the database.
+    pub(crate) const fn may_write(&self) -> bool {
+        matches!(
+            self,
+            Self::Change(_) | Self::Pragma { .. } | Self::Vacuum | Self::Other
+        )
+    }
+
+    /// Returns whether the statement is SAVEPOINT, RELEASE or ROLLBACK TO.
+    pub(crate) const fn is_savepoint_operation(&self) -> bool {
+        matches!(
+            self,
+            Self::Savepoint(_) | Self::Release(_) | Self::RollbackTo(_)
+        )
+    }
+
     /// Returns whether the statement begins or ends a transaction.
     pub(crate) const fn is_control(&self) -> bool {
         matches!(self, Self::Begin(_) | Self::Commit | Self::Rollback)
     }
 }
 
-/// Parses the transaction type, which defaults to DEFERRED. READONLY is a libSQL extension.
+/// Parses the transaction type, which defaults to DEFERRED.
 fn begin<'a>(words: impl Iterator<Item = &'a str>) -> Begin {
     let known = |word: &str| match word.to_ascii_uppercase().as_str() {
         "IMMEDIATE" | "EXCLUSIVE" => Some(Begin::Immediate),
+        "CONCURRENT" => Some(Begin::Concurrent),
         "READONLY" => Some(Begin::Read),
         _ => None,
     };
@@ -117,23 +174,20 @@ fn savepoint<'a>(words: impl Iterator<Item = &'a str>) -> String {
         Some(name) if is(first, "SAVEPOINT") => name,
         _ => first,
     };
-    unquote(name).to_ascii_lowercase()
+    unquote(name)
 }
 
 fn pragma<'a>(mut words: impl Iterator<Item = &'a str>) -> Kind {
     let pragma = Pragma::parse(&mut words);
-    if !is(pragma.name, "foreign_keys") {
-        return Kind::Pragma {
-            sets: pragma.is_assignment,
-        };
-    }
-    let on = |value: &str| {
-        let value = value.trim_matches(|letter| "'\"".contains(letter));
-        ["on", "yes", "true", "1"]
-            .iter()
-            .any(|word| is(value, word))
+    let value = pragma.value.map(|first| match first {
+        "-" => format!("-{}", words.next().unwrap_or_default()),
+        "+" => words.next().unwrap_or_default().to_owned(),
+        value => unquote(value),
+    });
+    let other = Kind::Pragma {
+        sets: pragma.is_assignment,
     };
-    Kind::ForeignKeys(pragma.value.map(on))
+    Setting::parse(pragma.name, value.as_deref()).map_or(other, Kind::Setting)
 }
 
 fn changes(kind: StatementKind, sql: &str) -> Kind {
@@ -169,7 +223,7 @@ mod tests {
             ("ROLLBACK TRANSACTION", Kind::Rollback),
             (
                 "ROLLBACK TRANSACTION TO SAVEPOINT \"A\"",
-                Kind::RollbackTo(name("a")),
+                Kind::RollbackTo(name("A")),
             ),
             ("ROLLBACK TO a", Kind::RollbackTo(name("a"))),
             ("SAVEPOINT savepoint", Kind::Savepoint(name("savepoint"))),
@@ -177,9 +231,25 @@ mod tests {
             ("RELEASE \"a\"\"b'\"", Kind::Release(name("a\"b'"))),
             (
                 "PRAGMA main.foreign_keys = 'OFF'",
-                Kind::ForeignKeys(Some(false)),
+                Kind::Setting(Setting::ForeignKeys(Some(false))),
             ),
-            ("PRAGMA foreign_keys", Kind::ForeignKeys(None)),
+            (
+                "PRAGMA foreign_keys",
+                Kind::Setting(Setting::ForeignKeys(None)),
+            ),
+            (
+                "PRAGMA \"Query_Only\"(2)",
+                Kind::Setting(Setting::QueryOnly(Some(true))),
+            ),
+            (
+                "PRAGMA busy_timeout = -1",
+                Kind::Setting(Setting::BusyTimeout(Some(0))),
+            ),
+            (
+                "PRAGMA busy_timeout = '0x10'",
+                Kind::Setting(Setting::BusyTimeout(Some(16))),
+            ),
+            ("BEGIN CONCURRENT", Kind::Begin(Begin::Concurrent)),
             ("PRAGMA table_info(t)", Kind::Pragma { sets: false }),
             ("PRAGMA user_version=3", Kind::Pragma { sets: true }),
             ("WITH a AS (DELETE) SELECT 'INSERT'", Kind::Select),
@@ -201,11 +271,11 @@ mod tests {
         assert_eq!(single_statement(" SELECT 1; -- x").ok(), Some(" SELECT 1;"));
         let trigger = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT 1; END;";
         assert_eq!(single_statement(trigger).ok(), Some(trigger));
-        for (sql, code) in [
-            ("; /* a */", "SQL_NO_STATEMENT"),
-            ("SELECT 1; SELECT 2", "SQL_MANY_STATEMENTS"),
+        for (sql, error) in [
+            ("; /* a */", ConnectionError::NoStatement),
+            ("SELECT 1; SELECT 2", ConnectionError::ManyStatements),
         ] {
-            assert_eq!(single_statement(sql).unwrap_err().code(), code);
+            assert_eq!(single_statement(sql), Err(error));
         }
     }
 
