@@ -93,8 +93,10 @@ Tests:
 
 Performance:
   tuned                   build a binary with profile-guided optimization
-  peers [--program PATH] [--rounds N] [--slice-ms N]
-                          compare with dqlite, hiqlite and plain SQLite";
+  peers [--program PATH] [--rounds N] [--slice-ms N] [--only dqlite|postgres]
+        [--scale N] [--modes page,statement,pipelined]
+                          compare with dqlite, hiqlite and plain SQLite, and with PostgreSQL;
+                          --scale and --modes apply to the comparison with PostgreSQL";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -19,6 +19,17 @@ pub(crate) fn run_command(what: &str, command: &mut Command) -> TaskResult<()> {
     }
 }
 
+/// Like [`run_command`], but returns the standard output. Standard error appears only in the error.
+pub(crate) fn output_of(what: &str, command: &mut Command) -> TaskResult<String> {
+    let output = command.output();
+    let output = output.map_err(|error| format!("failed to run {what}: {error}"))?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{what} failed ({}): {stderr}", output.status));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Creates a temporary directory, which is deleted on drop.
 pub(crate) fn temporary_directory() -> TaskResult<TempDir> {
     tempfile::tempdir().map_err(|error| format!("failed to create a temporary directory: {error}"))

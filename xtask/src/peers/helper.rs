@@ -16,7 +16,7 @@ pub(super) struct HelperProcess {
 pub(super) struct Slice {
     pub(super) operations: u32,
     pub(super) rejected: u32,
-    seconds: f64,
+    pub(super) seconds: f64,
 }
 
 impl Slice {

@@ -1,20 +1,25 @@
-//! `cargo xtask peers`: compares sqlrep with dqlite, hiqlite and plain SQLite on this machine.
+//! `cargo xtask peers`: compares sqlrep with dqlite, hiqlite and plain SQLite on this machine, and
+//! then with PostgreSQL.
 //!
 //! ```text
 //!   build ─► start three nodes of each system ─► rounds ─► Markdown table of medians and ranges
 //! ```
 //!
 //! In each round, every workload runs for one time slice on each system in turn. All systems sync a
-//! write before they acknowledge it. dqlite comes from Debian's packages and hiqlite from
-//! crates.io. The load generators are in `xtask/peers`.
+//! write before they acknowledge it. dqlite and PostgreSQL come from Debian's packages, and hiqlite
+//! from crates.io. The load generators are in `xtask/peers`.
 
 mod helper;
+mod pgbench;
+mod postgres;
 mod subjects;
 mod table;
 
-use crate::task::{TaskResult, exit_code, temporary_directory};
+use crate::cargo::cargo;
+use crate::task::{TaskResult, exit_code, run_command, target_dir, temporary_directory};
 use crate::tree::Tree;
-use std::path::PathBuf;
+use pgbench::{CONFIGURATIONS, Configuration};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use subjects::Subject;
 
@@ -29,12 +34,24 @@ const WORKLOADS: [(&str, &str, bool); 6] = [
     ("point SELECT, 16 clients", "select 16", true),
 ];
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// With dqlite, hiqlite and plain SQLite.
+    Dqlite,
+    Postgres,
+}
+
 /// The command-line options.
 struct Options {
     /// The `sqlrep` binary to measure. If `None`, the `dist` profile is built.
     program: Option<PathBuf>,
     rounds: usize,
     slice_ms: u64,
+    only: Option<Comparison>,
+    /// pgbench's scale: the number of branches, each with 100,000 accounts.
+    scale: u32,
+    /// The configurations of sqlrep that are compared with PostgreSQL.
+    modes: Vec<Configuration>,
 }
 
 impl Options {
@@ -43,6 +60,9 @@ impl Options {
             program: None,
             rounds: 5,
             slice_ms: 1000,
+            only: None,
+            scale: 10,
+            modes: CONFIGURATIONS.to_vec(),
         };
         for pair in words.chunks(2) {
             let wrong = |problem| format!("{}: {problem}", pair.join(" "));
@@ -54,14 +74,29 @@ impl Options {
                 ["--slice-ms", number] => {
                     options.slice_ms = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
+                ["--only", "dqlite"] => options.only = Some(Comparison::Dqlite),
+                ["--only", "postgres"] => options.only = Some(Comparison::Postgres),
+                ["--scale", number] => {
+                    options.scale = number.parse().map_err(|error| wrong(format!("{error}")))?;
+                }
+                ["--modes", names] => {
+                    let is_named =
+                        |known: &&Configuration| names.split(',').any(|name| name == known.0);
+                    options.modes = CONFIGURATIONS.iter().filter(is_named).copied().collect();
+                    if options.modes.len() != names.split(',').count() {
+                        let known = CONFIGURATIONS.map(|(name, ..)| name).join(",");
+                        return Err(wrong(format!("expected some of {known}")));
+                    }
+                }
                 _ => {
-                    let known = "expected --program PATH, --rounds N or --slice-ms N";
+                    let known = "expected --program PATH, --rounds N, --slice-ms N, \
+                                 --only dqlite|postgres, --scale N or --modes LIST";
                     return Err(wrong(known.to_owned()));
                 }
             }
         }
-        match options.rounds == 0 || options.slice_ms == 0 {
-            true => Err("--rounds and --slice-ms must be at least 1".to_owned()),
+        match options.rounds == 0 || options.slice_ms == 0 || options.scale == 0 {
+            true => Err("--rounds, --slice-ms and --scale must be at least 1".to_owned()),
             false => Ok(options),
         }
     }
@@ -75,8 +110,27 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
 }
 
 fn measure(tree: &Tree, options: &Options) -> TaskResult<()> {
+    let program = match &options.program {
+        Some(program) => program.clone(),
+        None => {
+            let mut build = cargo(&tree.root);
+            build.args(["build", "--quiet", "--profile=dist", "--locked"]);
+            run_command("cargo build", build.args(["--bin", "sqlrep"]))?;
+            target_dir(&tree.root)?.join("dist/sqlrep")
+        }
+    };
+    if options.only != Some(Comparison::Postgres) {
+        measure_with_dqlite(tree, &program, options)?;
+    }
+    if options.only != Some(Comparison::Dqlite) {
+        pgbench::measure(tree, &program, options)?;
+    }
+    Ok(())
+}
+
+fn measure_with_dqlite(tree: &Tree, program: &Path, options: &Options) -> TaskResult<()> {
     let directory = temporary_directory()?;
-    let programs = subjects::Programs::build(tree, options.program.as_deref(), directory.path())?;
+    let programs = subjects::Programs::build(tree, program, directory.path())?;
     let mut raw = programs.raw(directory.path())?;
     let mut subjects = programs.start(directory.path())?;
     let mut rates = table::Rates::new(WORKLOADS.len(), subjects.len());
@@ -109,11 +163,17 @@ mod tests {
     fn invalid_options_are_named_in_the_error() {
         let options = Options::read(&["--rounds", "3", "--program", "a/b"]).unwrap();
         assert_eq!((options.rounds, options.program), (3, Some("a/b".into())));
-        for words in [&["--round", "3"][..], &["--rounds"], &["--rounds", "x"]] {
+        for words in [
+            &["--round", "3"][..],
+            &["--rounds"],
+            &["--rounds", "x"],
+            &["--only", "x"],
+            &["--modes", "page,x"],
+        ] {
             let problem = Options::read(words).err().unwrap();
             assert!(problem.starts_with(&words.join(" ")), "{problem}");
         }
-        for none in ["--rounds", "--slice-ms"] {
+        for none in ["--rounds", "--slice-ms", "--scale"] {
             assert!(Options::read(&[none, "0"]).is_err());
         }
     }

@@ -47,18 +47,9 @@ enum Running {
 }
 
 impl Programs {
-    /// Builds the helpers and, unless `program` is given, the `sqlrep` binary.
-    pub(super) fn build(tree: &Tree, program: Option<&Path>, directory: &Path) -> TaskResult<Self> {
+    /// Builds the helpers.
+    pub(super) fn build(tree: &Tree, sqlrep: &Path, directory: &Path) -> TaskResult<Self> {
         let target = target_dir(&tree.root)?;
-        let sqlrep = match program {
-            Some(program) => program.to_owned(),
-            None => {
-                let mut build = cargo(&tree.root);
-                build.args(["build", "--quiet", "--profile=dist", "--locked"]);
-                run_command("cargo build", build.args(["--bin", "sqlrep"]))?;
-                target.join("dist/sqlrep")
-            }
-        };
         let own = target.join("peers");
         let mut build = cargo(&tree.root);
         build.args(["build", "--quiet", "--release", "--locked"]);
@@ -67,9 +58,14 @@ impl Programs {
             "cargo build of hiqlite",
             build.arg("--target-dir").arg(&own),
         )?;
+        install_dqlite()?;
         Ok(Self {
-            sqlrep,
-            go: go(&tree.root, directory, &target)?,
+            sqlrep: sqlrep.to_owned(),
+            go: build_go(
+                &tree.root,
+                directory,
+                &["dqlite/main.go", "dqlite/dqlite.go"],
+            )?,
             rust: own.join("release/examples/peers"),
             versions: [installed(PACKAGES[0])?, hiqlite(tree)?],
         })
@@ -235,7 +231,7 @@ impl Subject {
     }
 }
 
-fn create_subdirectory(directory: &Path, name: &str) -> TaskResult<PathBuf> {
+pub(super) fn create_subdirectory(directory: &Path, name: &str) -> TaskResult<PathBuf> {
     let path = directory.join(name);
     fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(path)
@@ -265,8 +261,8 @@ fn installed(package: &str) -> TaskResult<String> {
     }
 }
 
-/// Builds `xtask/peers/dqlite`, installing dqlite and its Go library from Debian if necessary.
-fn go(root: &Path, directory: &Path, target: &Path) -> TaskResult<PathBuf> {
+/// Installs dqlite and its Go library from Debian if necessary.
+fn install_dqlite() -> TaskResult<()> {
     if PACKAGES.iter().any(|package| installed(package).is_err()) {
         run_command(
             "apt-get update",
@@ -276,12 +272,17 @@ fn go(root: &Path, directory: &Path, target: &Path) -> TaskResult<PathBuf> {
         install.args(["install", "-qq", "-y"]).args(PACKAGES);
         run_command("apt-get install", &mut install)?;
     }
+    Ok(())
+}
+
+/// Builds a Go helper from the shared load generator and these files of `xtask/peers`.
+pub(super) fn build_go(root: &Path, directory: &Path, files: &[&str]) -> TaskResult<PathBuf> {
     let own = directory.join("go");
     let source = own.join("src/peers");
     fs::create_dir_all(&source).map_err(|error| format!("{}: {error}", source.display()))?;
-    for name in ["main.go", "dqlite.go", "http.go"] {
-        let from = root.join("xtask/peers/dqlite").join(name);
-        fs::copy(&from, source.join(name))
+    for name in ["load/load.go", "load/http.go"].iter().chain(files) {
+        let from = root.join("xtask/peers").join(name);
+        fs::copy(&from, source.join(name.replace('/', "-")))
             .map_err(|error| format!("{}: {error}", from.display()))?;
     }
     let program = own.join("peers");
@@ -290,7 +291,7 @@ fn go(root: &Path, directory: &Path, target: &Path) -> TaskResult<PathBuf> {
     // Debian's Go packages are not modules.
     go.env("GO111MODULE", "off")
         .env("GOPATH", format!("{}:{GO_PATH}", own.display()))
-        .env("GOCACHE", target.join("go"))
+        .env("GOCACHE", target_dir(root)?.join("go"))
         .env("CGO_LDFLAGS_ALLOW", "-Wl,-z,now")
         .current_dir(directory);
     run_command("go build", &mut go)

@@ -62,24 +62,27 @@ impl Rates {
     }
 }
 
-fn row(title: &str, cells: impl Iterator<Item = String>) -> String {
+pub(super) fn row(title: &str, cells: impl Iterator<Item = String>) -> String {
     let cells: Vec<String> = cells.collect();
     format!("| {title} | {} |\n", cells.join(" | "))
 }
 
-/// Formats the median, followed by the range.
-fn format_rates(values: &[f64]) -> String {
+pub(super) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    match sorted[..] {
-        [] => String::new(),
-        [one] => number(one),
-        [first, .., last] => {
-            let (low, high) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
-            let median = number(f64::midpoint(low, high));
-            format!("{median} ({} to {})", number(first), number(last))
-        }
+    let high = *sorted.get(sorted.len() / 2)?;
+    Some(f64::midpoint(sorted[(sorted.len() - 1) / 2], high))
+}
+
+/// Formats the median, followed by the range.
+pub(super) fn format_rates(values: &[f64]) -> String {
+    let median = median(values).map(number).unwrap_or_default();
+    if values.len() < 2 {
+        return median;
     }
+    let least = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let most = values.iter().copied().fold(0.0, f64::max);
+    format!("{median} ({} to {})", number(least), number(most))
 }
 
 /// Formats a number with three significant digits and thousands separators.

@@ -1,4 +1,4 @@
-//! The workloads. `xtask/peers/dqlite/main.go` implements the same workloads.
+//! The workloads. `xtask/peers/load/load.go` implements the same workloads.
 
 use std::str::FromStr;
 use std::time::Duration;

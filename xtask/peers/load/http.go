@@ -75,37 +75,43 @@ type connection struct {
 
 // post fails unless every statement has succeeded.
 func (connection *connection) post(path, body string) error {
+	_, err := connection.call(path, body)
+	return err
+}
+
+// call is like post, and also returns the body of the response, even if a statement has failed.
+func (connection *connection) call(path, body string) ([]byte, error) {
 	const request = "POST %s HTTP/1.1\r\nhost: peers\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%s"
 	if _, err := fmt.Fprintf(connection.socket, request, path, len(body), body); err != nil {
-		return err
+		return nil, err
 	}
 	status, err := connection.response.ReadString('\n')
 	if err != nil {
-		return err
+		return nil, err
 	}
 	length := 0
 	for {
 		line, err := connection.response.ReadString('\n')
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if line == "\r\n" {
 			break
 		}
 		if name, value, _ := strings.Cut(line, ":"); strings.EqualFold(name, "content-length") {
 			if length, err = strconv.Atoi(strings.TrimSpace(value)); err != nil {
-				return err
+				return nil, err
 			}
 		}
 	}
 	told := make([]byte, length)
 	if _, err := io.ReadFull(connection.response, told); err != nil {
-		return err
+		return nil, err
 	}
 	if !strings.Contains(status, " 200 ") || bytes.Contains(told, []byte(`"error"`)) {
-		return fmt.Errorf("%s: %s", strings.TrimSpace(status), told)
+		return told, fmt.Errorf("%s: %s", strings.TrimSpace(status), told)
 	}
-	return nil
+	return told, nil
 }
 
 func (connection *connection) insert(text string) error {
