@@ -5,6 +5,7 @@ use crate::error::ServerError;
 use crate::memory::MemoryLimit;
 use crate::metrics_exporter::MetricsExporter;
 use crate::protocol::{Protocol, Registration};
+use sqlrep_access::JwtKeys;
 use sqlrep_backup::Destination;
 use sqlrep_node::NodeOptions;
 use std::collections::BTreeSet;
@@ -51,6 +52,9 @@ pub struct ServerOptions {
     /// Host names, other than `localhost`, through which browsers may call a server that listens on
     /// a loopback address and has no users. `*` allows all names.
     pub browser_hosts: Vec<String>,
+    /// The keys that verify the JSON Web Tokens of libSQL's drivers. With keys, the HTTP API
+    /// requires authentication even if it has no users. Default: none.
+    pub jwt_keys: Option<Arc<JwtKeys>>,
     /// The user whose credentials this node presents when it joins a cluster.
     ///
     /// If the server has users and `node` has no join authorizer of its own, a joining node needs
@@ -87,6 +91,7 @@ impl ServerOptions {
             http_address: "127.0.0.1:0".to_owned(),
             http: sqlrep_http_api::Options::default(),
             browser_hosts: Vec::new(),
+            jwt_keys: None,
             join_as: None,
             peers_are_authenticated: false,
             seed: None,
@@ -132,6 +137,13 @@ impl ServerOptions {
                 return Err(ServerError::Options(format!(
                     "the protocol {name} doesn't authenticate its clients, so it can't be used on \
                      a server that has users"
+                )));
+            }
+            // Protocols don't get the keys, so only users can protect their ports.
+            if self.jwt_keys.is_some() && self.http.users.is_none() {
+                return Err(ServerError::Options(format!(
+                    "the protocol {name} doesn't authenticate its clients with JWTs, so it can't \
+                     be used on a server that has JWT keys but no users"
                 )));
             }
         }

@@ -121,10 +121,12 @@ impl Server {
             admin: context.admin,
             options: options.http.clone(),
         };
-        let hosts = &options.browser_hosts;
+        let mut access = sqlrep_http_api::AccessOptions::default();
+        access.browser_hosts.clone_from(&options.browser_hosts);
+        access.jwt_keys.clone_from(&options.jwt_keys);
         Self {
             node,
-            http: sqlrep_http_api::Server::start_with_hosts(sockets.http, api, hosts),
+            http: sqlrep_http_api::Server::start_with_access(sockets.http, api, &access),
             protocols,
             addresses: sockets.addresses,
             clients: clients.clone(),

@@ -1,7 +1,7 @@
 //! A server in the test's own process, used through its sockets.
 #![expect(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
 
-use sqlrep_access::Users;
+use sqlrep_access::{JwtKeys, Users};
 use sqlrep_env::{Env, Retry};
 use sqlrep_server::{
     Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, Seed, Server, ServerError,
@@ -51,6 +51,18 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
     response
 }
 
+async fn get(server: &Server, target: &str) -> String {
+    let request = format!("GET {target} HTTP/1.0\r\nHost: localhost\r\n\r\n");
+    exchange(server.http_address(), &request).await
+}
+
+/// Returns JWT keys that consist of the Ed25519 public key in RFC 8037.
+fn jwt_keys(directory: &Path) -> Arc<JwtKeys> {
+    let file = directory.join("jwt.pub");
+    std::fs::write(&file, "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo").unwrap();
+    Arc::new(JwtKeys::read(&file, Env::real().clock).unwrap())
+}
+
 async fn post(server: &Server, path: &str, sql: &str) -> String {
     let body = serde_json::json!([sql]).to_string();
     let request = format!(
@@ -79,6 +91,27 @@ fn a_write_over_http_is_readable_before_and_after_a_restart() {
     });
     with_server(options(directory.path()), async |server| {
         assert_value(server, 42).await;
+    });
+}
+
+#[test]
+fn dump_preserves_rowids_and_bytes_and_is_protected_by_jwt_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    with_server(options(directory.path()), async |server| {
+        let sql = "CREATE TABLE t (v); INSERT INTO t (rowid, v) VALUES (7, x'ff00')";
+        post(server, "/db/execute", sql).await;
+        for target in ["/dump", "/dump?preserve_row_ids=true"] {
+            let dump = get(server, target).await;
+            assert!(dump.ends_with("VALUES(7,X'FF00');\nCOMMIT;\n"), "{dump}");
+        }
+        let invalid = get(server, "/dump?preserve_row_ids=1").await;
+        assert!(invalid.starts_with("HTTP/1.0 400"), "{invalid}");
+    });
+    let mut protected = options(directory.path());
+    protected.jwt_keys = Some(jwt_keys(directory.path()));
+    with_server(protected, async |server| {
+        let rejected = get(server, "/dump").await;
+        assert!(rejected.starts_with("HTTP/1.0 401"), "{rejected}");
     });
 }
 
@@ -176,6 +209,11 @@ fn invalid_registrations_are_rejected_before_the_node_starts() {
     let error = startup_error(twice);
     assert!(error.to_string().contains("more than once"), "{error}");
     assert_eq!(error.retry(), Retry::Useless);
+
+    let mut with_keys = once.clone();
+    with_keys.jwt_keys = Some(jwt_keys(directory.path()));
+    let error = startup_error(with_keys);
+    assert!(error.to_string().contains("JWT keys"), "{error}");
 
     let file = directory.path().join("users.json");
     std::fs::write(

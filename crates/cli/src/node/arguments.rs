@@ -126,6 +126,11 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_AUTH", value_name = "FILE", help_heading = TLS)]
     pub(crate) auth: Option<PathBuf>,
 
+    /// File with the Ed25519 public keys that verify the JWTs of libSQL's drivers, as PEM or
+    /// URL-safe base64. It is reloaded when it changes. Default: none; JWTs aren't verified
+    #[arg(long, env = "SQLREP_AUTH_JWT_KEY_FILE", value_name = "FILE", help_heading = TLS)]
+    pub(crate) auth_jwt_key_file: Option<PathBuf>,
+
     /// PEM certificate chain for the HTTP API. Enables HTTPS. The file is reloaded when it changes.
     /// Default: none; plain HTTP
     #[arg(long, env = "SQLREP_HTTP_CERT", value_name = "FILE", help_heading = TLS)]

@@ -1,7 +1,7 @@
 //! The flags for TLS and authentication.
 
 use super::arguments::NodeArguments;
-use sqlrep_access::{Acceptor, AccessError, Connector, Identity, Trust, Users};
+use sqlrep_access::{Acceptor, AccessError, Connector, Identity, JwtKeys, Trust, Users};
 use sqlrep_env::Env;
 use sqlrep_http_api::Tls;
 use sqlrep_node::LinkTls;
@@ -36,6 +36,7 @@ pub(super) struct Security {
     http: Option<PortTls>,
     nodes: Option<PortTls>,
     users: Option<PathBuf>,
+    jwt_keys: Option<PathBuf>,
     /// The user whose credentials this node presents when it joins a cluster.
     join_as: Option<String>,
     /// Whether all ports also allow connections without TLS.
@@ -69,6 +70,7 @@ impl Security {
             http: client_tls(arguments)?,
             nodes: node_tls(arguments)?,
             users: arguments.auth.clone(),
+            jwt_keys: arguments.auth_jwt_key_file.clone(),
             join_as: arguments.join_as.clone(),
             tls_optional: arguments.tls_optional.unwrap_or(false),
         };
@@ -84,7 +86,7 @@ impl Security {
         Ok(security)
     }
 
-    /// Reads the certificates and users from their files, and adds them to `server`.
+    /// Reads the certificates, users and keys from their files, and adds them to `server`.
     pub(super) fn load_into(&self, server: &mut ServerOptions) -> Result<(), AccessError> {
         if let Some(port) = &self.http {
             server.http.tls = Some(Tls {
@@ -94,6 +96,9 @@ impl Security {
         }
         if let Some(path) = &self.users {
             server.http.users = Some(Arc::new(Users::read(path, &*Env::real().entropy)?));
+        }
+        if let Some(path) = &self.jwt_keys {
+            server.jwt_keys = Some(Arc::new(JwtKeys::read(path, Env::real().clock)?));
         }
         if let Some(port) = &self.nodes {
             let connector = Connector::new(port.outgoing.clone(), Some(port.own.clone()))?;
@@ -111,9 +116,12 @@ impl Security {
     /// Describes the protection that the client ports lack, for use in a warning.
     pub(super) fn client_weakness(&self) -> Option<&'static str> {
         match (&self.http, &self.users) {
+            (None, None) if self.jwt_keys.is_some() => {
+                Some("without TLS, so tokens are sent in clear text")
+            }
             (None, None) => Some("without TLS or passwords"),
             (None, Some(_)) => Some("without TLS, so passwords are sent in clear text"),
-            (Some(tls), None) if !tls.requires_certificate() => {
+            (Some(tls), None) if !tls.requires_certificate() && self.jwt_keys.is_none() => {
                 Some("without passwords or client certificates")
             }
             _ => None,

@@ -312,10 +312,15 @@ fn register(
             None => Ok(None),
         };
     };
-    if arguments.auth.is_some() && !protocol.authenticates_users() {
+    let bypassed = match (&arguments.auth, &arguments.auth_jwt_key_file) {
+        (Some(_), _) if !protocol.authenticates_users() => Some(("--auth", "passwords")),
+        (None, Some(_)) => Some(("--auth-jwt-key-file", "tokens")),
+        _ => None,
+    };
+    if let Some((flag, secrets)) = bypassed {
         return Err(format!(
-            "--{name}-addr can't be combined with --auth, because {name} clients have no \
-             passwords. Remove one of the two flags, or require client certificates instead: \
+            "--{name}-addr can't be combined with {flag}, because {name} clients have no \
+             {secrets}. Remove one of the two flags, or require client certificates instead: \
              --http-cert, --http-key, --http-ca-cert and --http-verify-client apply to both ports"
         ));
     }

@@ -66,6 +66,10 @@ fn invalid_settings_are_rejected_with_advice() {
         (&["--http-addr=a:1", "--raft-addr=a:1"], "its own port"),
         (&["--raft-addr=0.0.0.0:4002"], "add --raft-adv-addr"),
         (&["--http-addr=[::]:4001"], "add --http-adv-addr"),
+        (
+            &["--dqlite-addr=a:1", "--auth-jwt-key-file=k"],
+            "can't be combined with --auth-jwt-key-file",
+        ),
         (&["--readers=0"], "--readers is 0; it must be at least 1"),
         (&["--log-segment-size=4095"], "expected 4KiB to 1GiB"),
         (&["--log-segment-size=2GiB"], "expected 4KiB to 1GiB"),
