@@ -50,7 +50,10 @@ pub(crate) struct ClientLimiter {
 /// The state of one connection. It holds one of its address's connection slots until it is dropped.
 pub(crate) struct ConnectionPermit {
     limiter: Arc<ClientLimiter>,
+    /// The address that the limits are counted for.
     address: IpAddr,
+    /// The client's own address.
+    pub(crate) client: IpAddr,
     pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) auth_cache: AuthCache,
 }
@@ -89,8 +92,8 @@ impl ClientLimiter {
     }
 
     /// Admits a connection, or returns `None` if its address has reached the connection limit.
-    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
-        let address = limit_key(address);
+    pub(crate) fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionPermit> {
+        let address = limit_key(client);
         let mut addresses = self.addresses();
         if addresses.len() > IDLE_MAX {
             addresses.retain(|_, caller| caller.connections > 0);
@@ -112,6 +115,7 @@ impl ClientLimiter {
         Some(ConnectionPermit {
             limiter: self.clone(),
             address,
+            client: client.to_canonical(),
             bodies: caller.bodies.clone(),
             auth_cache: AuthCache::default(),
         })

@@ -192,7 +192,7 @@ async fn serve_requests(
         }
     };
     match result {
-        Ok(()) => Box::pin(upgrade.serve_websocket(&router, shutdown)).await,
+        Ok(()) => Box::pin(upgrade.serve_websocket(&router, permit.client, shutdown)).await,
         Err(error) => tracing::debug!(%error, "HTTP connection failed"),
     }
 }

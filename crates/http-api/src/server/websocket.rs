@@ -13,10 +13,11 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sqlrep_hrana::{
-    Authenticator, HranaError, HttpResponse as HranaResponse, Rights, accept_key, auth_error,
-    subprotocol,
+    Authenticator, HranaError, HttpResponse as HranaResponse, RequestOptions, Rights, accept_key,
+    auth_error, subprotocol,
 };
 use sqlrep_service::ShutdownSignal;
+use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
 /// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
@@ -76,17 +77,25 @@ impl Upgrade {
 
     /// If the connection was upgraded, serves the WebSocket until the client closes it or the
     /// server shuts down.
-    pub(crate) async fn serve_websocket(&self, router: &Router, mut shutdown: ShutdownSignal) {
+    pub(crate) async fn serve_websocket(
+        &self,
+        router: &Router,
+        client: IpAddr,
+        mut shutdown: ShutdownSignal,
+    ) {
         let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(upgrade) = upgrade else {
             return;
         };
         match upgrade.await {
             Ok(socket) => {
-                let session = router.hrana.serve_websocket(
+                let mut options = RequestOptions::default();
+                options.client = format!("Hrana over WebSocket from {client}");
+                let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
                     &router.authorizer,
                     shutdown.wait(),
+                    options,
                 );
                 session.await;
             }

@@ -10,6 +10,7 @@ use crate::request::body;
 use crate::response::budget::reserve;
 use crate::response::{ApiError, Response, with_body};
 use crate::router::{Call, Router};
+use crate::sql::hrana_options;
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{EXPECT, HeaderName, HeaderValue};
@@ -18,6 +19,9 @@ use sqlrep_env::Env;
 use sqlrep_hrana::{Hrana, HttpResponse as HranaResponse, Limits};
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// Confirms the `level` parameter, which older releases ignore.
+const LEVEL: HeaderName = HeaderName::from_static("x-sqlrep-level");
 
 /// Memory cost of one JSON object, in the units of
 /// [`Options::items_max`](crate::Options::items_max).
@@ -47,7 +51,14 @@ where
     let response = result.unwrap_or_else(|api_error| error_response(&api_error));
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     match reserve(&router.responses, response.body.into()) {
-        Some(body) => with_body(status, body, response.content_type),
+        Some(body) => {
+            let mut response = with_body(status, body, response.content_type);
+            let level = call.params.get("level").filter(|_| status.is_success());
+            if let Some(Ok(level)) = level.map(HeaderValue::from_str) {
+                response.headers_mut().insert(LEVEL, level);
+            }
+            response
+        }
         None => {
             let text = "the request was executed, but its results were dropped: response memory limit \
                  reached; request fewer rows";
@@ -91,6 +102,7 @@ where
     if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {
         return Err(ApiError::MethodNotAllowed);
     }
+    let options = hrana_options::parse(router, call, permit.client)?;
     let mut reservation = router.bodies.reservation_within(&permit.bodies);
     let expects_continue = call.headers.contains_key(EXPECT);
     let body = body::read(
@@ -106,6 +118,6 @@ where
     })?;
     Ok(router
         .hrana
-        .handle_http(call.path, &body, key, rights)
+        .handle_http_with(call.path, &body, key, rights, options)
         .await)
 }

@@ -247,7 +247,7 @@ fn begin(value: &Value) -> Result<Begin, ApiError> {
     }
 }
 
-fn level(value: &Value) -> Result<ReadLevel, ApiError> {
+pub(super) fn level(value: &Value) -> Result<ReadLevel, ApiError> {
     match value.as_str() {
         Some("none") => Ok(ReadLevel::None),
         Some("weak") => Ok(ReadLevel::Weak),
@@ -260,7 +260,7 @@ fn level(value: &Value) -> Result<ReadLevel, ApiError> {
     }
 }
 
-fn millis(name: &str, value: &Value) -> Result<Duration, ApiError> {
+pub(super) fn millis(name: &str, value: &Value) -> Result<Duration, ApiError> {
     let max =
         u64::try_from(SESSION_MAX.as_millis()).expect("an hour in milliseconds fits in 64 bits");
     match value.as_u64() {

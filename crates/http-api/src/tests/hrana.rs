@@ -3,7 +3,9 @@
 use super::auth::with_users;
 use super::fixture::Serve;
 use serde_json::Value;
+use sqlrep_core::ReadLevel;
 use sqlrep_service::mock::{Call, Mock, rows, text};
+use std::time::Duration;
 
 const SELECT: &str =
     r#"{"requests":[{"type":"execute","stmt":{"sql":"SELECT 1"}},{"type":"close"}]}"#;
@@ -74,6 +76,62 @@ async fn token_authenticates_as_user_and_password() {
         let wrote = matches!(api.calls()[..], [Call::Write(..)]);
         assert_eq!(wrote, token != "query:pw", "{token}");
     }
+}
+
+#[tokio::test]
+async fn query_parameters_apply_to_one_request() {
+    let api = Mock::new().serve();
+    let second = Some(Duration::from_secs(1));
+    let response = api
+        .post("/v3/pipeline?level=none&freshness=1s", SELECT)
+        .await;
+    assert_eq!(response.header("x-sqlrep-level"), Some("none"));
+    api.post("/v3/pipeline?timeout=1s", DELETE).await;
+    let response = api.post("/v3/pipeline", SELECT).await;
+    assert_eq!(response.header("x-sqlrep-level"), None);
+    let calls = api.mock.take_calls();
+    let [
+        Call::Read(_, chosen),
+        Call::Write(_, write),
+        Call::Read(_, default),
+    ] = &calls[..]
+    else {
+        panic!("{calls:?}");
+    };
+    assert_eq!(
+        (chosen.level, chosen.bound.freshness),
+        (ReadLevel::None, second)
+    );
+    assert_eq!(write.wait_max, second);
+    assert_eq!(
+        (default.level, default.bound.freshness),
+        (ReadLevel::Weak, None)
+    );
+
+    for query in ["level=fast", "idle_ms=0", "total_ms=1s", "defaults=libsql"] {
+        let response = api.post(&format!("/v3/pipeline?{query}"), DELETE).await;
+        assert_eq!(response.status, 400, "{query}");
+        let (name, _) = query.split_once('=').unwrap();
+        assert!(response.body.contains(name), "{}", response.body);
+    }
+    assert_eq!(api.calls(), []);
+}
+
+#[tokio::test]
+async fn transaction_gets_its_timeouts_and_names_its_client() {
+    let api = Mock::new().serve();
+    let begin = DELETE.replace("DELETE FROM t", "BEGIN IMMEDIATE");
+    api.post("/v3/pipeline?defaults=sqlite&idle_ms=7&total_ms=9", &begin)
+        .await;
+    let calls = api.calls();
+    let Some(Call::OpenWriter(options, wait)) = calls.first() else {
+        panic!("{calls:?}");
+    };
+    assert_eq!(
+        [options.idle_max, options.total_max],
+        [7, 9].map(Duration::from_millis)
+    );
+    assert_eq!(wait.client, "Hrana over HTTP from 127.0.0.1");
 }
 
 #[tokio::test]
