@@ -12,9 +12,13 @@
 //!    internal statements alone use a whole budget, the result relies on all nodes having run the
 //!    same statements since the last reset point (safety rule 33: reset points). In no other case
 //!    does the result depend on earlier statements.
+//!
+//! In page mode a request may also have a deadline. A statement that starts after the deadline, or
+//! is interrupted by it, is treated like a statement that exceeds the budget.
 
 use rusqlite::Statement;
 use rusqlite::StatementStatus::VmStep;
+use sqlrep_env::{Clock, Moment};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -43,8 +47,10 @@ impl Stop {
     }
 }
 
-#[derive(Default)]
 struct ProgressState {
+    clock: Arc<dyn Clock>,
+    deadline: Mutex<Option<Moment>>,
+    timed_out: AtomicBool,
     stop: Stop,
     /// The cancellation token of the open interactive transaction, if there is one.
     transaction_stop: Mutex<Option<Stop>>,
@@ -58,6 +64,8 @@ pub(crate) struct Budget {
     progress: Arc<ProgressState>,
     steps_max: u64,
     steps_left: u64,
+    /// Whether `progress` has a deadline. Most requests have none, and needn't take its lock.
+    has_deadline: bool,
 }
 
 impl Budget {
@@ -65,10 +73,17 @@ impl Budget {
         sqlite: &mut rusqlite::Connection,
         steps_max: u64,
         stop: Stop,
+        clock: Arc<dyn Clock>,
     ) -> rusqlite::Result<Self> {
         let progress = ProgressState {
+            clock,
+            deadline: Mutex::default(),
+            timed_out: AtomicBool::default(),
             stop,
-            ..ProgressState::default()
+            transaction_stop: Mutex::default(),
+            left: AtomicU64::default(),
+            counting: AtomicBool::default(),
+            stopped: AtomicBool::default(),
         };
         let progress = Arc::new(progress);
         let own = progress.clone();
@@ -80,6 +95,7 @@ impl Budget {
             progress,
             steps_max,
             steps_left: steps_max,
+            has_deadline: false,
         })
     }
 
@@ -94,8 +110,23 @@ impl Budget {
         self.progress.is_stopped()
     }
 
-    /// Resets the budget at the start of a request.
+    /// Sets the deadline of the current request.
+    pub(crate) fn set_deadline(&mut self, deadline: Moment) {
+        *self.progress.deadline() = Some(deadline);
+        self.has_deadline = true;
+    }
+
+    /// Whether a statement of the current request has failed because of the deadline.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.progress.timed_out.load(Ordering::Relaxed)
+    }
+
+    /// Resets the budget and removes the deadline at the start of a request.
     pub(crate) fn refill(&mut self) {
+        if std::mem::take(&mut self.has_deadline) {
+            *self.progress.deadline() = None;
+            self.progress.timed_out.store(false, Ordering::Relaxed);
+        }
         self.steps_left = self.steps_max;
         let calls = self.steps_max * TOTAL_STEPS_FACTOR
             / u64::from(PROGRESS_INTERVAL_STEPS.unsigned_abs())
@@ -105,9 +136,10 @@ impl Budget {
     }
 
     /// Returns the number of steps that the request has used. If a statement was interrupted, the
-    /// whole budget counts as used, because the point of interruption differs between nodes.
+    /// whole budget counts as used, because the point of interruption differs between nodes. That
+    /// doesn't apply to a timeout, which must not use up the steps of the entry's other requests.
     pub(crate) fn used(&self, spent: bool) -> u64 {
-        if spent {
+        if spent && !self.has_timed_out() {
             self.steps_max
         } else {
             self.steps_max - self.steps_left
@@ -116,7 +148,9 @@ impl Budget {
 
     pub(crate) fn begin(&self, statement: &Statement<'_>) {
         statement.reset_status(VmStep);
-        self.progress.stopped.store(false, Ordering::Relaxed);
+        // The progress handler isn't called for a short statement.
+        let late = self.has_deadline && self.progress.check_deadline();
+        self.progress.stopped.store(late, Ordering::Relaxed);
         self.progress.counting.store(true, Ordering::Relaxed);
     }
 
@@ -140,6 +174,19 @@ impl ProgressState {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn deadline(&self) -> MutexGuard<'_, Option<Moment>> {
+        // Poisoning is harmless: every update is a single assignment.
+        self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the deadline has passed, and records that as a timeout.
+    fn check_deadline(&self) -> bool {
+        let deadline = *self.deadline();
+        let late = deadline.is_some_and(|deadline| self.clock.now() >= deadline);
+        self.timed_out.store(late, Ordering::Relaxed);
+        late
+    }
+
     fn is_stopped(&self) -> bool {
         let own = || {
             self.transaction_stop()
@@ -158,9 +205,10 @@ impl ProgressState {
         }
         let left = self.left.load(Ordering::Relaxed).saturating_sub(1);
         self.left.store(left, Ordering::Relaxed);
-        if left == 0 {
+        let interrupts = left == 0 || self.check_deadline();
+        if interrupts {
             self.stopped.store(true, Ordering::Relaxed);
         }
-        left == 0
+        interrupts
     }
 }

@@ -9,19 +9,25 @@
 //!
 //! If a pragma sets a value that the server ignores, the corresponding read pragma is compiled
 //! instead, so that the client receives the value in effect.
+//!
+//! SQLite reports libSQL's ALTER COLUMN as a syntax error. The server then parses the statement
+//! itself, and compiles a placeholder for it.
 
 use crate::Rules;
 use crate::guard::{Facts, Guard};
 use crate::pragma::PragmaAction;
+use crate::procedure::Procedure;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement};
+use sqlrep_alter::AlterColumn;
 
-/// Compiles the next statement of `batch`. Returns `None` at the end of the text. After an error,
-/// `batch` must not be used again.
-pub(crate) fn next<'c>(
+/// Compiles the next statement of `batch`, which was created from `sql`. Returns `None` at the end
+/// of the text. After an error, `batch` must not be used again.
+pub(crate) fn next<'c, 's>(
     sqlite: &'c Connection,
     guard: &Guard,
-    batch: &mut Batch<'c, '_>,
+    batch: &mut Batch<'c, 's>,
+    sql: &'s str,
     rules: Rules,
 ) -> rusqlite::Result<Option<(Statement<'c>, Facts)>> {
     guard.compile();
@@ -33,6 +39,11 @@ pub(crate) fn next<'c>(
         Err(error) if guard.has_denied() => {
             let explain = compile_as_explain(guard, batch);
             Some(explain.ok_or(error)?)
+        }
+        Err(error) if rules >= Rules::V6 => {
+            let (alter, rest) = parse_alter_column(sql, &error).ok_or(error)?;
+            *batch = Batch::new(sqlite, rest);
+            return compile_placeholder(sqlite, guard, alter).map(Some);
         }
         compiled => compiled?,
     };
@@ -49,6 +60,34 @@ pub(crate) fn next<'c>(
     guard.compile();
     let read_pragma = sqlite.prepare(&format!("PRAGMA {name}"))?;
     Ok(Some((read_pragma, guard.facts())))
+}
+
+/// Parses the statement of `sql` at which SQLite failed with `error`.
+fn parse_alter_column<'s>(sql: &'s str, error: &rusqlite::Error) -> Option<(AlterColumn, &'s str)> {
+    // The error contains the part of the text that was still to be compiled.
+    let rusqlite::Error::SqlInputError { sql: rest, .. } = error else {
+        return None;
+    };
+    AlterColumn::parse(sql.get(sql.len().checked_sub(rest.len())?..)?)
+}
+
+/// Compiles a statement that stands for `alter`. Like `alter`, it writes and has no parameters or
+/// result columns. It is run only as an EXPLAIN.
+fn compile_placeholder<'c>(
+    sqlite: &'c Connection,
+    guard: &Guard,
+    alter: AlterColumn,
+) -> rusqlite::Result<(Statement<'c>, Facts)> {
+    const PLACEHOLDER: &str = "PRAGMA user_version = 0";
+    guard.enter_internal();
+    if alter.is_explain() {
+        let statement = sqlite.prepare(&format!("EXPLAIN {PLACEHOLDER}"))?;
+        return Ok((statement, Facts::for_explain()));
+    }
+    let is_temporary = alter.is_temporary(sqlite)?;
+    let procedure = Procedure::AlterColumn(Box::new(alter));
+    let facts = Facts::for_alter_column(procedure, is_temporary);
+    Ok((sqlite.prepare(PLACEHOLDER)?, facts))
 }
 
 /// Recompiles a denied statement and returns it if it is an EXPLAIN.

@@ -146,7 +146,7 @@ impl Function {
     }
 
     fn install(&self, sqlite: &Connection) -> rusqlite::Result<()> {
-        // INNOCUOUS lets triggers and views call the function although `trusted_schema` is off.
+        // INNOCUOUS lets triggers and views call the function even if `trusted_schema` is off.
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
         let own = self.clone();
         let arguments = self.arguments.map_or(-1, i32::from);

@@ -10,6 +10,7 @@
 //! SQLite reports which statements would write.
 
 use crate::pragma::{self, PragmaAction, PragmaContext, Role};
+use crate::procedure::Procedure;
 use crate::{Rules, SqlSettings, step};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use sqlrep_vfs::LocalTimeScope;
@@ -64,6 +65,8 @@ pub(crate) struct Facts {
     pub(crate) created_table: Option<String>,
     pub(crate) created_view: Option<String>,
     pub(crate) savepoint: Option<SavepointStep>,
+    /// Set if the writer executes the statement as a sequence of statements.
+    pub(crate) procedure: Option<Procedure>,
 }
 
 struct State {
@@ -150,7 +153,8 @@ impl Guard {
 
     /// Authorizes a pragma that sets a value.
     pub(crate) fn authorize_pragma(&self, name: &str, value: &str) -> Result<PragmaAction, String> {
-        pragma::statement(name, Some(value), self.role, &self.pragma_context)
+        let (rules, context) = (self.state().rules, &self.pragma_context);
+        pragma::statement_under(rules, name, Some(value), self.role, context)
     }
 
     /// Installs the authorizer on a connection.
@@ -241,6 +245,9 @@ impl Guard {
         }
         if state.phase == Phase::Compile {
             state.facts.record(context);
+            if state.rules >= Rules::V6 && state.facts.record_procedure(context) {
+                return Authorization::Ignore;
+            }
         }
         let decision = self.check_temporary(&state, context).and_then(|()| {
             match self.server_action(&state, &context.action) {
@@ -282,7 +289,8 @@ impl Guard {
             AuthAction::Pragma {
                 pragma_name: name,
                 pragma_value: value,
-            } => Some(pragma::statement(
+            } => Some(pragma::statement_under(
+                state.rules,
                 name,
                 value,
                 self.role,
@@ -297,6 +305,9 @@ impl Guard {
 
     fn check_action(&self, state: &State, action: &AuthAction<'_>) -> Result<(), String> {
         use AuthAction as A;
+        if state.phase == Phase::Run && state.rules >= Rules::V6 {
+            check_not_recursive(action)?;
+        }
         match *action {
             A::Pragma { pragma_name, .. }
                 if state.phase == Phase::Run && pragma::internal(pragma_name) =>
@@ -431,6 +442,37 @@ impl Facts {
         }
     }
 
+    /// Returns the facts of an ALTER COLUMN, which SQLite doesn't compile.
+    pub(crate) fn for_alter_column(procedure: Procedure, is_temporary: bool) -> Self {
+        Self {
+            authorizer_called: true,
+            changes_schema: true,
+            changes: (is_temporary, !is_temporary),
+            alters: true,
+            procedure: Some(procedure),
+            ..Self::default()
+        }
+    }
+
+    /// Records the procedure that an action calls for. Returns true if SQLite must skip the action.
+    fn record_procedure(&mut self, context: &AuthContext<'_>) -> bool {
+        match context.action {
+            AuthAction::Pragma {
+                pragma_name,
+                pragma_value,
+            } if pragma_name.eq_ignore_ascii_case("optimize") => {
+                self.procedure = Some(Procedure::optimize(context.database_name, pragma_value));
+                (self.action, self.changes_schema) = (Some(PragmaAction::Run), true);
+                true
+            }
+            AuthAction::Analyze { .. } if context.database_name == Some("main") => {
+                self.procedure = Some(Procedure::Analyze);
+                false
+            }
+            _ => false,
+        }
+    }
+
     fn record(&mut self, context: &AuthContext<'_>) {
         use AuthAction as A;
         self.authorizer_called = true;
@@ -507,7 +549,13 @@ impl Facts {
     /// Whether the statement is read-only. Node-local pragmas are checked separately, because
     /// SQLite reports even a read of `journal_mode` as a write.
     pub(crate) fn reads(&self, statement: &rusqlite::Statement<'_>) -> bool {
-        step::reads(statement) || self.action == Some(PragmaAction::RunLocal)
+        let reads = step::reads(statement) || self.action == Some(PragmaAction::RunLocal);
+        reads && self.procedure.is_none()
+    }
+
+    /// Whether the statement is `PRAGMA optimize`. It is a write, but has no effect in a query.
+    pub(crate) const fn optimizes(&self) -> bool {
+        matches!(self.procedure, Some(Procedure::Optimize(_)))
     }
 
     /// Whether the statement's result may differ between nodes or between runs.
@@ -544,6 +592,25 @@ fn check_not_reserved(table: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Rejects, in a statement that SQLite compiles while another one runs, the features that evaluate
+/// a view or a CHECK constraint. They could call themselves until the stack overflows.
+fn check_not_recursive(action: &AuthAction<'_>) -> Result<(), String> {
+    let (name, recursive): (_, &[&str]) = match *action {
+        AuthAction::Function { function_name } => (function_name, &["rtreecheck"]),
+        AuthAction::Read { table_name, .. } => (
+            table_name,
+            &["pragma_integrity_check", "pragma_quick_check"],
+        ),
+        _ => return Ok(()),
+    };
+    match recursive.iter().find(|one| one.eq_ignore_ascii_case(name)) {
+        Some(name) => Err(format!(
+            "{name} isn't allowed in a view that a function or a virtual table reads"
+        )),
+        None => Ok(()),
+    }
 }
 
 fn check_module(name: &str) -> Result<(), String> {

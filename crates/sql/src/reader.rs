@@ -513,11 +513,17 @@ impl Reader {
         let mut last = None;
         let mut batch = Batch::new(sqlite, &statement.sql);
         loop {
-            let next = compile::next(sqlite, &self.guard, &mut batch, Rules::default());
+            let next = compile::next(
+                sqlite,
+                &self.guard,
+                &mut batch,
+                &statement.sql,
+                Rules::default(),
+            );
             let Some((mut one, facts)) = next.map_err(|error| self.classify(error))? else {
                 return Ok(last);
             };
-            if !facts.reads(&one) {
+            if !facts.reads(&one) && !facts.optimizes() {
                 return Err(crate::write_in_query_error());
             }
             match facts.action {
@@ -592,7 +598,13 @@ impl Reader {
             let sqlite = self.connection.sqlite();
             let mut batch = Batch::new(sqlite, &statement.sql);
             loop {
-                match compile::next(sqlite, &self.guard, &mut batch, Rules::default()) {
+                match compile::next(
+                    sqlite,
+                    &self.guard,
+                    &mut batch,
+                    &statement.sql,
+                    Rules::default(),
+                ) {
                     Ok(Some((one, facts))) if !what(&one, &facts) => return Ok(false),
                     Ok(Some(_)) => {}
                     Ok(None) => break,

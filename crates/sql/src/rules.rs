@@ -28,6 +28,10 @@ pub enum Rules {
     V5,
     /// A request can carry the state of its client's connection in leading pragmas. Requests share
     /// a transaction also when foreign keys are enforced.
+    ///
+    /// The schema is trusted, so views and triggers may use full-text search. libSQL's ALTER COLUMN
+    /// is supported. `PRAGMA optimize` gathers statistics, and new statistics increment the schema
+    /// cookie.
     #[default]
     V6,
 }

@@ -21,12 +21,14 @@ mod internal_error;
 mod memory;
 mod open;
 mod open_transaction;
+mod procedure;
 mod replay;
 mod reset;
 mod savepoints;
 mod shared;
 mod statement;
 mod statement_reuse;
+mod statistics;
 mod temporary;
 
 pub use draft::Draft;
@@ -238,6 +240,7 @@ impl Writer {
         self.state.rules = rules;
         self.state.guard.set_rules(rules);
         self.state.apply_memory_limit(&self.connection);
+        self.connection.set_trusted_schema(rules >= Rules::V6);
         self.connection.set_host_math(rules == Rules::V1);
     }
 
@@ -259,6 +262,7 @@ impl WriterState {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), SqlFailure> {
         self.begin(connection, request.transaction, context)?;
+        self.limit_time(request);
         let may_begin = crate::check_count(request, self.settings.statements_max)
             .and_then(|()| self.check_entry(connection));
         if let Err(halt) = may_begin {
@@ -382,7 +386,13 @@ impl WriterState {
         let mut batch = Batch::new(sqlite, &statement.sql);
         loop {
             let next = self.within_memory(connection, |state| {
-                let next = compile::next(sqlite, &state.guard, &mut batch, state.rules);
+                let next = compile::next(
+                    sqlite,
+                    &state.guard,
+                    &mut batch,
+                    &statement.sql,
+                    state.rules,
+                );
                 next.map_err(|error| state.classify(connection, error))
             })?;
             let Some((mut one, facts)) = next else {

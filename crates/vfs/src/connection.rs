@@ -244,6 +244,14 @@ impl Connection {
         }
     }
 
+    /// Sets whether views, triggers and other parts of the schema may use functions and virtual
+    /// tables that aren't marked as innocuous. Initially they may.
+    pub fn set_trusted_schema(&self, on: bool) {
+        let option = rusqlite::config::DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA;
+        let set = self.sqlite.set_db_config(option, on);
+        set.expect("SQLite fails only for an unknown option");
+    }
+
     /// Limits the number of distinct pages that a transaction may change. By default there is no
     /// limit. The limit is checked once, at commit, so that the result is the same on every node
     /// that runs the same statements (safety rule 36: replies and failures).

@@ -83,7 +83,7 @@ fn split_mix(state: &mut u64) -> u64 {
 
 /// Overrides SQLite's `random()` and `randomblob()`.
 pub(crate) fn install(sqlite: &Connection, context: &Arc<Context>) -> Result<()> {
-    // INNOCUOUS lets column defaults and triggers call the functions although `trusted_schema` is
+    // INNOCUOUS lets column defaults and triggers call the functions even if `trusted_schema` is
     // off.
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     let own = context.clone();

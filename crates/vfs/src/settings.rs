@@ -11,8 +11,10 @@ use rusqlite::{Connection, Result};
 const CONFIG: [(DbConfig, bool); 7] = [
     // Prevents SQL from writing to the schema table, shadow tables and raw pages.
     (DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true),
-    // The schema may call only innocuous functions, because another client may have written it.
-    (DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false),
+    // Full-text search in views and triggers needs this. It gives a client no new abilities: the
+    // authorizer checks views and triggers too, and whatever could reach outside the database is
+    // marked as direct-only.
+    (DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, true),
     (DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, false),
     (DbConfig::SQLITE_DBCONFIG_ENABLE_FTS3_TOKENIZER, false),
     // SQLite's default, which `libsqlite3-sys` reverses.

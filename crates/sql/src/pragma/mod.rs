@@ -13,7 +13,7 @@
 mod table;
 pub(crate) mod v1;
 
-use crate::SqlSettings;
+use crate::{Rules, SqlSettings};
 use table::{Pragma, ReadBehavior, SetBehavior};
 
 /// The role of the connection that runs a statement.
@@ -67,6 +67,27 @@ pub(crate) fn statement(
     }
 }
 
+/// Like [`statement`], for an entry that was proposed under `rules`.
+///
+/// # Errors
+///
+/// Returns the error message for the client.
+pub(crate) fn statement_under(
+    rules: Rules,
+    name: &str,
+    value: Option<&str>,
+    role: Role,
+    pragma_context: &PragmaContext,
+) -> Result<PragmaAction, String> {
+    let former = &table::TRUSTED_SCHEMA_BEFORE_V6;
+    match value {
+        Some(value) if rules < Rules::V6 && former.name.eq_ignore_ascii_case(name) => {
+            former.authorize_set(value, pragma_context)
+        }
+        _ => statement(name, value, role, pragma_context),
+    }
+}
+
 /// Authorizes the table-valued function of a pragma, which may be part of a write statement.
 ///
 /// # Errors
@@ -80,10 +101,9 @@ pub(crate) fn function(name: &str, role: Role) -> Result<(), String> {
         (ReadBehavior::NodeLocal | ReadBehavior::FullScan, Role::Writer) => {
             Err(query_only_message(known.name))
         }
-        (ReadBehavior::NoOp | ReadBehavior::DataVersion, _) => Err(format!(
-            "pragma_{} isn't allowed; use PRAGMA {0}",
-            known.name
-        )),
+        (ReadBehavior::NoOp | ReadBehavior::Optimize | ReadBehavior::DataVersion, _) => Err(
+            format!("pragma_{} isn't allowed; use PRAGMA {0}", known.name),
+        ),
     }
 }
 
@@ -157,7 +177,7 @@ impl Pragma {
             ReadBehavior::FullScan if role == Role::Writer => Err(query_only_message(self.name)),
             ReadBehavior::FullScan => Ok(PragmaAction::RunLocal),
             ReadBehavior::DataVersion => Ok(PragmaAction::DataVersion),
-            ReadBehavior::NoOp => Ok(PragmaAction::Ignore(None)),
+            ReadBehavior::NoOp | ReadBehavior::Optimize => Ok(PragmaAction::Ignore(None)),
         }
     }
 

@@ -17,6 +17,9 @@ pub(super) enum ReadBehavior {
     DataVersion,
     /// In SQLite the pragma performs an action. Here it has no effect.
     NoOp,
+    /// The authorizer makes the pragma a [`Procedure`](crate::procedure::Procedure). Under earlier
+    /// rules it has no effect.
+    Optimize,
 }
 
 /// The behavior of a pragma that is given a value.
@@ -62,6 +65,13 @@ const fn new(name: &'static str, on_read: ReadBehavior, on_set: SetBehavior) -> 
         on_set,
     }
 }
+
+/// Before version 6 of the rules, the schema isn't trusted.
+pub(super) const TRUSTED_SCHEMA_BEFORE_V6: Pragma = new(
+    "trusted_schema",
+    ReadBehavior::NodeLocal,
+    SetBehavior::Only(OFF, SAFEGUARD),
+);
 
 /// All pragmas, sorted by name (<https://sqlite.org/pragma.html>).
 pub(super) const ALL: &[Pragma] = {
@@ -116,7 +126,7 @@ pub(super) const ALL: &[Pragma] = {
         new("max_page_count", NodeLocal, Rejected(FILES)),
         new("mmap_size", NodeLocal, Reported),
         new("module_list", NodeLocal, Argument),
-        new("optimize", NoOp, Ignored),
+        new("optimize", ReadBehavior::Optimize, Argument),
         new("page_count", Deterministic, Argument),
         new("page_size", Deterministic, SetBehavior::PageSize),
         new("pragma_list", NodeLocal, Argument),
@@ -152,7 +162,7 @@ pub(super) const ALL: &[Pragma] = {
         new("temp_store", NodeLocal, Ignored),
         new("temp_store_directory", NodeLocal, Rejected(FILES)),
         new("threads", NodeLocal, Reported),
-        new("trusted_schema", NodeLocal, Only(OFF, SAFEGUARD)),
+        new("trusted_schema", NodeLocal, Ignored),
         new("user_version", Deterministic, Stored),
         new("wal_autocheckpoint", NodeLocal, Reported),
         new("wal_checkpoint", NoOp, Ignored),
@@ -171,8 +181,12 @@ impl Pragma {
             }
             ReadBehavior::FullScan => ("supported in queries only", "supported"),
             ReadBehavior::NoOp => ("no effect", "no effect"),
+            ReadBehavior::Optimize => ("gathers statistics", "gathers statistics"),
         };
         let set = match self.on_set {
+            SetBehavior::Argument if self.on_read == ReadBehavior::Optimize => {
+                "the value is the mask of optimizations".to_owned()
+            }
             SetBehavior::Argument => "read-only".to_owned(),
             SetBehavior::Stored => "stored in the database".to_owned(),
             SetBehavior::Ignored | SetBehavior::Reported => "no effect".to_owned(),

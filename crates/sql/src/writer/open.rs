@@ -155,7 +155,7 @@ impl WriterState {
                 Err::<i64, _>(rusqlite::Error::UserFunctionError(text.into()))
             })?;
         }
-        let budget = Budget::install(sqlite, settings.steps_max, stop)?;
+        let budget = Budget::install(sqlite, settings.steps_max, stop, env.clock.clone())?;
         let rowid_monitor = Arc::new(RowidMonitor::default());
         let own = rowid_monitor.clone();
         sqlite.update_hook(Some(move |action, _: &str, _: &str, rowid| {

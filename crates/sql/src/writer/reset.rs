@@ -5,7 +5,7 @@ use super::{ENTRY_WORK_FACTOR, Effect, ExecutionContext, WriterState};
 use crate::classify_error::{Halt, reject};
 use crate::reply::{NOT_STARTED, NOT_STARTED_BEFORE_V5};
 use crate::step::ResultBudget;
-use crate::{Rules, SqlFailure};
+use crate::{Request, Rules, SqlFailure};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
@@ -68,6 +68,13 @@ impl WriterState {
     ) -> Result<(), SqlFailure> {
         self.clean(connection)?;
         self.set_context(connection, transaction, context)
+    }
+
+    /// Starts the request's time limit, unless other nodes execute the request too.
+    pub(super) fn limit_time(&mut self, request: &Request) {
+        if let Some(timeout) = request.timeout().filter(|_| !self.replayed) {
+            self.budget.set_deadline(self.began.after(timeout));
+        }
     }
 
     /// Removes the state that the previous request or session left on the connection.

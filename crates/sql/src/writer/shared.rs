@@ -157,6 +157,7 @@ impl WriterState {
         let mut reused = None;
         for (place, request) in requests.iter().enumerate() {
             self.set_context(connection, request.transaction, context_at(place))?;
+            self.limit_time(request);
             crate::check_count(request, self.settings.statements_max)?;
             self.check_entry(connection)?;
             let mut outcomes = Vec::with_capacity(request.statements.len());

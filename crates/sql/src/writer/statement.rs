@@ -89,6 +89,10 @@ impl WriterState {
         let connection = call.connection;
         connection.begin_statement();
         self.rowid_monitor.begin();
+        if let Some(procedure) = &call.facts.procedure {
+            let outcome = self.run_procedure(procedure, statement, call)?;
+            return Ok((outcome, *call.counters));
+        }
         let vacuum = is_vacuum(statement, call.facts);
         let rows = self.run_limited(connection, vacuum, |state| {
             state.guard.run(vacuum);
@@ -122,7 +126,7 @@ impl WriterState {
     /// Determines the result of a statement. A node-local failure takes precedence over the step
     /// budget, and the budget over SQLite's error, because each is deterministic only if none of
     /// the preceding conditions occurred.
-    fn classify_result<T>(
+    pub(super) fn classify_result<T>(
         &mut self,
         connection: &Connection,
         result: Result<T, StepError>,
@@ -145,6 +149,9 @@ impl WriterState {
     fn budget_exceeded(&mut self) -> Halt {
         self.spent = true;
         self.flags.rejected_by_server = true;
+        if self.budget.has_timed_out() {
+            return reject(ffi::SQLITE_INTERRUPT, crate::timeout::MESSAGE);
+        }
         let max = self.settings.steps_max;
         reject(
             ffi::SQLITE_INTERRUPT,

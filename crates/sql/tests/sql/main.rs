@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod alter_column;
 mod budget;
 mod counters;
 mod determinism;
@@ -18,3 +19,6 @@ mod reading;
 mod rejections;
 mod sessions;
 mod shared;
+mod statistics;
+mod timeout;
+mod views;

@@ -183,7 +183,7 @@ fn pragmas_that_would_break_page_capture_are_rejected() {
     assert_eq!(one::<String>(&writer, "PRAGMA journal_mode"), "delete");
     assert_eq!(one::<String>(&writer, "PRAGMA locking_mode"), "normal");
     assert_eq!(one::<i64>(&writer, "PRAGMA synchronous"), 0);
-    assert_eq!(one::<i64>(&writer, "PRAGMA trusted_schema"), 0);
+    assert_eq!(one::<i64>(&writer, "PRAGMA trusted_schema"), 1);
     assert_eq!(one::<i64>(&writer, "PRAGMA cell_size_check"), 1);
 }
 

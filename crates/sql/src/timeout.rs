@@ -1,0 +1,38 @@
+//! The time limit of a write request, which only page mode applies.
+//!
+//! The limit travels in a comment at the start of the request's first statement. Every release can
+//! therefore decode and execute the request, and one that doesn't know the comment ignores it.
+
+use crate::Request;
+use std::time::Duration;
+
+/// The comment consists of these two parts, with the limit in nanoseconds between them.
+const START: &str = "/*sqlrep_timeout_ns=";
+const END: &str = "*/";
+
+/// rqlite's error for a write that exceeds `db_timeout`.
+pub(crate) const MESSAGE: &str = "execute timeout";
+
+impl Request {
+    /// Limits how long the request may execute as a write in page mode. The statement that exceeds
+    /// the limit fails with `execute timeout` and has no effect, and no later statement runs.
+    ///
+    /// The limit is ignored in statement mode, where the effect of a log entry must not depend on a
+    /// clock. It is also ignored by queries and in sessions.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        if let Some(first) = self.statements.first_mut() {
+            let nanos = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
+            first.sql.insert_str(0, &format!("{START}{nanos}{END}"));
+        }
+        self
+    }
+
+    /// Returns the limit that [`with_timeout`](Self::with_timeout) set.
+    #[must_use]
+    pub fn timeout(&self) -> Option<Duration> {
+        let rest = self.statements.first()?.sql.strip_prefix(START)?;
+        let (nanos, _) = rest.split_once(END)?;
+        nanos.parse().ok().map(Duration::from_nanos)
+    }
+}

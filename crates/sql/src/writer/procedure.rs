@@ -1,0 +1,124 @@
+//! Executes a [`Procedure`] within the limits of its request.
+//!
+//! The statements that visit rows are charged to the step budget. They are compiled anew each time,
+//! so their step counts are the same on every node.
+
+use super::statistics::{self, Optimization};
+use super::{StatementCall, WriterState, written};
+use crate::budget::Budget;
+use crate::classify_error::Halt;
+use crate::guard::Guard;
+use crate::procedure::Procedure;
+use crate::step::StepError;
+use crate::{Outcome, Rows, Shape};
+use rusqlite::{Connection, Statement, ffi};
+use sqlrep_alter::Host;
+
+/// The restrictions on the statements of one procedure.
+pub(super) struct Limits<'a> {
+    guard: &'a Guard,
+    budget: &'a mut Budget,
+    within_budget: bool,
+}
+
+impl Host for Limits<'_> {
+    fn compile<'c>(
+        &mut self,
+        sqlite: &'c Connection,
+        sql: &str,
+    ) -> rusqlite::Result<Statement<'c>> {
+        self.guard.compile();
+        let compiled = sqlite.prepare(sql);
+        self.guard.enter_internal();
+        compiled
+    }
+
+    fn begin_scan(&mut self, statement: &Statement<'_>) {
+        // A CHECK constraint can call a function that compiles statements.
+        self.guard.run(false);
+        self.budget.begin(statement);
+    }
+
+    fn end_scan(&mut self, statement: &Statement<'_>) -> rusqlite::Result<()> {
+        self.guard.enter_internal();
+        self.within_budget &= self.budget.end(statement);
+        let interrupt =
+            rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None);
+        self.within_budget.then_some(()).ok_or(interrupt)
+    }
+}
+
+impl Limits<'_> {
+    /// Runs a statement that returns no rows, and charges its steps.
+    pub(super) fn run(&mut self, statement: &mut Statement<'_>) -> rusqlite::Result<()> {
+        self.begin_scan(statement);
+        let result = statement.raw_execute();
+        let ended = self.end_scan(statement);
+        result.and(ended)
+    }
+}
+
+impl WriterState {
+    /// Runs `procedure`, for which SQLite compiled `statement`. A transaction is open.
+    pub(super) fn run_procedure(
+        &mut self,
+        procedure: &Procedure,
+        statement: &mut Statement<'_>,
+        call: &StatementCall<'_, '_>,
+    ) -> Result<Outcome, Halt> {
+        let sqlite = call.connection.sqlite();
+        let rows = match procedure {
+            Procedure::AlterColumn(alter) => self
+                .run_within_limits(call, |limits| alter.apply(sqlite, limits))
+                .map(|()| None),
+            Procedure::Analyze => self
+                .run_within_limits(call, |limits| {
+                    statistics::analyze(sqlite, statement, limits)
+                })
+                .map(|()| None),
+            Procedure::Optimize(mask) => self.optimize(Optimization::new(*mask), call),
+        }?;
+        let rows = rows.filter(|_| call.request.shape != Shape::Execute);
+        let outcome = rows.map_or_else(|| written(*call.counters), Outcome::Rows);
+        let now = self.clock.now();
+        let took = now.since(std::mem::replace(&mut self.began, now));
+        Ok(crate::with_duration(outcome, took))
+    }
+
+    fn optimize(
+        &mut self,
+        optimization: Optimization,
+        call: &StatementCall<'_, '_>,
+    ) -> Result<Option<Rows>, Halt> {
+        let (connection, sqlite) = (call.connection, call.connection.sqlite());
+        // The connection's setting is changed outside the memory limit, so that it is always reset.
+        let set_limit = |state: &Self, rows: u32| {
+            let set = sqlite.execute_batch(&format!("PRAGMA analysis_limit={rows}"));
+            set.map_err(|error| state.local_failure(connection, error))
+        };
+        set_limit(self, optimization.analysis_limit())?;
+        let result = self.run_within_limits(call, |limits| optimization.run(sqlite, limits));
+        let reset = set_limit(self, 0);
+        let rows = result?;
+        reset?;
+        Ok(rows)
+    }
+
+    fn run_within_limits<T>(
+        &mut self,
+        call: &StatementCall<'_, '_>,
+        act: impl FnOnce(&mut Limits<'_>) -> rusqlite::Result<T>,
+    ) -> Result<T, Halt> {
+        let connection = call.connection;
+        self.within_memory(connection, |state| {
+            let mut limits = Limits {
+                guard: &state.guard,
+                budget: &mut state.budget,
+                within_budget: true,
+            };
+            let result = act(&mut limits).map_err(StepError::Sqlite);
+            let within_budget = limits.within_budget;
+            state.classify_result(connection, result, within_budget)
+        })
+    }
+}
