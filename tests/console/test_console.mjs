@@ -56,6 +56,43 @@ try {
   await page.getByText("table fruits", { exact: true }).click();
   assert.match(await page.locator("#schema").innerText(), /weight REAL/);
 
+  // The editor behaves like one SQLite connection.
+  /** @param {string} sql */
+  const cells = async (sql) => {
+    await run(sql);
+    assert.deepEqual(await page.locator("#results .bad").allInnerTexts(), [], sql);
+    return page.locator("#results td").allInnerTexts();
+  };
+  assert.deepEqual(
+    await cells("SELECT 9007199254740993, x'00ff', x'', 1.0; SELECT 9e999, -9e999, ';', NULL"),
+    ["9007199254740993", "X'00FF'", "X''", "1.0", "Inf", "-Inf", ";", "NULL"],
+  );
+  await cells("CREATE TABLE sales (fruit REFERENCES fruits, day DATE, paid BOOLEAN)");
+  await cells("INSERT INTO sales (rowid, day, paid) VALUES (7, '2026-01-02', 5)");
+  assert.deepEqual(await cells("SELECT day, paid, last_insert_rowid() FROM sales"), ["2026-01-02", "5", "7"]);
+  await cells("CREATE TEMP TABLE notes (text); INSERT INTO notes VALUES ('kept')");
+  assert.deepEqual(await cells("SELECT * FROM notes; DROP TABLE notes; PRAGMA foreign_keys"), ["kept", "0"]);
+  await cells("PRAGMA foreign_keys=ON");
+  assert.match(await run("INSERT INTO sales (fruit) VALUES (99); DELETE FROM sales"), /FOREIGN KEY constraint failed/);
+
+  const COUNT = "SELECT count(*) FROM sales";
+  const state = page.locator("#state");
+  await cells("BEGIN; DELETE FROM sales");
+  assert.match(await state.innerText(), /transaction is open/);
+  assert.deepEqual(await cells(COUNT), ["0"]);
+  assert.deepEqual(await cells(`ROLLBACK; ${COUNT}`), ["1"]);
+  assert.equal(await state.innerText(), "");
+  await page.getByLabel("Run in a transaction").check();
+  assert.match(await run("DELETE FROM sales; SELECT * FROM nothing_here"), /no such table/);
+  assert.deepEqual(await cells(COUNT), ["1"]);
+  await page.getByLabel("Run in a transaction").uncheck();
+
+  // Leaving the page releases the writer.
+  await cells("BEGIN IMMEDIATE; DELETE FROM sales");
+  await page.reload();
+  await page.getByLabel("Read consistency").selectOption("strong");
+  assert.deepEqual(await cells(`INSERT INTO sales DEFAULT VALUES; ${COUNT}`), ["2"]);
+
   // The members load automatically, and the charts appear after the second poll.
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
   assert.equal(await page.locator("#members tbody tr").count(), 3);
@@ -81,7 +118,7 @@ try {
 
   assert.deepEqual(externalRequests, [], "the page must send requests only to its own node");
   assert.deepEqual(failures, []);
-  console.log("console: SQL, schema, members, charts, escaping, phone layout and keyboard navigation");
+  console.log("console: SQL, connection state, schema, members, charts, escaping, phone layout and keyboard navigation");
 } finally {
   await browser.close();
 }

@@ -2,9 +2,6 @@
 // Client for the node's HTTP API.
 
 /**
- * @typedef {{ columns?: string[], types?: string[], values?: unknown[][], rows_affected?: number, last_insert_id?: number,
- *   error?: string, time?: number }} Result
- * @typedef {{ results?: Result[], error?: string, time?: number }} SqlResponse
  * @typedef {{ id: string, api_addr?: string, addr?: string, voter: boolean, reachable: boolean, leader: boolean, error?: string }} Member
  */
 
@@ -20,15 +17,12 @@ async function request(path, options) {
 }
 
 /**
- * Runs statements that read or write.
- * @param {string[]} statements
- * @param {{ level?: string, transaction?: boolean }} [options]
- * @returns {Promise<SqlResponse>}
+ * Splits SQL text into statements.
+ * @param {string} sql
+ * @returns {Promise<string[]>}
  */
-export async function run(statements, { level = "weak", transaction = false } = {}) {
-  const path = `/db/request?timings&level=${level}${transaction ? "&transaction" : ""}`;
-  const headers = { "Content-Type": "application/json" };
-  return JSON.parse(await request(path, { method: "POST", headers, body: JSON.stringify(statements) }));
+export async function split(sql) {
+  return JSON.parse(await request("/v1/split", { method: "POST", body: sql }));
 }
 
 /** @returns {Promise<Member[]>} */

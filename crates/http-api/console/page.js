@@ -25,8 +25,9 @@ export function at(id, type) {
   return found;
 }
 
-/** @param {unknown} value */
+/** @param {unknown} value A value, or a finished cell. */
 function cell(value) {
+  if (value instanceof HTMLTableCellElement) return value;
   if (value === null || value === undefined) return element("td", "NULL", "nothing");
   const text = typeof value === "string" ? value : JSON.stringify(value);
   return element("td", text, typeof value === "number" ? "number" : "");

@@ -15,7 +15,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The console's files: path relative to `/console/`, content type and content.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 9] = [
     ("", HTML, include_str!("../../console/index.html")),
     (
         "console.css",
@@ -25,6 +25,11 @@ const FILES: [(&str, &str, &str); 8] = [
     ("main.js", SCRIPT, include_str!("../../console/main.js")),
     ("page.js", SCRIPT, include_str!("../../console/page.js")),
     ("node.js", SCRIPT, include_str!("../../console/node.js")),
+    (
+        "connection.js",
+        SCRIPT,
+        include_str!("../../console/connection.js"),
+    ),
     ("sql.js", SCRIPT, include_str!("../../console/sql.js")),
     (
         "cluster.js",
