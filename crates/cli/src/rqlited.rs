@@ -104,7 +104,7 @@ const FLAGS: [(&str, Translation); 72] = [
     ("fk", Switch("foreign-keys")),
     ("db-max-ro-conns", Renamed("readers")),
     ("auto-vacuum-int", TimeSpan("auto-vacuum-int")),
-    ("auto-optimize-int", IgnoredValue),
+    ("auto-optimize-int", TimeSpan("auto-optimize-int")),
     ("raft-log-level", Level),
     ("raft-non-voter", Switch("non-voter")),
     ("raft-snap", IgnoredValue),
@@ -152,7 +152,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
         return terminal::print_result(Ok::<_, String>(text));
     }
     let flags = match translate(words) {
-        Ok(flags) => flags,
+        Ok(flags) => with_daily_optimize(flags),
         Err(why) => {
             terminal::error(why);
             return Exit::Usage;
@@ -164,6 +164,16 @@ pub(crate) fn run(words: &[String]) -> Exit {
         Ok(command) => node::run(&command),
         Err(exit) => exit,
     }
+}
+
+/// Adds rqlited's default for `-auto-optimize-int`, unless the interval is already set.
+fn with_daily_optimize(mut flags: Vec<String>) -> Vec<String> {
+    const FLAG: &str = "--auto-optimize-int=";
+    let is_set = flags.iter().any(|flag| flag.starts_with(FLAG));
+    if !is_set && std::env::var_os("SQLREP_AUTO_OPTIMIZE_INT").is_none() {
+        flags.push(format!("{FLAG}24h"));
+    }
+    flags
 }
 
 /// Translates rqlited's arguments to those of `sqlrep node`.
@@ -315,6 +325,17 @@ mod tests {
             std::fs::write(directory.path().join(file), "").unwrap();
             let flags = translate(&[directory.path().display().to_string()]).unwrap();
             assert_eq!(flags[0] == "--mode=page", has_default, "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn optimize_runs_daily_unless_the_interval_is_given() {
+        for (words, expected) in [("d", "24h"), ("-auto-optimize-int 0h d", "0s")] {
+            let flags = line(words).unwrap();
+            let flags = with_daily_optimize(flags.split(' ').map(str::to_owned).collect());
+            let values = flags.iter();
+            let values = values.filter_map(|flag| flag.strip_prefix("--auto-optimize-int="));
+            assert_eq!(values.collect::<Vec<_>>(), [expected]);
         }
     }
 

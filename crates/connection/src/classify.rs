@@ -92,10 +92,10 @@ pub(crate) fn changes_schema(sql: &str) -> bool {
         .any(|verb| is(first, verb))
 }
 
-/// Returns whether a pragma that is given a value stores it in the database.
+/// Returns whether a pragma that is given a value writes to the database.
 pub(crate) fn is_stored_pragma(sql: &str) -> bool {
     let name = unquote(Pragma::parse(&mut classify(sql).1).name);
-    is(&name, "user_version") || is(&name, "application_id")
+    is(&name, "user_version") || is(&name, "application_id") || is(&name, "optimize")
 }
 
 /// Quotes an identifier.

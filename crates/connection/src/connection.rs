@@ -36,7 +36,8 @@ pub struct Options {
     pub level: Option<ReadLevel>,
     /// Limits on the staleness of reads.
     pub bound: ReadBound,
-    /// Maximum execution time of a query in autocommit mode.
+    /// Maximum execution time of a statement in autocommit mode. It applies to a write only in page
+    /// mode.
     pub run_max: Option<Duration>,
     /// Timeout of a write in autocommit mode. Default: 30 s more than `PRAGMA busy_timeout`.
     pub wait_max: Option<Duration>,

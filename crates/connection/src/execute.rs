@@ -197,6 +197,10 @@ impl Connection<'_> {
             wait_max: self.options.wait_max.or(default),
             key: self.key(),
         };
+        let request = match self.options.run_max {
+            Some(timeout) => request.with_timeout(timeout),
+            None => request,
+        };
         let written = self.connector.database.execute(request, options).await;
         written.map_err(|error| match error {
             WriteError::KeyExpired if self.deduplication.is_some() => ConnectionError::StateExpired,

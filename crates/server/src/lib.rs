@@ -10,6 +10,7 @@
 //! | Client protocols other than HTTP | [`Protocol`], [`ServerOptions::register`], [`Dqlite`] |
 //! | Initial database of a new cluster | [`Seed`] |
 //! | Scheduled full backups and VACUUM | [`AutoBackup`], [`ServerOptions::vacuum_interval`] |
+//! | Scheduled `PRAGMA optimize` | [`ServerOptions::optimize_interval`] |
 //! | Memory limits | [`MemoryLimit`] |
 //! | Authorization of joining nodes | [`ServerOptions::join_as`] |
 //! | Metrics export | [`MetricsExporter`] |

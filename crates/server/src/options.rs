@@ -69,6 +69,9 @@ pub struct ServerOptions {
     pub auto_backup: Option<AutoBackup>,
     /// The interval at which the leader runs VACUUM. Default: never.
     pub vacuum_interval: Option<Duration>,
+    /// The interval at which the leader runs `PRAGMA optimize`, which updates the query planner's
+    /// statistics. Default: never.
+    pub optimize_interval: Option<Duration>,
     /// Periodic export of the metrics to an OpenTelemetry collector.
     pub metrics_exporter: Option<MetricsExporter>,
     /// Whether a graceful shutdown removes this node from the cluster and empties its data
@@ -97,6 +100,7 @@ impl ServerOptions {
             seed: None,
             auto_backup: None,
             vacuum_interval: None,
+            optimize_interval: None,
             metrics_exporter: None,
             leave_on_stop: false,
             stop_on_signal: false,

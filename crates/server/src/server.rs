@@ -20,7 +20,8 @@ use crate::{rqlite_data, seed};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Node, NodeError};
-use sqlrep_service::{Listener, Role};
+use sqlrep_service::{Listener, Role, WriteOptions};
+use sqlrep_sql::{Outcome, Request};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::SocketAddr;
@@ -140,6 +141,11 @@ impl Server {
                 run_auto_vacuum(&self.node, interval).await;
             }
         };
+        let optimize = async {
+            if let Some(interval) = options.optimize_interval {
+                run_auto_optimize(&self.node, interval).await;
+            }
+        };
         let backup = async {
             if let Some(backup) = &options.auto_backup {
                 backup.run(&self.node).await;
@@ -150,7 +156,7 @@ impl Server {
                 exporter.run(&self.node, &self.http).await;
             }
         };
-        tokio::join!(vacuum, backup, export, pending::<()>());
+        tokio::join!(vacuum, optimize, backup, export, pending::<()>());
     }
 
     async fn shut_down(self, leave: bool) {
@@ -295,5 +301,25 @@ async fn run_auto_vacuum(node: &Node, interval: Duration) {
             Ok(()) => tracing::info!("the database was vacuumed"),
             Err(error) => tracing::warn!(%error, "automatic VACUUM failed"),
         }
+    }
+}
+
+/// Runs `PRAGMA optimize` once per interval while this node is the leader. Never returns.
+async fn run_auto_optimize(node: &Node, interval: Duration) {
+    let (admin, database) = (node.admin(), node.database());
+    loop {
+        tokio::time::sleep(interval).await;
+        if admin.role() != Role::Leader {
+            continue;
+        }
+        let request = Request::execute("PRAGMA optimize");
+        let error = match database.execute(request, WriteOptions::default()).await {
+            Ok(mut response) => match response.reply.outcomes.pop() {
+                Some(Outcome::Failed(error)) => error.client_message().into_owned(),
+                _ => continue,
+            },
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!(%error, "automatic PRAGMA optimize failed");
     }
 }

@@ -116,6 +116,26 @@ fn dump_preserves_rowids_and_bytes_and_is_protected_by_jwt_keys() {
 }
 
 #[test]
+fn the_leader_gathers_statistics_periodically() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = options(directory.path());
+    options.optimize_interval = Some(Duration::from_millis(20));
+    with_server(options, async |server| {
+        let table = "CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1), (2)";
+        post(server, "/db/execute", table).await;
+        let tables = "SELECT name FROM sqlite_schema";
+        let analyzed = async {
+            while !post(server, "/db/query", tables).await.contains("stat1") {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, analyzed).await.unwrap();
+        let response = post(server, "/db/query", "SELECT stat FROM sqlite_stat1").await;
+        assert!(response.contains(r#"[["2 1"]]"#), "{response}");
+    });
+}
+
+#[test]
 fn an_application_error_shuts_down_gracefully_and_the_seed_is_loaded_once() {
     let directory = tempfile::tempdir().unwrap();
     let script = directory.path().join("seed.sql");

@@ -1,4 +1,4 @@
-//! Large requests, and changing the limits of a running cluster.
+//! Large and slow requests, and changing the limits of a running cluster.
 
 use crate::client::Client;
 use crate::cluster::Cluster;
@@ -182,7 +182,29 @@ fn client_receives_the_error_for_an_oversized_body() {
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
 }
 
+/// Only page mode applies `db_timeout` to a write.
+fn db_timeout_limits_a_forwarded_write() {
+    let mut cluster = Cluster::start(3);
+    let follower = (cluster.leader() + 1) % 3;
+    let follower = &cluster.nodes[follower];
+    follower.execute_ok("CREATE TABLE t (v)");
+    let slow = "INSERT INTO t WITH RECURSIVE n (i) AS \
+                (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50000) SELECT max(i) FROM n";
+    let limited = crate::mode::mode() == "page";
+    for parameters in ["", "&queue&wait"] {
+        let path = format!("/db/execute?db_timeout=1us{parameters}");
+        let response = follower.send(&path, &json!([slow]).to_string()).unwrap();
+        let text = response.text;
+        assert_eq!(text.contains("execute timeout"), limited, "{text}");
+    }
+    follower.execute_ok(slow);
+    let expected = if limited { 1 } else { 3 };
+    let count = cluster.query_all("SELECT count(*) FROM t");
+    assert_eq!(count, json!([[expected]]));
+}
+
 test_in_both_modes!(
+    db_timeout_limits_a_forwarded_write,
     request_can_have_20_000_statements_or_a_row_of_18_mb,
     #[ignore = "full size; run by `cargo xtask e2e`"]
     request_can_have_100_000_statements_or_a_row_of_64_mb,

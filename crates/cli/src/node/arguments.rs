@@ -68,6 +68,11 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_AUTO_VACUUM_INT", value_name = "DURATION", help_heading = GENERAL)]
     pub(crate) auto_vacuum_int: Option<Period>,
 
+    /// Interval at which the leader runs PRAGMA optimize to update the query planner's statistics.
+    /// Default: never
+    #[arg(long, env = "SQLREP_AUTO_OPTIMIZE_INT", value_name = "DURATION", help_heading = GENERAL)]
+    pub(crate) auto_optimize_int: Option<Period>,
+
     /// When the node is ready, write one line of JSON to this file descriptor (1 is standard
     /// output): {"node":"1","http":"HOST:PORT","raft":"HOST:PORT"}. Default: none
     #[arg(long, env = "SQLREP_READY_FD", value_name = "NUMBER", help_heading = GENERAL)]

@@ -59,6 +59,7 @@ impl NodeSettings {
         backup::configure(&arguments, &mut server)?;
         server.metrics_exporter = telemetry::exporter(&arguments)?;
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
+        server.optimize_interval = nonzero(arguments.auto_optimize_int);
         server.leave_on_stop = arguments.leave_on_stop.unwrap_or(false);
         server.stop_on_signal = true;
         let log_level = arguments.log_level.unwrap_or(LEVEL_DEFAULT.to_owned());

@@ -108,6 +108,14 @@ fn build_request(call: &Call<'_>, statements: Vec<Statement>, shape: Shape) -> R
     }
 }
 
+/// Applies the parameter `db_timeout` to a write.
+pub(crate) fn limit_write_time(call: &Call<'_>, request: Request) -> Request {
+    match call.params.duration("db_timeout") {
+        Some(timeout) => request.with_timeout(timeout),
+        None => request,
+    }
+}
+
 async fn write(
     router: &Router,
     call: &Call<'_>,
@@ -117,6 +125,7 @@ async fn write(
     let is_durable = durable::is_requested(router, call)?;
     router.redirect(call).await?;
     let empty_statements = EmptyStatements::of(&request);
+    let request = limit_write_time(call, request);
     let options = WriteOptions {
         wait_max: call
             .params

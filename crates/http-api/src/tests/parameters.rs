@@ -52,6 +52,21 @@ async fn a_write_is_one_request() {
 }
 
 #[tokio::test]
+async fn a_write_carries_db_timeout() {
+    let api = Mock::new().serve();
+    for (path, timeout) in [
+        ("/db/execute?db_timeout=50ms", Some(50)),
+        ("/db/execute?db_timeout=50ms&queue&wait", Some(50)),
+        ("/db/execute?db_timeout=0s", None),
+    ] {
+        let response = api.post(path, r#"["INSERT 1"]"#).await;
+        assert_eq!(response.status, 200, "{}", response.body);
+        let expected = timeout.map(Duration::from_millis);
+        assert_eq!(write(&api).0.timeout(), expected, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_read_carries_its_level_and_bounds() {
     let api = Mock::reading(vec![]).serve();
     api.get("/db/query?q=SELECT+1&level=Linearizable&linearizable_timeout=3s&timeout=9s&db_timeout=50ms&qualify_columns").await;

@@ -8,7 +8,7 @@ use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_sql::{Outcome, Parameter, Reply, Request, Rules, Shape, SqlSettings, Statement, Value};
 
 /// A schema and statements that use every feature whose result could depend on the node.
-const SCHEMA: [&str; 12] = [
+const SCHEMA: [&str; 13] = [
     "CREATE TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, a, b TEXT DEFAULT CURRENT_TIMESTAMP, c BLOB)",
     "CREATE INDEX t_a ON t(a)",
     "CREATE TABLE log(what, at REAL DEFAULT (julianday('now')), luck INTEGER DEFAULT (random()))",
@@ -18,6 +18,7 @@ const SCHEMA: [&str; 12] = [
        INSERT INTO log(what) VALUES (hex(randomblob(8)) || total_changes()); END",
     "CREATE VIEW recent AS SELECT * FROM t WHERE b <= datetime('now')",
     "CREATE VIRTUAL TABLE words USING fts5(body, tokenize = 'porter')",
+    "CREATE VIEW hits AS SELECT highlight(words, 0, '[', ']'), bm25(words) FROM words('run')",
     "CREATE VIRTUAL TABLE places USING rtree(id, x0, x1, y0, y1)",
     "CREATE TABLE parent(id INTEGER PRIMARY KEY, name TEXT UNIQUE) STRICT",
     "CREATE TABLE child(id INTEGER PRIMARY KEY, p REFERENCES parent(id) ON DELETE CASCADE)",
@@ -25,7 +26,7 @@ const SCHEMA: [&str; 12] = [
     "CREATE TABLE altered(x, y, z)",
 ];
 
-const STATEMENTS: [&str; 31] = [
+const STATEMENTS: [&str; 35] = [
     "INSERT INTO t(a, c) VALUES (random(), randomblob(300))",
     "INSERT INTO t(a, c) VALUES (abs(random() % 100), zeroblob(2000)), (1, randomblob(10))",
     "INSERT INTO t(a) SELECT a + 1 FROM t ORDER BY random() LIMIT 3",
@@ -53,6 +54,10 @@ const STATEMENTS: [&str; 31] = [
     "INSERT INTO altered(x, y, z) VALUES (random(), 2.5, 'z')",
     "CREATE TABLE IF NOT EXISTS late AS SELECT id, a FROM t",
     "DROP TABLE IF EXISTS late",
+    "INSERT INTO altered(x, y) SELECT * FROM hits LIMIT 2",
+    "ALTER TABLE t ALTER COLUMN a TO a TEXT DEFAULT 1",
+    "ALTER TABLE t ALTER COLUMN a TO a INTEGER",
+    "PRAGMA optimize",
     "ANALYZE",
     "REINDEX",
     "VACUUM",

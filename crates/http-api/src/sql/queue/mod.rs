@@ -200,6 +200,7 @@ pub(crate) async fn accept(
         transaction: queue.options.transaction || call.params.has("transaction"),
         ..Request::default()
     };
+    let request = super::statements::limit_write_time(call, request);
     let key = idempotency::from_headers(call)?;
     router.api.database.check_limits(&request)?;
     if !call.params.has("noleader") && !leader_is_known(router) {
