@@ -8,6 +8,18 @@ use sqlrep_service::{Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
+/// Makes `key` match a retry whose connection has other counters, which happens if the retry didn't
+/// get the result of an earlier statement.
+fn ignoring_counters(key: IdempotencyKey, request: &mut Request) -> IdempotencyKey {
+    if request.counters().is_none() {
+        return key;
+    }
+    let counters = request.statements.pop();
+    let key = key.for_content(&sqlrep_replica::codec::encode(&*request));
+    request.statements.extend(counters);
+    key
+}
+
 impl NodeService {
     pub(crate) fn check_size(&self, request: &Request) -> Result<(), WriteError> {
         let bytes = u64::try_from(request.size_bytes()).unwrap_or(u64::MAX);
@@ -35,14 +47,17 @@ impl NodeService {
     /// Replicates one request. The reply may still be marked as partly applied.
     pub(crate) async fn write(
         &self,
-        request: Request,
+        mut request: Request,
         options: WriteOptions,
     ) -> Result<Response, WriteError> {
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         let since = self.env.clock.now();
         let written = match options.key {
-            Some(key) => self.write_until_started(&request, key, wait_max).await?,
+            Some(key) => {
+                let key = ignoring_counters(key, &mut request);
+                self.write_until_started(&request, key, wait_max).await?
+            }
             None => self.member.write(request, Route::Forward, wait_max).await?,
         };
         self.writes.observe(self.env.clock.now().since(since));

@@ -51,7 +51,7 @@ impl ShortQueries {
 
     /// Returns the hash of the request's SQL text, or `None` unless it has exactly one statement.
     fn text(request: &Request) -> Option<u64> {
-        match &request.statements[..] {
+        match request.sql_statements() {
             [one] => Some(xxh3_64(one.sql.as_bytes()).max(1)),
             _ => None,
         }
@@ -149,7 +149,7 @@ impl InlineReaders {
         }
         self.short.slot(text).store(0, Ordering::Relaxed);
         let was_interrupted =
-            |reply: &Reply| matches!(reply.outcomes.last(), Some(Outcome::Failed(_)));
+            |reply: &Reply| matches!(reply.outcomes.first(), Some(Outcome::Failed(_)));
         Some(result).filter(|result| !result.as_ref().is_ok_and(was_interrupted))
     }
 }

@@ -41,8 +41,8 @@ pub fn request_bytes(request: &Request) -> usize {
 }
 
 /// Encodes the reply that is stored for retries of a request with an idempotency key. Returns
-/// `None` if the reply contains rows, which are not stored. Run times are zeroed because they are
-/// not replicated state.
+/// `None` if the reply contains rows, which are not stored; the connection's counters are. Run
+/// times are zeroed because they are not replicated state.
 #[must_use]
 pub fn kept_reply(reply: &Reply) -> Option<Bytes> {
     let kept = |outcome: &Outcome| match outcome {
@@ -51,7 +51,7 @@ pub fn kept_reply(reply: &Reply) -> Option<Bytes> {
             ..written.clone()
         })),
         Outcome::Failed(error) => Some(Outcome::Failed(error.clone())),
-        Outcome::Rows(_) => None,
+        Outcome::Rows(_) => outcome.counters().map(|_| outcome.clone()),
     };
     let outcomes = reply.outcomes.iter().map(kept).collect::<Option<_>>()?;
     Some(codec::encode(&Reply { outcomes }))

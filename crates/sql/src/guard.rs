@@ -62,6 +62,12 @@ pub(crate) struct Facts {
     changes: (bool, bool),
     /// Whether the statement is an ALTER TABLE.
     pub(crate) alters: bool,
+    /// Whether the first change to rows, which is the statement's own, is an UPDATE.
+    updates: bool,
+    /// Whether the statement may run an ON DELETE action of a foreign key.
+    pub(crate) has_delete_action: bool,
+    /// The table of the main database that the statement drops.
+    pub(crate) dropped_table: Option<String>,
     pub(crate) created_table: Option<String>,
     pub(crate) created_view: Option<String>,
     pub(crate) savepoint: Option<SavepointStep>,
@@ -493,8 +499,12 @@ impl Facts {
                 if is_schema(table_name) {
                     self.changes_schema = true;
                 } else if context.accessor.is_none() {
-                    self.changes_rows = true;
+                    self.record_change(&context.action);
                 }
+            }
+            A::DropTable { table_name } => {
+                self.changes_schema = true;
+                self.dropped_table = Some(table_name.to_owned());
             }
             A::CreateTable { table_name } | A::CreateTempTable { table_name } => {
                 self.changes_schema = true;
@@ -525,6 +535,16 @@ impl Facts {
             A::Read { .. } | A::Function { .. } | A::Recursive => {}
             // The remaining actions are DDL, ANALYZE, REINDEX and ATTACH.
             _ => self.changes_schema = true,
+        }
+    }
+
+    /// Records a change outside any named trigger. SQLite authorizes the statement's own change
+    /// first, and then the changes of its foreign key actions.
+    fn record_change(&mut self, action: &AuthAction<'_>) {
+        let updates = matches!(action, AuthAction::Update { .. });
+        match std::mem::replace(&mut self.changes_rows, true) {
+            false => self.updates = updates,
+            true => self.has_delete_action |= !(updates && self.updates),
         }
     }
 

@@ -39,13 +39,14 @@
 //! ([`Writer::lead`]). Page mode also allows application-defined [`Functions`].
 //!
 //! Each request runs with its own current time and random seed ([`ExecutionContext`]), and its
-//! change counters start at zero.
+//! change counters start at zero or at the values that it carries ([`Request::with_counters`]).
 #![forbid(unsafe_code)]
 
 mod budget;
 mod classify_error;
 mod client_message;
 mod compile;
+mod counters;
 mod deprecated;
 mod error;
 mod functions;
@@ -81,6 +82,7 @@ pub use request::{Begin, Parameter, Request, Shape, Statement};
 pub use rules::Rules;
 pub use settings::SqlSettings;
 pub use sqlrep_lexer::{StatementSplitter, tokens};
+pub use sqlrep_vfs::ConnectionCounters;
 pub use text::makes_temporary;
 pub use value::Value;
 pub use writer::{

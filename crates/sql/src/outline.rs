@@ -3,13 +3,13 @@
 //! The checks determine whether BEGIN and COMMIT make the list a single transaction, and whether
 //! its pragmas can take effect. If a pragma cannot take effect, the whole list is rejected. For
 //! example, a table rebuild that relies on `PRAGMA foreign_keys=OFF` loses rows if the pragma is
-//! ignored.
+//! ignored. Since [`Rules::V6`], the writer rejects only the statement that would lose rows.
 //!
 //! Access control is independent of these checks and is done by the authorizer.
 
-use crate::classify_error::{Halt, reject};
+use crate::classify_error::Halt;
 use crate::pragma::{self, PragmaAction, is_on};
-use crate::{Statement, guard};
+use crate::{Rules, SqlError, Statement, guard};
 use rusqlite::ffi;
 use sqlrep_lexer::{Pragma, StatementKind, Tokens, WHITESPACE, classify, statements, unquote};
 use std::time::Duration;
@@ -40,6 +40,9 @@ impl Part {
 /// The transaction and foreign key state at the start of a statement list.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListContext {
+    pub(crate) rules: Rules,
+    /// Whether the list comes from a connection, which keeps its own settings between requests.
+    pub(crate) has_connection: bool,
     /// Whether the whole list runs in one transaction.
     pub(crate) transaction: bool,
     /// Whether the list's own BEGIN and COMMIT delimit that transaction ([`is_enclosed`]).
@@ -82,6 +85,23 @@ pub(crate) fn sets_foreign_keys(list: &[Statement], enforces: bool) -> bool {
         _ => false,
     };
     parts(list).any(sets)
+}
+
+/// Whether a transaction turns foreign keys off after it has run a statement with enforcement.
+pub(crate) fn disables_foreign_keys_late(list: &[Statement], mut enforces: bool) -> bool {
+    let mut is_used = false;
+    for part in parts(list) {
+        is_used |= part == Part::Other;
+        match part.into_connection_pragma() {
+            Some((name, value)) if name.eq_ignore_ascii_case("foreign_keys") => match is_used {
+                false => enforces = is_on(&value),
+                true if enforces && !is_on(&value) => return true,
+                true => {}
+            },
+            _ => {}
+        }
+    }
+    false
 }
 
 /// Whether the list consists only of statements that set `PRAGMA foreign_keys`.
@@ -138,10 +158,10 @@ pub(crate) fn check(
                 // SQLite ignores this pragma in a transaction. That matters only if a statement
                 // follows.
                 PragmaAction::ForeignKeys(false) if late && state.foreign_keys => {
-                    if context.cluster.is_none() {
+                    (ignored, trailing.foreign_keys) = (context.rules < Rules::V6, Some(false));
+                    if ignored && context.cluster.is_none() {
                         return Err(reject_request(TOO_LATE));
                     }
-                    (ignored, trailing.foreign_keys) = (true, Some(false));
                 }
                 PragmaAction::ForeignKeys(_) if late => {}
                 PragmaAction::ForeignKeys(on) => {
@@ -159,7 +179,7 @@ pub(crate) fn check(
         }
     }
     match context.cluster {
-        Some(enforces) if trailing.misleads(enforces, state.is_used) => {
+        Some(enforces) if !context.has_connection && trailing.misleads(enforces, state.is_used) => {
             Err(reject_request(NO_FOLLOWING_STATEMENT))
         }
         _ => Ok(()),
@@ -192,17 +212,24 @@ pub(crate) const NO_FOLLOWING_STATEMENT: &str = "a setting of foreign keys holds
      statements that count on it. What holds for all requests is a setting of the whole cluster";
 
 fn reject_request(reason: &str) -> Halt {
-    reject(
-        ffi::SQLITE_AUTH,
-        format!("{reason}. Nothing of the request was done"),
-    )
+    Halt::Rejected(request_error(reason))
+}
+
+/// Returns the error of a request that is rejected as a whole.
+pub(crate) fn request_error(reason: &str) -> SqlError {
+    SqlError {
+        code: ffi::SQLITE_AUTH,
+        message: format!("{reason}. Nothing of the request was done"),
+    }
 }
 
 /// Classifies the statements of `list`. Consecutive copies of a text that contains only
 /// [`Part::Other`] are reported once, because no check depends on their number.
 fn parts(list: &[Statement]) -> impl Iterator<Item = Part> {
     let mut plain = None;
+    // The statement that carries the counters is a comment. Skipping it saves a scan.
     list.iter()
+        .filter(|statement| statement.counters().is_none())
         .flat_map(move |statement| classify_text(&statement.sql, &mut plain))
 }
 
@@ -373,6 +400,8 @@ mod tests {
     fn is_accepted(texts: &[&str], transaction: bool, cluster: bool) -> bool {
         let list = list(texts);
         let context = ListContext {
+            rules: Rules::V5,
+            has_connection: false,
             transaction,
             enclosed: is_enclosed(&list),
             is_used: false,

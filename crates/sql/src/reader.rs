@@ -22,7 +22,7 @@ use crate::{
 use rusqlite::{Batch, ffi};
 use sqlrep_env::{Clock, Env, Moment};
 use sqlrep_store::{Pin, Store, Version};
-use sqlrep_vfs::{Connection, Kind, MemoryPool};
+use sqlrep_vfs::{Connection, ConnectionCounters, Kind, MemoryPool};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -258,12 +258,17 @@ impl Reader {
         self.guard.begin(request.transaction);
         self.serve(|reader| {
             reader.begin(request)?;
+            // A read never changes the counters.
+            let carried = request.counters();
+            reader.set_counters(carried.unwrap_or_default())?;
             reader.connection.meter().begin_request();
             reader.deadline.set(Until {
                 moment: limits.run_until,
                 cancel: limits.cancel.clone(),
             });
-            reader.run_statements(request, limits)
+            let mut reply = reader.run_statements(request, limits)?;
+            reply.outcomes.extend(carried.map(Outcome::from_counters));
+            Ok(reply)
         })
     }
 
@@ -337,7 +342,7 @@ impl Reader {
             reader.resume()?;
             // Classify the request by its text instead. The connection that runs the request will
             // report the memory error, unless it has more memory available.
-            let mut texts = request.statements.iter();
+            let mut texts = request.sql_statements().iter();
             Ok(texts.all(|one| text::only_reads(&one.sql)))
         })
     }
@@ -364,7 +369,7 @@ impl Reader {
     fn begin(&mut self, request: &Request) -> Result<(), SqlFailure> {
         let newest = Some(self.store.committed().version);
         let is_single_select =
-            matches!(&request.statements[..], [one] if text::is_one_select(&one.sql));
+            matches!(request.sql_statements(), [one] if text::is_one_select(&one.sql));
         if !(is_single_select
             && self.schema_of == newest
             && self.connection.sqlite().is_autocommit())
@@ -393,8 +398,12 @@ impl Reader {
         if self.schema_cookie.replace(cookie) != Some(cookie) {
             sqlite.flush_prepared_statement_cache();
         }
-        let reset = self.connection.reset_counters();
-        reset.map_err(|source| SqlFailure::Connection {
+        Ok(())
+    }
+
+    fn set_counters(&self, counters: ConnectionCounters) -> Result<(), SqlFailure> {
+        let set = self.connection.set_counters(counters);
+        set.map_err(|source| SqlFailure::Connection {
             operation: "begin a read",
             source,
         })
@@ -442,7 +451,7 @@ impl Reader {
             reply.outcomes.push(crate::into_outcome(halt)?);
             return Ok(reply);
         }
-        for statement in &request.statements {
+        for statement in request.sql_statements() {
             self.connection.trim_statement_cache();
             let run = || self.run_text(statement, request, limits, &mut budget);
             let (mut result, exceeded) = self.connection.meter().enforce(run);
@@ -594,7 +603,7 @@ impl Reader {
         what: impl Fn(&rusqlite::Statement<'_>, &Facts) -> bool,
         otherwise: impl Fn(&str) -> bool,
     ) -> Result<bool, SqlFailure> {
-        for statement in &request.statements {
+        for statement in request.sql_statements() {
             let sqlite = self.connection.sqlite();
             let mut batch = Batch::new(sqlite, &statement.sql);
             loop {

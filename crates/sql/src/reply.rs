@@ -55,6 +55,10 @@ impl Reply {
         }
     }
 
+    pub(crate) fn has_not_started_error(&self) -> bool {
+        self.only_interrupt() == Some(NOT_STARTED)
+    }
+
     /// Returns the error message if the only outcome is an `SQLITE_INTERRUPT` error. SQL text can't
     /// raise that code.
     fn only_interrupt(&self) -> Option<&str> {

@@ -34,6 +34,17 @@ impl Statement {
         }
     }
 
+    /// Creates the `PRAGMA foreign_keys` that a client has sent after BEGIN. Since [`Rules::V6`] it
+    /// doesn't change the setting, even if it precedes all other statements, but it still keeps
+    /// DROP TABLE from deleting the rows of other tables.
+    #[must_use]
+    pub fn foreign_keys_in_transaction(on: bool) -> Self {
+        Self::text(match on {
+            true => "PRAGMA foreign_keys=ON --ignored",
+            false => "PRAGMA foreign_keys=OFF --ignored",
+        })
+    }
+
     /// Returns the size of the text and the parameters in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
@@ -102,14 +113,14 @@ impl Request {
     /// Whether the request only sets `PRAGMA foreign_keys`, which affects subsequent writes.
     #[must_use]
     pub fn only_sets_foreign_keys(&self) -> bool {
-        outline::only_sets_foreign_keys(&self.statements)
+        self.counters().is_none() && outline::only_sets_foreign_keys(&self.statements)
     }
 
     /// Whether the request only sets pragmas that belong to a connection, such as `foreign_keys`
     /// and `busy_timeout`. Such a request neither reads nor writes the database.
     #[must_use]
     pub fn only_sets_connection_pragmas(&self) -> bool {
-        outline::only_sets_connection_pragmas(&self.statements)
+        self.counters().is_none() && outline::only_sets_connection_pragmas(&self.statements)
     }
 
     /// Returns the value of the last `PRAGMA busy_timeout=N` among the connection pragmas that
@@ -122,8 +133,14 @@ impl Request {
     /// Returns the oldest version of the rules that executes this request correctly.
     #[must_use]
     pub fn oldest_rules(&self, settings: &SqlSettings) -> Rules {
+        let enforces = settings.foreign_keys;
+        // A replay is not checked as a whole, so earlier rules would let it lose rows.
+        if self.replay.is_some() && outline::disables_foreign_keys_late(&self.statements, enforces)
+        {
+            return Rules::V6;
+        }
         let own = !self.transaction && outline::is_enclosed(&self.statements);
-        match own || outline::sets_foreign_keys(&self.statements, settings.foreign_keys) {
+        match own || outline::sets_foreign_keys(&self.statements, enforces) {
             true => Rules::V2,
             false => Rules::V1,
         }

@@ -1,7 +1,7 @@
 //! Executes write requests deterministically, so that every node produces the same database bytes
 //! and the same replies.
 //!
-//! Each request has a fixed time, a random seed, counters that start at zero, and a step budget.
+//! Each request has a fixed time, a random seed, initial counters and a step budget.
 //! Everything else depends only on the database and on what has run on this connection since it was
 //! opened (safety rules 33 (reset points), 34 (random numbers), 35 (local values), 36 (replies and
 //! failures), 37 (step budget), 38 (counters), 39 (timestamps) and 40 (transaction control)).
@@ -13,10 +13,12 @@
 //!    fails outside a transaction leaves the same changes as it would in SQLite.
 //! 3. No reply depends on a clock, a cache or thread scheduling.
 
+mod counters;
 mod determinism;
 mod draft;
 mod effect;
 mod foreign_keys;
+mod ignored_pragma;
 mod internal_error;
 mod memory;
 mod open;
@@ -46,6 +48,7 @@ use crate::vacuum::is_vacuum;
 use crate::{
     Outcome, Reply, Request, Rules, SqlError, SqlFailure, SqlSettings, Statement, Written,
 };
+use counters::CounterSource;
 use effect::Effect;
 use foreign_keys::ForeignKeys;
 use open::OpenParameters;
@@ -127,9 +130,9 @@ struct WriterState {
     keys: ForeignKeys,
     /// Whether several requests are running in one shared transaction.
     shares: bool,
-    /// Caches whether the schema has virtual tables. Reset to `None` when the schema may have
-    /// changed.
-    virtual_tables: Option<bool>,
+    /// Caches the properties of the schema that prevent sharing. Reset to `None` when the schema
+    /// may have changed.
+    obstacles: Option<shared::Obstacles>,
     /// Whether TEMP tables, views or triggers may exist.
     temporary: bool,
     result_budget: ResultBudget,
@@ -151,6 +154,7 @@ struct WriterState {
     /// Whether a statement of this request has set `last_insert_id` and `rows_affected`,
     /// respectively.
     counters_set: (bool, bool),
+    counter_source: CounterSource,
 }
 
 /// Flags that describe the statements of one SQL text.
@@ -196,7 +200,9 @@ impl Writer {
         self.state.guard.enter_internal();
         self.state.charge_entry();
         let Err(failure) = result else {
-            return Ok(Reply { outcomes });
+            let mut reply = Reply { outcomes };
+            self.state.report_counters(&self.connection, &mut reply);
+            return Ok(reply);
         };
         let since_v2 = self.state.rules >= Rules::V2;
         if request.transaction || !internal_error || (since_v2 && request.is_transaction()) {
@@ -261,7 +267,8 @@ impl WriterState {
         counters: &mut Counters,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), SqlFailure> {
-        self.begin(connection, request.transaction, context)?;
+        self.clean(connection)?;
+        self.set_context(connection, request, context)?;
         self.limit_time(request);
         let may_begin = crate::check_count(request, self.settings.statements_max)
             .and_then(|()| self.check_entry(connection));
@@ -318,6 +325,7 @@ impl WriterState {
         self.clear_cache(connection);
         *counters = before;
         outcomes.push(failed);
+        self.report_as_rejected_request(outcomes);
         Ok(())
     }
 
@@ -363,6 +371,18 @@ impl WriterState {
         counters: &mut Counters,
         reused: &mut Option<ReusedStatement<'c, 'r>>,
     ) -> Result<Option<Outcome>, Halt> {
+        if self.rules >= Rules::V6 {
+            if statement.counters().is_some() {
+                return Ok(None);
+            }
+            if self.apply_setting(&statement.sql, request) {
+                return Ok(Some(written(*counters)));
+            }
+        }
+        if self.keys.is_pending() {
+            *reused = None;
+            self.apply_enforcement(connection)?;
+        }
         let mut arguments = Arguments::new(&statement.parameters);
         self.find_reusable(connection, &statement.sql, reused)?;
         if let Some(ReusedStatement {
@@ -419,6 +439,7 @@ impl WriterState {
                 self.clear_cache(connection);
             }
             last = Some(result?);
+            self.apply_enforcement(connection)?;
             self.savepoints.track(facts.savepoint.as_ref());
             keep = Some(facts).filter(|facts| count == 1 && facts.cacheable());
         }
@@ -441,7 +462,7 @@ impl WriterState {
     fn clear_cache(&mut self, connection: &Connection) {
         self.cached_facts.clear();
         self.cached_bytes = 0;
-        self.virtual_tables = None;
+        self.obstacles = None;
         connection.sqlite().flush_prepared_statement_cache();
     }
 
@@ -531,5 +552,29 @@ mod tests {
             matches!(reply.outcomes[..], [Outcome::Written(_)]),
             "{reply:?}"
         );
+    }
+
+    /// Compiling costs more than inserting a row, and each change of the setting discards the
+    /// compiled statements.
+    #[test]
+    fn requests_that_override_foreign_keys_keep_their_compiled_statements() {
+        let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
+        let mut writer = Writer::open(&store, &Env::inline(1), &SqlSettings::default()).unwrap();
+        let context = ExecutionContext {
+            now: UnixMillis(1),
+            seed: 1,
+        };
+        let request = |sql: &str| Request {
+            statements: ["PRAGMA foreign_keys=ON", sql].map(Statement::text).into(),
+            ..Request::default()
+        };
+        let mut counters = Counters::default();
+        for sql in ["CREATE TABLE t(a)", "DELETE FROM t", "UPDATE t SET a = 1"] {
+            writer.run(&request(sql), context, &mut counters).unwrap();
+        }
+        let mut session = OpenTransaction::begin(&mut writer, crate::Stop::default()).unwrap();
+        let insert = request("INSERT INTO t VALUES (1)");
+        session.run(&mut writer, &insert, || context).unwrap();
+        assert_eq!(writer.state.cached_facts.len(), 3);
     }
 }

@@ -57,7 +57,7 @@ mod reset;
 pub use epoch::StatementEpoch;
 pub use error::StatementError;
 pub use machine::StatementMachine;
-pub use metadata::last_stamp;
+pub use metadata::{last_stamp, rules_in_use};
 
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::Request;

@@ -96,6 +96,16 @@ pub fn last_stamp(metadata: &[u8]) -> Result<UnixMillis, StatementError> {
     Ok(ModeMetadata::decode(metadata)?.last_stamp)
 }
 
+/// Returns the oldest rules under which a later entry can run, or `None` if no SQL has run yet.
+///
+/// # Errors
+///
+/// As [`last_stamp`].
+pub fn rules_in_use(metadata: &[u8]) -> Result<Option<Rules>, StatementError> {
+    let metadata = ModeMetadata::decode(metadata)?;
+    Ok((metadata != ModeMetadata::default()).then_some(metadata.rules))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

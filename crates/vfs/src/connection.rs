@@ -2,7 +2,7 @@
 
 use crate::budget::TransactionBytes;
 use crate::context::Context;
-use crate::counters::Counters;
+use crate::counters::{ConnectionCounters, Counters};
 use crate::error::{Refusal, VfsError};
 use crate::main_file::Role;
 use crate::memory_pool::MemoryPool;
@@ -278,6 +278,29 @@ impl Connection {
         reset.map_err(|source| failure(&self.context, "reset a connection's counters", source))
     }
 
+    /// Returns the values that SQL's counter functions return.
+    #[must_use]
+    pub fn counters(&self) -> ConnectionCounters {
+        self.counters.get(&self.sqlite)
+    }
+
+    /// Like [`reset_counters`](Self::reset_counters), but makes SQL's counter functions continue
+    /// from `values`. Call [`end_change`](Self::end_change) after each later change.
+    ///
+    /// # Errors
+    ///
+    /// As [`reset_counters`](Self::reset_counters).
+    pub fn set_counters(&self, values: ConnectionCounters) -> Result<(), VfsError> {
+        let set = self.counters.set(&self.sqlite, values, self.writes);
+        set.map_err(|source| failure(&self.context, "set a connection's counters", source))
+    }
+
+    /// Notes that an INSERT, UPDATE or DELETE has run, and has replaced the value of `changes()`
+    /// that was passed to [`set_counters`](Self::set_counters).
+    pub fn end_change(&self) {
+        self.counters.end_change();
+    }
+
     /// Returns the number of rows that the last INSERT, UPDATE or DELETE changed.
     #[must_use]
     pub fn changes(&self) -> u64 {
@@ -291,10 +314,10 @@ impl Connection {
         self.counters.since_reset(&self.sqlite)
     }
 
-    /// Returns the rowid of the last INSERT.
+    /// Returns the rowid of the last INSERT, or zero if it is unknown.
     #[must_use]
     pub fn last_insert_rowid(&self) -> i64 {
-        self.counters.last_rowid(&self.sqlite)
+        self.counters().last_insert_rowid.unwrap_or(0)
     }
 
     /// Marks the start of a statement for [`inserted_rowid`](Self::inserted_rowid). SQL cannot

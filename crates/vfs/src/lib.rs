@@ -113,7 +113,7 @@ mod writer;
 
 pub use budget::TransactionBytes;
 pub use connection::{Connection, Kind};
-pub use counters::COUNTERS_TABLE;
+pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};

@@ -64,7 +64,7 @@ impl SqliteBackend {
     }
 
     pub(super) fn is_read_only(&self, request: &Request) -> bool {
-        request.statements.iter().all(|statement| {
+        request.sql_statements().iter().all(|statement| {
             let prepared = self.connection.prepare(&statement.sql);
             prepared.is_ok_and(|prepared| prepared.readonly())
         })
@@ -76,7 +76,8 @@ impl SqliteBackend {
         }
         let mut outcomes = Vec::new();
         let mut failed = false;
-        for statement in &request.statements {
+        // Like an earlier release, the mock ignores the counters that a request carries.
+        for statement in request.sql_statements() {
             let outcome = self.execute_statement(statement);
             failed = matches!(outcome, Outcome::Failed(_));
             outcomes.push(outcome);

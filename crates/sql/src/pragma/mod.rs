@@ -165,6 +165,33 @@ pub(crate) fn belongs_to_connection(name: &str) -> bool {
     names.iter().any(|one| one.eq_ignore_ascii_case(name))
 }
 
+/// A connection pragma in the exact spelling that connections send. The writer executes these
+/// statements without compiling them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    ForeignKeys(bool),
+    /// The client sent the pragma after BEGIN.
+    IgnoredForeignKeys(bool),
+    BusyTimeout,
+}
+
+impl Setting {
+    /// The result affects how log entries are applied ([`Rules::V6`](crate::Rules::V6)) and must
+    /// not change.
+    pub(crate) fn parse(sql: &str) -> Option<Self> {
+        let is_number =
+            |text: &str| !text.is_empty() && text.bytes().all(|one| one.is_ascii_digit());
+        match sql.strip_prefix("PRAGMA ")?.split_once('=')? {
+            ("foreign_keys", "ON") => Some(Self::ForeignKeys(true)),
+            ("foreign_keys", "OFF") => Some(Self::ForeignKeys(false)),
+            ("foreign_keys", "ON --ignored") => Some(Self::IgnoredForeignKeys(true)),
+            ("foreign_keys", "OFF --ignored") => Some(Self::IgnoredForeignKeys(false)),
+            ("busy_timeout", value) if is_number(value) => Some(Self::BusyTimeout),
+            _ => None,
+        }
+    }
+}
+
 impl Pragma {
     fn takes_argument(&self) -> bool {
         matches!(self.on_set, SetBehavior::Argument)

@@ -16,7 +16,9 @@ use super::{Counters, ExecutionContext, OpenTransaction, TransactionReply, Write
 use crate::budget::Stop;
 use crate::pragma::Role;
 use crate::replay::{Digest, Replay};
-use crate::{Functions, Request, Shape, SqlError, SqlFailure, SqlSettings, Statement, memory};
+use crate::{
+    Functions, Request, Rules, Shape, SqlError, SqlFailure, SqlSettings, Statement, memory,
+};
 use rusqlite::InterruptHandle;
 use sqlrep_env::Env;
 use sqlrep_store::{Pin, Store};
@@ -29,6 +31,8 @@ pub struct Draft {
     writer: Writer,
     transaction: OpenTransaction,
     record: Record,
+    /// Whether the replay may run under rules that ignore a connection's counters.
+    ignores_counters: bool,
 }
 
 /// The record of the transaction that is proposed at commit.
@@ -102,6 +106,7 @@ impl Draft {
             writer,
             transaction,
             record,
+            ignores_counters: false,
         })
     }
 
@@ -111,6 +116,15 @@ impl Draft {
     pub fn with_memory(mut self, bytes_max: u64, pool: &Arc<MemoryPool>) -> Self {
         self.writer.set_memory_limit(bytes_max);
         self.writer.connection.join_pool(pool);
+        self
+    }
+
+    /// Declares the oldest rules under which the transaction may be replayed. If those rules ignore
+    /// the counters that a request carries, the transaction ignores them too, because its replay
+    /// would otherwise have different results.
+    #[must_use]
+    pub fn replayed_under(mut self, rules: Rules) -> Self {
+        self.ignores_counters = rules < Rules::V6;
         self
     }
 
@@ -149,7 +163,14 @@ impl Draft {
             writer,
             transaction,
             record,
+            ignores_counters,
         } = self;
+        let stripped = ignores_counters.then(|| Request {
+            statements: request.sql_statements().to_vec(),
+            qualify_columns: request.qualify_columns,
+            ..Request::default()
+        });
+        let request = stripped.as_ref().unwrap_or(request);
         let reply =
             transaction.run_texts(writer, request, next_context, |statement, context, text| {
                 record.add(statement, context, text);

@@ -3,13 +3,19 @@
 //!
 //! SQLite ignores `PRAGMA foreign_keys` inside a transaction, because its count of violations would
 //! become wrong. The server does apply the pragma if it precedes all other statements of the
-//! transaction, since no violations have been counted at that point.
+//! transaction, since no violations have been counted at that point. The module `ignored_pragma`
+//! handles the other case.
+//!
+//! Changing the setting discards all compiled statements. Since [`Rules::V6`], SQLite's setting
+//! therefore changes only when a statement needs the other value, and not between two requests that
+//! both override the cluster's setting.
 
+use super::ignored_pragma::IgnoredPragmas;
 use super::{StatementCall, WriterState};
 use crate::classify_error::Halt;
 use crate::outline::{self, ListContext};
-use crate::pragma::PragmaAction;
-use crate::{Outcome, Request, Rules, SqlFailure};
+use crate::pragma::{PragmaAction, Setting};
+use crate::{Outcome, Request, Rules, Shape, SqlFailure, Statement};
 use rusqlite::config::DbConfig;
 use sqlrep_vfs::Connection;
 use std::borrow::Cow;
@@ -17,7 +23,11 @@ use std::borrow::Cow;
 /// The foreign key state of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForeignKeys {
+    /// The setting of the running request or session.
     enforced: bool,
+    /// The setting of the SQLite connection.
+    configured: bool,
+    pub(super) ignored: IgnoredPragmas,
     /// Whether checks are deferred. The next COMMIT or ROLLBACK ends the deferral.
     deferred: bool,
     /// Whether a statement other than a pragma has run in this request or session.
@@ -25,12 +35,19 @@ pub(super) struct ForeignKeys {
 }
 
 impl ForeignKeys {
-    pub(super) const fn enforced(enforced: bool) -> Self {
+    pub(super) fn enforced(enforced: bool) -> Self {
         Self {
             enforced,
+            configured: enforced,
+            ignored: IgnoredPragmas::default(),
             deferred: false,
             used: false,
         }
+    }
+
+    /// Whether SQLite's setting must change before the next statement is compiled.
+    pub(super) const fn is_pending(self) -> bool {
+        self.enforced != self.configured
     }
 }
 
@@ -44,6 +61,8 @@ impl WriterState {
         let enclosed = outline::is_enclosed(&request.statements);
         let enforces = self.settings.foreign_keys;
         let context = ListContext {
+            rules: self.rules,
+            has_connection: self.carried_by(request).is_some(),
             transaction: request.transaction || enclosed,
             enclosed,
             is_used: false,
@@ -62,8 +81,10 @@ impl WriterState {
     }
 
     /// Rejects a session's statements if they contain a pragma that cannot take effect.
-    pub(super) fn check_call(&self, request: &Request) -> Result<(), Halt> {
+    pub(super) fn check_call(&self, statements: &[Statement]) -> Result<(), Halt> {
         let context = ListContext {
+            rules: self.rules,
+            has_connection: false,
             transaction: true,
             enclosed: false,
             is_used: self.keys.used,
@@ -71,7 +92,7 @@ impl WriterState {
             cluster: None,
         };
         let act = |name: &str, value: &str| self.guard.authorize_pragma(name, value);
-        outline::check(&request.statements, context, act)
+        outline::check(statements, context, act)
     }
 
     /// Executes a statement that the server handles itself. Returns `None` if SQLite must run it.
@@ -82,9 +103,7 @@ impl WriterState {
         let connection = call.connection;
         match call.facts.action {
             Some(PragmaAction::Ignore(_)) => {}
-            Some(PragmaAction::ForeignKeys(on)) => {
-                self.enforce(connection, on, call.request.transaction)?;
-            }
+            Some(PragmaAction::ForeignKeys(on)) => self.enforce(on, call.request.transaction),
             Some(PragmaAction::DeferForeignKeys(on)) => self
                 .defer(connection, on)
                 .map_err(|error| self.local_failure(connection, error))?,
@@ -99,25 +118,56 @@ impl WriterState {
         Ok(Some(super::written(*call.counters)))
     }
 
+    /// Executes `sql` without compiling it if it is a [`Setting`]. Returns whether it was one.
+    pub(super) fn apply_setting(&mut self, sql: &str, request: &Request) -> bool {
+        let Some(setting) = Setting::parse(sql).filter(|_| request.shape != Shape::Query) else {
+            return false;
+        };
+        match setting {
+            Setting::ForeignKeys(on) => self.enforce(on, request.transaction),
+            Setting::IgnoredForeignKeys(on) => self.ignore(on),
+            // Under earlier rules the pragma returns a node-local value, and a session's digest
+            // must be the same under both.
+            Setting::BusyTimeout => self.flags.irreproducible = true,
+        }
+        true
+    }
+
     /// Sets foreign key enforcement. As in SQLite, this has no effect once a transaction has run a
-    /// statement. A request that relies on such a pragma has already been rejected.
-    fn enforce(
+    /// statement.
+    fn enforce(&mut self, on: bool, transaction: bool) {
+        if transaction && self.keys.used {
+            self.ignore(on);
+        } else {
+            self.keys.enforced = on;
+        }
+    }
+
+    fn ignore(&mut self, on: bool) {
+        if self.rules >= Rules::V6 && self.keys.enforced {
+            self.keys.ignored.add(on, self.keys.used);
+        }
+    }
+
+    /// Gives SQLite the setting of the running request or session.
+    pub(super) fn apply_enforcement(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
+        self.configure_enforcement(connection, self.keys.enforced)
+    }
+
+    /// Changes SQLite's setting until the next call of `apply_enforcement`. No cached statement may
+    /// be in use.
+    pub(super) fn configure_enforcement(
         &mut self,
         connection: &Connection,
         on: bool,
-        transaction: bool,
     ) -> Result<(), SqlFailure> {
-        if on == self.keys.enforced || (transaction && self.keys.used) {
+        if on == self.keys.configured {
             return Ok(());
         }
-        self.set_enforced(connection, on)
-            .map_err(|error| self.local_failure(connection, error))
-    }
-
-    fn set_enforced(&mut self, connection: &Connection, on: bool) -> rusqlite::Result<()> {
         let config = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-        connection.sqlite().set_db_config(config, on)?;
-        self.keys.enforced = on;
+        let set = connection.sqlite().set_db_config(config, on);
+        set.map_err(|error| self.local_failure(connection, error))?;
+        self.keys.configured = on;
         // Cached statements were compiled with the previous setting.
         self.clear_cache(connection);
         Ok(())
@@ -132,17 +182,17 @@ impl WriterState {
         Ok(())
     }
 
-    /// Restores the cluster's foreign key setting. No transaction may be open.
+    /// Restores the cluster's foreign key setting. No violation may be outstanding.
     pub(super) fn restore(&mut self, connection: &Connection) -> Result<(), SqlFailure> {
-        self.keys.used = false;
-        let enforced = self.settings.foreign_keys;
-        let mut restored = Ok(());
+        (self.keys.used, self.keys.ignored) = (false, IgnoredPragmas::default());
+        self.keys.enforced = self.settings.foreign_keys;
         if self.keys.deferred {
-            restored = self.defer(connection, false);
+            let reset = self.defer(connection, false);
+            reset.map_err(|error| self.local_failure(connection, error))?;
         }
-        if restored.is_ok() && self.keys.enforced != enforced {
-            restored = self.set_enforced(connection, enforced);
+        match self.rules >= Rules::V6 {
+            true => Ok(()),
+            false => self.apply_enforcement(connection),
         }
-        restored.map_err(|error| self.local_failure(connection, error))
     }
 }

@@ -180,7 +180,7 @@ impl WriterState {
             savepoints: Savepoints::default(),
             keys: ForeignKeys::enforced(settings.foreign_keys),
             shares: false,
-            virtual_tables: None,
+            obstacles: None,
             temporary: false,
             result_budget: ResultBudget {
                 rows: 0,
@@ -196,6 +196,7 @@ impl WriterState {
             spent: false,
             flags: TextFlags::default(),
             counters_set: (false, false),
+            counter_source: super::CounterSource::Zero,
         })
     }
 }

@@ -13,10 +13,10 @@
 //! [`Draft`](super::Draft). Nothing else may run on the writer while the transaction is open.
 
 use super::replay::TextResult;
-use super::{Counters, ExecutionContext, Writer, WriterState};
+use super::{CounterSource, Counters, ExecutionContext, Writer, WriterState};
 use crate::budget::Stop;
 use crate::classify_error::{Halt, reject};
-use crate::{Reply, Request, Shape, SqlError, SqlFailure, Statement};
+use crate::{Outcome, Reply, Request, Shape, SqlError, SqlFailure, Statement, outline};
 use rusqlite::ffi;
 use sqlrep_env::UnixMillis;
 use sqlrep_vfs::Connection;
@@ -33,7 +33,7 @@ pub struct TransactionReply {
 /// An open transaction. The caller passes the same writer to each call.
 #[derive(Debug)]
 pub struct OpenTransaction {
-    /// The transaction's own counters, which start at zero (safety rule 38: counters).
+    /// The counters for the transaction's replies, which start at zero (safety rule 38: counters).
     counters: Counters,
     open: bool,
 }
@@ -52,7 +52,12 @@ impl OpenTransaction {
         let Writer {
             connection, state, ..
         } = writer;
-        state.begin(connection, true, context)?;
+        let request = Request {
+            transaction: true,
+            ..Request::default()
+        };
+        state.clean(connection)?;
+        state.set_context(connection, &request, context)?;
         state.open(connection)?;
         state.budget.set_transaction_stop(Some(stop));
         Ok(Self {
@@ -93,23 +98,28 @@ impl OpenTransaction {
         mut next_context: impl FnMut() -> ExecutionContext,
         mut record: impl FnMut(&Statement, ExecutionContext, &TextResult),
     ) -> Result<TransactionReply, SqlFailure> {
+        let carried = writer.state.carried_by(request);
+        writer.state.counter_source = match carried {
+            Some(_) => CounterSource::Call,
+            None => CounterSource::Zero,
+        };
+        // Usually only the first call brings new counters. They are set and recorded like a text.
+        let is_new = carried.is_some_and(|carried| carried != writer.connection.counters());
+        let setter = request.statements.last().filter(|_| is_new);
+        let mut statements = request.sql_statements();
         let request = Request {
             transaction: true,
             shape: Shape::Request,
             qualify_columns: request.qualify_columns,
-            statements: request.statements.clone(),
-            replay: None,
+            ..Request::default()
         };
         writer.state.result_budget = writer.state.full_result_budget();
         let mut reply = Reply::default();
-        if let Err(halt) = writer.state.check_call(&request) {
+        if let Err(halt) = writer.state.check_call(statements) {
             reply.outcomes.push(crate::into_outcome(halt)?);
-            return Ok(TransactionReply {
-                reply,
-                open: self.open,
-            });
+            statements = &[];
         }
-        for statement in &request.statements {
+        for statement in setter.into_iter().chain(statements) {
             if !self.open {
                 break;
             }
@@ -121,6 +131,13 @@ impl OpenTransaction {
             }
             reply.outcomes.extend(text.outcome);
         }
+        if let [earlier @ .., _] = statements
+            && matches!(reply.outcomes.last(), Some(Outcome::Failed(_)))
+            && outline::only_sets_connection_pragmas(earlier)
+        {
+            writer.state.report_as_rejected_request(&mut reply.outcomes);
+        }
+        writer.state.report_counters(&writer.connection, &mut reply);
         let open = self.open;
         Ok(TransactionReply { reply, open })
     }

@@ -7,7 +7,8 @@ use super::{Counters, TextFlags, WriterState};
 use crate::classify_error::Halt;
 use crate::step::ResultBudget;
 use crate::{
-    Digest, ExecutionContext, Outcome, Replay, Reply, Request, SqlError, SqlFailure, Statement,
+    Digest, ExecutionContext, Outcome, Replay, Reply, Request, Rules, SqlError, SqlFailure,
+    Statement,
 };
 use sqlrep_vfs::Connection;
 
@@ -117,6 +118,9 @@ impl WriterState {
         connection.set_time(Some(context.now));
         connection.set_random(Some(context.seed));
         self.flags = TextFlags::default();
+        if let Some(carried) = statement.counters().filter(|_| self.rules >= Rules::V6) {
+            self.set_counters(connection, carried)?;
+        }
         let result = self.run_text(connection, statement, request, counters, &mut None);
         self.guard.enter_internal();
         let outcome = match result {

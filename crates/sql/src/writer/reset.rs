@@ -60,16 +60,6 @@ impl WriterState {
         ))
     }
 
-    pub(super) fn begin(
-        &mut self,
-        connection: &Connection,
-        transaction: bool,
-        context: ExecutionContext,
-    ) -> Result<(), SqlFailure> {
-        self.clean(connection)?;
-        self.set_context(connection, transaction, context)
-    }
-
     /// Starts the request's time limit, unless other nodes execute the request too.
     pub(super) fn limit_time(&mut self, request: &Request) {
         if let Some(timeout) = request.timeout().filter(|_| !self.replayed) {
@@ -88,16 +78,16 @@ impl WriterState {
         self.drop_temporary(connection)
     }
 
-    /// Sets the time, seed and limits of a request, and resets the counters to zero.
+    /// Sets the time, seed, limits and counters of a request.
     pub(super) fn set_context(
         &mut self,
         connection: &Connection,
-        transaction: bool,
+        request: &Request,
         context: ExecutionContext,
     ) -> Result<(), SqlFailure> {
         self.began = self.clock.now();
         self.guard.enter_internal();
-        self.guard.begin(transaction);
+        self.guard.begin(request.transaction);
         connection.set_time(Some(context.now));
         connection.set_random(Some(context.seed));
         self.budget.refill();
@@ -110,11 +100,8 @@ impl WriterState {
             bytes: self.result_bytes_given,
             shared: None,
         };
-        let reset = connection.reset_counters();
+        let started = self.start_counters(connection, self.carried_by(request));
         connection.meter().begin_request();
-        reset.map_err(|source| SqlFailure::Connection {
-            operation: "begin a request",
-            source,
-        })
+        started
     }
 }

@@ -19,12 +19,26 @@
 
 use super::{Counters, ExecutionContext, Writer, WriterState};
 use crate::classify_error::{Halt, reject};
-use crate::{Reply, Request, Rules, SqlFailure, text};
+use crate::pragma::Setting;
+use crate::{Reply, Request, Rules, Shape, SqlFailure, Statement, text, tokens};
 use rusqlite::ffi;
 use sqlrep_vfs::Connection;
 
 /// Maximum number of statements in a shared transaction.
 const STATEMENTS_MAX: usize = 1024;
+
+/// The properties of a schema that prevent sharing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Obstacles {
+    /// A full-text index flushes one request's buffered changes during the next request, which
+    /// alters that request's counters.
+    virtual_tables: bool,
+    /// A deferred foreign key is checked at COMMIT, by which time a later request may have fixed
+    /// the violation. A check after each request isn't possible: SQLite doesn't report a negative
+    /// count of violations, which would hide a violation of the next request. `None` until a
+    /// request enforces foreign keys.
+    deferred_keys: Option<bool>,
+}
 
 /// The result of [`Writer::run_shared`].
 #[derive(Debug)]
@@ -94,25 +108,28 @@ impl Writer {
     /// Returns the prefix of `requests` that may share a transaction, or `None` if sharing would
     /// not save a transaction.
     ///
-    /// Foreign keys disable sharing, because a deferred constraint is checked at COMMIT, by which
-    /// time a later request may have fixed the violation. Application-defined functions disable
-    /// sharing, because they may have side effects and a request may run twice.
+    /// Application-defined functions disable sharing, because they may have side effects and a
+    /// request may run twice. Before [`Rules::V6`], so do foreign keys.
     fn shareable_prefix<'r>(&self, requests: &'r [Request]) -> Option<&'r [Request]> {
-        let WriterState {
-            rules, settings, ..
-        } = &self.state;
-        if *rules < Rules::V4 || settings.foreign_keys || !self.parameters.functions.is_empty() {
+        let (rules, enforces) = (self.state.rules, self.state.settings.foreign_keys);
+        if rules < Rules::V4
+            || (rules < Rules::V6 && enforces)
+            || !self.parameters.functions.is_empty()
+        {
             return None;
         }
         let mut statements = 0;
         let shares = |request: &&Request| {
-            statements += request.statements.len();
-            statements <= STATEMENTS_MAX && only_changes_rows(request)
+            let body = split_settings(request, rules).1;
+            statements += body.len();
+            statements <= STATEMENTS_MAX
+                && request.replay.is_none()
+                && only_changes_rows(body, rules)
         };
         let sharing = &requests[..requests.iter().take_while(shares).count()];
         match sharing {
             [] => None,
-            [one] if one.transaction || one.statements.len() == 1 => None,
+            [one] if one.transaction || split_settings(one, rules).1.len() == 1 => None,
             _ => Some(sharing),
         }
     }
@@ -129,9 +146,25 @@ impl Writer {
     }
 }
 
-fn only_changes_rows(request: &Request) -> bool {
-    let mut texts = request.statements.iter().map(|one| &*one.sql);
-    request.replay.is_none() && texts.len() > 0 && texts.all(text::is_one_change)
+/// Splits a request into the connection's leading settings and the statements that SQLite runs.
+fn split_settings(request: &Request, rules: Rules) -> (&[Statement], &[Statement]) {
+    if rules < Rules::V6 || request.shape == Shape::Query {
+        return (&[], &request.statements);
+    }
+    let all = request.sql_statements();
+    let is_setting = |one: &&Statement| Setting::parse(&one.sql).is_some();
+    all.split_at(all.iter().take_while(is_setting).count())
+}
+
+/// Whether the statements change rows and do nothing else. Since [`Rules::V6`] they may also read.
+fn only_changes_rows(statements: &[Statement], rules: Rules) -> bool {
+    let mut changes = false;
+    let all = statements.iter().all(|Statement { sql, .. }| {
+        let is_change = text::is_one_change(sql);
+        changes |= is_change;
+        is_change || (rules >= Rules::V6 && text::is_one_select(sql))
+    });
+    all && changes
 }
 
 impl WriterState {
@@ -146,17 +179,20 @@ impl WriterState {
         replies: &mut Vec<Reply>,
     ) -> Result<(), Halt> {
         self.clean(connection)?;
-        if self.has_virtual_tables(connection)? {
+        let enforces = requests.iter().any(|one| self.enforces_foreign_keys(one));
+        let obstructed = self.has_obstacle(connection, enforces);
+        if obstructed.map_err(|error| self.local_failure(connection, error))? {
             return Err(reject(
                 ffi::SQLITE_ERROR,
-                "a shared transaction is not possible with virtual tables",
+                "a shared transaction is not possible with this schema",
             ));
         }
         self.run_internal(connection, "BEGIN IMMEDIATE")
             .map_err(|error| self.local_failure(connection, error))?;
         let mut reused = None;
         for (place, request) in requests.iter().enumerate() {
-            self.set_context(connection, request.transaction, context_at(place))?;
+            self.restore(connection)?;
+            self.set_context(connection, request, context_at(place))?;
             self.limit_time(request);
             crate::check_count(request, self.settings.statements_max)?;
             self.check_entry(connection)?;
@@ -179,23 +215,60 @@ impl WriterState {
                 }
             }
             self.charge_entry();
-            replies.push(Reply { outcomes });
+            let mut reply = Reply { outcomes };
+            self.report_counters(connection, &mut reply);
+            replies.push(reply);
         }
         drop(reused);
         self.commit(connection)
     }
 
-    /// Returns whether the schema has virtual tables, which disable sharing. A full-text index
-    /// flushes one request's buffered changes during the next request, which alters that request's
-    /// counters.
-    fn has_virtual_tables(&mut self, connection: &Connection) -> Result<bool, SqlFailure> {
-        if let Some(cached_facts) = self.virtual_tables {
-            return Ok(cached_facts);
-        }
-        let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND ifnull(rootpage, 0) = 0";
-        let found = connection.sqlite().prepare(sql);
-        let found = found.and_then(|mut look| look.exists([]));
-        let found = found.map_err(|error| self.local_failure(connection, error))?;
-        Ok(*self.virtual_tables.insert(found))
+    fn enforces_foreign_keys(&self, request: &Request) -> bool {
+        let mut settings = split_settings(request, self.rules).0.iter().rev();
+        let last = settings.find_map(|one| match Setting::parse(&one.sql)? {
+            Setting::ForeignKeys(on) => Some(on),
+            Setting::IgnoredForeignKeys(_) | Setting::BusyTimeout => None,
+        });
+        last.unwrap_or(self.settings.foreign_keys)
     }
+
+    /// Returns whether the schema prevents sharing. `enforces` is whether any of the requests
+    /// enforces foreign keys.
+    fn has_obstacle(&mut self, connection: &Connection, enforces: bool) -> rusqlite::Result<bool> {
+        let sqlite = connection.sqlite();
+        let known = match &mut self.obstacles {
+            Some(known) => known,
+            unknown => unknown.insert(Obstacles {
+                virtual_tables: has_virtual_tables(sqlite)?,
+                deferred_keys: None,
+            }),
+        };
+        if enforces && known.deferred_keys.is_none() {
+            known.deferred_keys = Some(has_deferred_keys(sqlite)?);
+        }
+        Ok(known.virtual_tables || (enforces && known.deferred_keys == Some(true)))
+    }
+}
+
+fn has_virtual_tables(sqlite: &rusqlite::Connection) -> rusqlite::Result<bool> {
+    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND ifnull(rootpage, 0) = 0";
+    sqlite.prepare(sql)?.exists([])
+}
+
+/// No pragma reports whether a foreign key is deferred, so this function searches the schema's SQL.
+fn has_deferred_keys(sqlite: &rusqlite::Connection) -> rusqlite::Result<bool> {
+    let sql =
+        "SELECT sql FROM sqlite_schema WHERE type = 'table' AND instr(lower(sql), 'deferred')";
+    let mut statement = sqlite.prepare(sql)?;
+    let mut rows = statement.query([])?;
+    while let Some(row) = rows.next()? {
+        let sql = String::from_utf8_lossy(row.get_ref(0)?.as_bytes()?);
+        let mut pairs = tokens(&sql).zip(tokens(&sql).skip(1));
+        if pairs.any(|(first, second)| {
+            first.eq_ignore_ascii_case("INITIALLY") && second.eq_ignore_ascii_case("DEFERRED")
+        }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

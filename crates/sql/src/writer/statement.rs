@@ -1,11 +1,11 @@
 //! Executes one compiled statement on the writer, and checks it against the step budget, the result
 //! limit and the determinism rules.
 
-use super::{Counters, StatementCall, WriterState, written};
+use super::{CounterSource, Counters, StatementCall, WriterState, written};
 use crate::classify_error::{Halt, reject};
 use crate::step::{self, Exceeded, StepError};
 use crate::vacuum::is_vacuum;
-use crate::{Outcome, Shape};
+use crate::{Outcome, Shape, SqlFailure};
 use rusqlite::{ErrorCode, ffi};
 use sqlrep_vfs::Connection;
 
@@ -32,6 +32,7 @@ impl WriterState {
         self.within_memory(connection, |_| call.arguments.bind(statement))?;
         self.temporary |= call.facts.temporary;
         self.guard.enter_internal();
+        self.prepare_drop(call)?;
         let is_within = self.shares || call.request.transaction;
         let own_transaction = !is_within && !is_vacuum(statement, call.facts);
         if own_transaction {
@@ -40,7 +41,11 @@ impl WriterState {
                 .map_err(|error| self.local_failure(connection, error))?;
         }
         let total = connection.total_changes();
-        let result = self.step_statement(statement, call);
+        let result = self.step_statement(statement, call, total);
+        let changes = self.counted_changes(call, total);
+        if changes.is_some() {
+            connection.end_change();
+        }
         if !own_transaction {
             return result.map(|(outcome, after)| {
                 *call.counters = after;
@@ -48,43 +53,56 @@ impl WriterState {
             });
         }
         let result = result.and_then(|result| self.commit(connection).map(|()| result));
-        match result {
+        let (result, committed) = match result {
             Ok((outcome, after)) => {
                 *call.counters = after;
                 self.note_commit(call, reads, total);
-                Ok(outcome)
+                (Ok(outcome), true)
             }
-            Err(halt) => Err(self.end_failed(connection, total, halt)),
+            Err(halt @ Halt::Failed(_)) => return Err(halt),
+            Err(halt) => {
+                let committed = self.end_failed(connection, total, &halt)?;
+                (Err(halt), committed)
+            }
+        };
+        if let Some(changes) = changes {
+            self.correct_counters(connection, changes, committed)?;
         }
+        result
     }
 
-    /// Ends the transaction of a failed statement as SQLite would in autocommit mode. `OR FAIL`
-    /// keeps the rows before the failing row, and the changes that triggers made for that row. With
-    /// ABORT, SQLite has already undone the statement, so the commit changes nothing.
-    fn end_failed(&mut self, connection: &Connection, total: u64, halt: Halt) -> Halt {
-        let keeps = matches!(&halt, Halt::Rejected(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
+    /// Ends the transaction of a failed statement as SQLite would in autocommit mode, and returns
+    /// whether it was committed. `OR FAIL` keeps the rows before the failing row, and the changes
+    /// that triggers made for that row. With ABORT, SQLite has already undone the statement, so the
+    /// commit changes nothing.
+    fn end_failed(
+        &mut self,
+        connection: &Connection,
+        total: u64,
+        halt: &Halt,
+    ) -> Result<bool, SqlFailure> {
+        let keeps = matches!(halt, Halt::Rejected(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
             && connection.total_changes() != total
             && !self.wrote_largest_rowid();
         if keeps && !connection.sqlite().is_autocommit() {
             match self.commit(connection) {
                 Ok(()) => {
                     self.note_commit_after_error(connection);
-                    return halt;
+                    return Ok(true);
                 }
-                Err(Halt::Failed(failure)) => return failure.into(),
+                Err(Halt::Failed(failure)) => return Err(failure),
                 Err(Halt::Rejected(_)) => {}
             }
         }
-        match self.roll_back(connection) {
-            Ok(()) => halt,
-            Err(error) => self.local_failure(connection, error).into(),
-        }
+        let undone = self.roll_back(connection).map(|()| false);
+        undone.map_err(|error| self.local_failure(connection, error))
     }
 
     fn step_statement(
         &mut self,
         statement: &mut rusqlite::Statement<'_>,
         call: &mut StatementCall<'_, '_>,
+        total: u64,
     ) -> Result<(Outcome, Counters), Halt> {
         let connection = call.connection;
         connection.begin_statement();
@@ -112,12 +130,18 @@ impl WriterState {
             state.classify_result(connection, result, within_budget)
         })?;
         let checked = self.check_changes(call);
+        let checked = checked.and_then(|()| self.check_actions(call, total));
         if let Err(halt) = checked.and_then(|()| self.check_columns(rows.as_ref())) {
             self.flags.rejected_by_server = true;
             return Err(halt);
         }
         let counters = self.updated_counters(call);
-        let outcome = rows.map_or_else(|| written(counters), Outcome::Rows);
+        let mut shown = counters;
+        if self.counter_source == CounterSource::Request {
+            // A connection must not see the rowid of another client's INSERT.
+            shown.last_insert_id = connection.last_insert_rowid();
+        }
+        let outcome = rows.map_or_else(|| written(shown), Outcome::Rows);
         let now = self.clock.now();
         let took = now.since(std::mem::replace(&mut self.began, now));
         Ok((crate::with_duration(outcome, took), counters))

@@ -2,7 +2,7 @@
 //! identical on all nodes, because the nodes run the same statements.
 
 use super::WriterState;
-use crate::SqlFailure;
+use crate::{Rules, SqlFailure};
 use sqlrep_vfs::Connection;
 
 impl WriterState {
@@ -12,6 +12,10 @@ impl WriterState {
             return Ok(());
         }
         self.guard.enter_internal();
+        if self.rules >= Rules::V6 {
+            // A foreign key between two TEMP tables would make DROP TABLE fail.
+            self.configure_enforcement(connection, false)?;
+        }
         drop_all(connection.sqlite()).map_err(|error| self.local_failure(connection, error))?;
         self.clear_cache(connection);
         Ok(())

@@ -2,7 +2,7 @@
 //! write set.
 
 use crate::fixture::{Fixture, only, transaction};
-use sqlrep_sql::{Counters, Outcome, Request, Shape, Value};
+use sqlrep_sql::{Counters, Outcome, Parameter, Request, Shape, Value};
 
 /// Rule 38: `last_insert_rowid()`, `changes()` and `total_changes()` reflect only the current
 /// request.
@@ -53,13 +53,20 @@ fn replies_repeat_the_last_values() {
         ("PRAGMA user_version=2", (3, 3)),
         ("ANALYZE", (3, 3)),
         ("VACUUM", (3, 3)),
-        // A statement with a parameter, which the loop skips.
-        ("INSERT INTO t VALUES (?1, 0)", (3, 3)),
     ] {
-        if sql.contains('?') {
-            continue;
-        }
         assert_eq!(counts(sql), expected, "{sql}");
+    }
+    let mut bound = Request::execute("INSERT INTO t VALUES (?1, 0)");
+    let before = fixture.counters;
+    assert!(matches!(only(fixture.write(&bound)), Outcome::Failed(_)));
+    assert_eq!(fixture.counters, before, "the parameter has no value");
+    for rowid in [8, 3] {
+        fixture.run("DELETE FROM t WHERE a = 3");
+        bound.statements[0].parameters = vec![Parameter::Positional(Value::Integer(rowid))];
+        let Outcome::Written(written) = only(fixture.write(&bound)) else {
+            panic!("rowid {rowid} was not inserted")
+        };
+        assert_eq!((written.last_insert_id, written.rows_affected), (rowid, 1));
     }
     for _ in 0..3 {
         assert_eq!(fixture.run("UPDATE t SET b = 3 WHERE 0").rows_affected, 0);

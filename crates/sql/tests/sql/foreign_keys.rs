@@ -4,7 +4,8 @@
 use crate::fixture::{Fixture, transaction};
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
-    Draft, ExecutionContext, OpenTransaction, Outcome, Reply, Request, SqlSettings, Statement, Stop,
+    ConnectionCounters, Draft, ExecutionContext, OpenTransaction, Outcome, Reply, Request, Rules,
+    SqlSettings, Statement, Stop,
 };
 use sqlrep_store::PinKind;
 use std::sync::Arc;
@@ -18,6 +19,9 @@ const REBUILD: [&str; 4] = [
     "DROP TABLE p",
     "ALTER TABLE new_p RENAME TO p",
 ];
+
+/// A statement that makes a later `PRAGMA foreign_keys` of its transaction ineffective.
+const USE: &str = "CREATE TABLE migrations(name)";
 
 /// Creates two parent rows with one child row each, with foreign keys enforced.
 fn parent_child_fixtures() -> [Fixture; 2] {
@@ -242,4 +246,130 @@ fn late_pragma_in_a_session_rejects_the_whole_call() {
             .message
             .contains("FOREIGN KEY")
     );
+}
+
+fn error_text(reply: &Reply) -> &str {
+    let mut errors = reply.outcomes.iter().filter_map(|outcome| match outcome {
+        Outcome::Failed(error) => Some(&*error.message),
+        _ => None,
+    });
+    errors.next().unwrap_or_default()
+}
+
+/// Creates a request as a connection with foreign keys sends it after BEGIN.
+fn from_connection(statements: &[&str]) -> Request {
+    let statements = statements.iter().map(|sql| match *sql {
+        OFF | ON => Statement::foreign_keys_in_transaction(*sql == ON),
+        sql => Statement::text(sql),
+    });
+    let mut request = transaction(&[ON]);
+    request.statements.extend(statements);
+    request.with_counters(ConnectionCounters::default())
+}
+
+#[test]
+fn late_pragma_fails_a_rebuild_only_if_rows_would_be_lost() {
+    for (key, child, loses_rows) in [
+        ("", "1", false),
+        ("ON DELETE RESTRICT", "1", false),
+        ("DEFERRABLE INITIALLY DEFERRED", "1", false),
+        ("ON UPDATE CASCADE", "1", false),
+        ("ON DELETE CASCADE", "NULL", false),
+        ("ON DELETE CASCADE", "1", true),
+        ("ON DELETE SET NULL", "1", true),
+        ("ON DELETE SET DEFAULT", "1", true),
+    ] {
+        // An ON before the rebuild doesn't end the protection.
+        let migration = [&[USE, OFF, ON][..], &REBUILD].concat();
+        let native = transaction(&[&[ON][..], &migration].concat());
+        for request in [native, from_connection(&migration)] {
+            for mut fixture in Fixture::both(&SqlSettings::default()) {
+                fixture.run(&format!(
+                    "CREATE TABLE p(id INTEGER PRIMARY KEY, up REFERENCES p ON DELETE CASCADE);
+                     CREATE TABLE \"c\"\"\"(\"p p\" REFERENCES P {key});
+                     INSERT INTO p VALUES (1, NULL), (2, 1); INSERT INTO \"c\"\"\" VALUES ({child})"
+                ));
+                let reply = fixture.write(&request);
+                let text = error_text(&reply);
+                assert_eq!(
+                    text.contains("no effect within"),
+                    loses_rows,
+                    "{key}: {text}"
+                );
+                assert_eq!(has_failed(&reply), loses_rows, "{key}: {text}");
+                assert_eq!(fixture.text("SELECT quote(\"p p\") FROM \"c\"\"\""), child);
+                assert_eq!(fixture.text("SELECT count(*) FROM p"), "2");
+            }
+        }
+    }
+}
+
+/// As in SQLite, the pragma doesn't turn enforcement off, even as the first statement.
+#[test]
+fn pragma_in_a_connections_transaction_affects_only_statements_that_would_lose_rows() {
+    let rebuild = [&[OFF][..], &REBUILD].concat();
+    let orphan = [&rebuild[..], &["INSERT INTO c VALUES (9)"]].concat();
+    for (statements, error, children) in [
+        (&rebuild[..], "", "2"),
+        (&orphan, "FOREIGN KEY", "2"),
+        (&[USE, OFF, "INSERT INTO c VALUES (9)"], "FOREIGN KEY", "2"),
+        (&[OFF, "DELETE FROM p"], "no effect within", "2"),
+        (
+            &[USE, OFF, "REPLACE INTO p VALUES (1)"],
+            "no effect within",
+            "2",
+        ),
+        (&[OFF, "DELETE FROM c", "DELETE FROM p"], "", "0"),
+        (&[OFF, ON, "DELETE FROM p WHERE id = 1"], "", "1"),
+        (&["INSERT INTO c VALUES (1)", OFF], "", "3"),
+    ] {
+        for mut fixture in parent_child_fixtures() {
+            let reply = fixture.write(&from_connection(statements));
+            let text = error_text(&reply);
+            assert!(text.contains(error), "{statements:?}: {text}");
+            assert_eq!(text.is_empty(), error.is_empty(), "{statements:?}: {text}");
+            assert_eq!(fixture.text("SELECT count(*) FROM c"), children);
+        }
+    }
+}
+
+/// A row that is added before the COMMIT must not be lost either, under any rules.
+#[test]
+fn replay_of_a_late_pragma_loses_no_rows() {
+    let [mut fixture, _] = parent_child_fixtures();
+    fixture.run("DELETE FROM c");
+    let pin = Arc::new(fixture.store.pin(PinKind::Sql));
+    let mut draft = Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin).unwrap();
+    let migration = transaction(&[&[USE, OFF][..], &REBUILD].concat());
+    assert!(!has_failed(&draft.run(&migration, context).unwrap().reply));
+    let replay = draft.commit().unwrap().unwrap().unwrap();
+    assert_eq!(replay.oldest_rules(&fixture.settings), Rules::V6);
+    assert_eq!(replay.oldest_rules(&SqlSettings::default()), Rules::V1);
+    fixture.run("INSERT INTO c VALUES (1)");
+    assert!(has_failed(&fixture.write(&replay)));
+    assert_eq!(fixture.text("SELECT count(*) FROM c"), "1");
+    fixture.writer.begin_entry_under(Rules::V5);
+    let harmless = transaction(&[USE, OFF, "INSERT INTO c VALUES (1)"]);
+    assert!(error_text(&fixture.write(&harmless)).contains("no effect within"));
+}
+
+#[test]
+fn connection_can_send_a_pragma_after_its_settings() {
+    let mut fixture = Fixture::new();
+    let request = separate(&[ON, "PRAGMA user_version=3"]);
+    let reply = fixture.write(&request.with_counters(ConnectionCounters::default()));
+    assert_eq!(error_text(&reply), "");
+    assert_eq!(fixture.text("PRAGMA user_version"), "3");
+}
+
+#[test]
+fn temporary_tables_with_foreign_keys_are_dropped() {
+    for mut fixture in parent_child_fixtures() {
+        fixture.run(
+            "CREATE TEMP TABLE a(id INTEGER PRIMARY KEY); CREATE TEMP TABLE b(a REFERENCES a);
+             INSERT INTO a VALUES (1); INSERT INTO b VALUES (1)",
+        );
+        assert!(fixture.error("DELETE FROM b").message.contains("no such"));
+        assert_eq!(fixture.writer.take_internal_error(), None);
+    }
 }

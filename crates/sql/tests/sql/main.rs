@@ -4,6 +4,7 @@
 
 mod alter_column;
 mod budget;
+mod connection_counters;
 mod counters;
 mod determinism;
 mod differential;

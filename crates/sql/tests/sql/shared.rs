@@ -5,20 +5,22 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
-    ExecutionContext, Functions, Outcome, Replay, Reply, Request, Rules, SharedOutcome,
-    SqlSettings, Value,
+    ConnectionCounters, ExecutionContext, Functions, Outcome, Replay, Reply, Request, Rules,
+    SharedOutcome, SqlSettings, Statement, Value,
 };
 
 const SCHEMA: &str = "
     CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT, b UNIQUE, c DEFAULT (changes()));
     CREATE TABLE log(a, changed, total, at);
     CREATE TABLE words(text);
+    CREATE TABLE kids(a REFERENCES t ON DELETE CASCADE, b REFERENCES t(b));
     CREATE TRIGGER noted AFTER INSERT ON t BEGIN
         INSERT INTO log VALUES (new.a, changes(), last_insert_rowid(), unixepoch('subsec'));
     END;
 ";
 
-const TABLES: [&str; 4] = [
+const TABLES: [&str; 5] = [
+    "SELECT rowid, * FROM kids",
     "SELECT * FROM t",
     "SELECT rowid, * FROM log",
     "SELECT rowid, * FROM words",
@@ -143,6 +145,48 @@ fn request() -> impl Strategy<Value = Request> {
     })
 }
 
+/// Returns a request as a connection sends it, with settings and counters, that uses foreign keys.
+fn connection_request() -> impl Strategy<Value = Request> {
+    let keyed = prop_oneof![
+        4 => Just("INSERT INTO kids(a) SELECT max(a) FROM t".to_owned()),
+        3 => (0..12).prop_map(|a| format!("INSERT INTO kids(a) VALUES ({a})")),
+        3 => (0..12).prop_map(|a| format!("REPLACE INTO t(a) VALUES ({a})")),
+        1 => Just("INSERT INTO kids(b) SELECT min(b) FROM t".to_owned()),
+        2 => Just("SELECT last_insert_rowid(), changes(), total_changes()".to_owned()),
+        1 => Just("SELECT * FROM pragma_foreign_keys".to_owned()),
+        1 => prop::sample::select(vec![
+            "PRAGMA defer_foreign_keys=ON",
+            "DROP TABLE kids; CREATE TABLE kids(a REFERENCES t DEFERRABLE INITIALLY DEFERRED, b)",
+            "DROP TABLE kids; CREATE TABLE kids(a REFERENCES t ON DELETE SET NULL, b)",
+        ]).prop_map(str::to_owned),
+    ];
+    let texts = proptest::collection::vec(prop_oneof![keyed, statement()], 1..3);
+    let settings = vec![
+        FOREIGN_KEYS,
+        "PRAGMA busy_timeout=5",
+        "PRAGMA foreign_keys=OFF",
+    ];
+    let settings = prop::sample::subsequence(settings, 0..=2);
+    let counters = proptest::option::weighted(0.8, 0..3_i64);
+    (settings, texts, any::<bool>(), counters).prop_map(|(settings, texts, is_one, counters)| {
+        let mut request = transaction(&settings);
+        request
+            .statements
+            .extend(texts.into_iter().map(Statement::text));
+        (request.transaction, request.shape) = (is_one, sqlrep_sql::Shape::Request);
+        match counters {
+            None => request,
+            Some(number) => request.with_counters(ConnectionCounters {
+                last_insert_rowid: Some(number + 7),
+                changes: Some(number),
+                total_changes: Some(number + 100),
+            }),
+        }
+    })
+}
+
+const FOREIGN_KEYS: &str = "PRAGMA foreign_keys=ON";
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
@@ -153,6 +197,53 @@ proptest! {
         entries in proptest::collection::vec(proptest::collection::vec(request(), 1..7), 1..6),
     ) {
         assert_same_as_separate(&SqlSettings::default(), &entries);
+    }
+
+    /// Rule 44: the same holds with immediate and deferred foreign keys, with a different setting
+    /// in each request, and with the counters of a connection.
+    #[test]
+    fn sharing_between_connections_changes_no_reply_and_no_row(
+        foreign_keys: bool,
+        entries in proptest::collection::vec(
+            proptest::collection::vec(connection_request(), 1..5),
+            1..8,
+        ),
+    ) {
+        let settings = SqlSettings { foreign_keys, ..SqlSettings::default() };
+        assert_same_as_separate(&settings, &entries);
+    }
+}
+
+#[test]
+fn requests_of_connections_share_a_transaction_since_version_6() {
+    let request = |texts: &[&str]| {
+        let request = Request {
+            transaction: false,
+            ..transaction(texts)
+        };
+        request.with_counters(ConnectionCounters::default())
+    };
+    let requests = [
+        request(&["PRAGMA busy_timeout=5000", FOREIGN_KEYS, ROW]),
+        request(&["PRAGMA foreign_keys=OFF", "INSERT INTO kids(a) VALUES (99)"]),
+        request(&[FOREIGN_KEYS, ROW, "SELECT last_insert_rowid()"]),
+    ];
+    for foreign_keys in [false, true] {
+        let mut fixture = fixture(SqlSettings {
+            foreign_keys,
+            ..SqlSettings::default()
+        });
+        fixture.run("CREATE TABLE jobs(deferred REFERENCES t DEFERRABLE INITIALLY IMMEDIATE)");
+        let shared = share(&mut fixture, &requests);
+        assert!(
+            matches!(&shared, SharedOutcome::Done(replies) if replies.len() == 3),
+            "{shared:?}"
+        );
+        fixture.writer.begin_entry_under(Rules::V5);
+        let shared = share(&mut fixture, &requests);
+        assert!(matches!(shared, SharedOutcome::Apart(1)), "{shared:?}");
+        let shared = share(&mut fixture, &each(&["DELETE FROM log"; 2]));
+        assert_eq!(matches!(shared, SharedOutcome::Done(_)), !foreign_keys);
     }
 }
 
@@ -297,7 +388,7 @@ fn choice_of_shared_requests_is_stable() {
 
 /// Rule 44: the second request would fix the violation for which the first must be rejected.
 #[test]
-fn nothing_is_shared_where_foreign_keys_are_enforced() {
+fn nothing_is_shared_where_deferred_foreign_keys_are_enforced() {
     let mut fixture = fixture(SqlSettings {
         foreign_keys: true,
         ..SqlSettings::default()

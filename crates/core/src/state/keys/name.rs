@@ -15,6 +15,7 @@ pub struct IdempotencyKey {
     kind: KeyKind,
     name: Bytes,
     known: Option<LogIndex>,
+    digest: Option<u64>,
 }
 
 /// An invalid idempotency key.
@@ -39,6 +40,7 @@ impl IdempotencyKey {
             kind: KeyKind::Client,
             name,
             known: None,
+            digest: None,
         })
     }
 
@@ -60,6 +62,14 @@ impl IdempotencyKey {
         Self { kind, ..self }
     }
 
+    /// Makes the key identify its request by `content` instead of the whole encoded request. Use
+    /// this if a retry may differ from the first attempt in a part that `content` omits.
+    #[must_use]
+    pub fn for_content(self, content: &[u8]) -> Self {
+        let digest = Some(xxh3_64(content));
+        Self { digest, ..self }
+    }
+
     /// Derives the key for the next attempt, once the attempt with this key is known not to have
     /// run. Every node derives the same key, so a client's retry also finds the new attempt.
     #[must_use]
@@ -77,7 +87,7 @@ impl IdempotencyKey {
         Key {
             kind: self.kind,
             name: self.name.clone(),
-            digest: xxh3_64(request),
+            digest: self.digest.unwrap_or_else(|| xxh3_64(request)),
             known: self.known.unwrap_or(now),
             reply: None,
         }
@@ -159,6 +169,8 @@ mod tests {
             key.of_request(b"2", LogIndex(9)),
         );
         assert!(one.digest != two.digest && one.known == LogIndex(9));
+        let by_content = key.clone().for_content(b"1").successor();
+        assert_eq!(by_content.of_request(b"2", LogIndex(9)).digest, one.digest);
         let known = key.known_at(LogIndex(3)).of_request(b"1", LogIndex(9));
         assert_eq!((known.known, known.digest), (LogIndex(3), one.digest));
         assert!(known.is_valid() && Key::of_gateway((1, 2, 3), b"", LogIndex(1)).is_valid());
