@@ -10,7 +10,7 @@ use sqlrep_core::{
 };
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::{Replica, Sink};
-use sqlrep_sql::{Reply, Request};
+use sqlrep_sql::{Reply, Request, Rules};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_wal_sm::{PageEpoch, PageMachine};
 use std::sync::Arc;
@@ -87,6 +87,19 @@ pub(crate) fn last_stamp(mode: Mode, metadata: &[u8]) -> Result<UnixMillis, Mach
     Ok(match mode {
         Mode::Statement => sqlrep_statement_sm::last_stamp(metadata)?,
         Mode::Page => sqlrep_wal_sm::last_stamp(metadata)?,
+    })
+}
+
+/// Returns the oldest rules under which a transaction that begins at this metadata may be replayed.
+/// A cluster that has never run SQL is assumed to use the latest rules.
+///
+/// # Errors
+///
+/// As [`last_stamp`].
+pub(crate) fn replay_rules(mode: Mode, metadata: &[u8]) -> Result<Rules, MachineError> {
+    Ok(match mode {
+        Mode::Statement => sqlrep_statement_sm::rules_in_use(metadata)?.unwrap_or_default(),
+        Mode::Page => Rules::default(),
     })
 }
 

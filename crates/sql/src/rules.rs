@@ -26,8 +26,9 @@ pub enum Rules {
     V4,
     /// SQLite's memory for a request is limited.
     V5,
-    /// A request can carry the state of its client's connection in leading pragmas. Requests share
-    /// a transaction also when foreign keys are enforced.
+    /// A request can [carry the counters](crate::Request::with_counters) of its client's
+    /// connection. Requests share a transaction also when foreign keys are enforced. A
+    /// `PRAGMA foreign_keys=OFF` inside a transaction fails only a statement that would lose rows.
     ///
     /// The schema is trusted, so views and triggers may use full-text search. libSQL's ALTER COLUMN
     /// is supported. `PRAGMA optimize` gathers statistics, and new statistics increment the schema

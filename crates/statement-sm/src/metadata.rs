@@ -145,4 +145,13 @@ mod tests {
             prop_assert_eq!(ModeMetadata::decode(&bytes).is_ok(), whole);
         }
     }
+
+    #[test]
+    fn rules_are_in_use_once_sql_has_run() {
+        let mut metadata = ModeMetadata::default();
+        assert_eq!(rules_in_use(&[]).unwrap(), None);
+        assert_eq!(rules_in_use(&metadata.encode()).unwrap(), None);
+        metadata.last_stamp = UnixMillis(1);
+        assert_eq!(rules_in_use(&metadata.encode()).unwrap(), Some(Rules::V1));
+    }
 }

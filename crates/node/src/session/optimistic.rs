@@ -12,7 +12,7 @@
 
 use super::context::{SessionContext, Version};
 use super::transaction::{RunResult, Transaction};
-use crate::machine::last_stamp;
+use crate::machine::{last_stamp, replay_rules};
 use crate::{Mode, WRITE_WAIT_MAX};
 use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
@@ -159,6 +159,8 @@ async fn open(
     let version = context.pin(options).await?;
     let last = last_stamp(context.mode, &version.pin.end().side.mode);
     let last = last.map_err(|error| over(End::Failed(error.to_string())))?;
+    let rules = replay_rules(context.mode, &version.pin.end().side.mode);
+    let rules = rules.map_err(|error| over(End::Failed(error.to_string())))?;
     let contexts = ContextGenerator::begin(&context.env, last);
     let (store, env) = (context.replica.store().clone(), context.env.clone());
     let (settings, pin) = (
@@ -174,6 +176,7 @@ async fn open(
     let draft = begun.map_err(|failure| context.failed(&version, failure))?;
     let memory = context.replica.sql_memory();
     let draft = draft.with_memory(memory.write_limit(), memory.pool());
+    let draft = draft.replayed_under(rules);
     Ok(Box::new(Open {
         draft,
         contexts,
