@@ -125,7 +125,7 @@ impl Connection<'_> {
 
     /// Returns the outcomes of the client's statements, and the log entry that contains them.
     async fn send_batch(
-        &self,
+        &mut self,
         batch: &AtomicBatch,
         statements: Vec<Statement>,
     ) -> Result<(std::vec::IntoIter<Outcome>, Option<EntryId>), ConnectionError> {
@@ -138,15 +138,16 @@ impl Connection<'_> {
         };
         let plain = atomic(statements);
         if batch.begin == Begin::Read || self.reads(&batch.kinds, &plain).await {
-            let database = &self.connector.database;
-            let response = database.query(plain, self.query_options()).await?;
+            let response = self.query(plain).await?;
             return Ok((response.reply.outcomes.into_iter(), response.entry));
         }
         let mut outgoing = Outgoing::new(self.leading_pragmas(!batch.kinds.iter().all(is_pragma)));
         for (kind, statement) in batch.kinds.iter().zip(plain.statements) {
             outgoing.add(kind, statement);
         }
-        let response = self.write(atomic(outgoing.take_statements())).await?;
+        let response = self
+            .write_counted(atomic(outgoing.take_statements()))
+            .await?;
         Ok((outgoing.strip(response.reply.outcomes), response.entry))
     }
 }

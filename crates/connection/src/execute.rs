@@ -139,8 +139,7 @@ impl Connection<'_> {
     ) -> Result<Output, ConnectionError> {
         let plain = request(vec![statement]);
         if self.reads(std::slice::from_ref(kind), &plain).await {
-            let database = &self.connector.database;
-            let response = database.query(plain, self.query_options()).await?;
+            let response = self.query(plain).await?;
             return take_result(kind, &mut response.reply.outcomes.into_iter());
         }
         let mut outgoing = Outgoing::new(match kind {
@@ -151,7 +150,11 @@ impl Connection<'_> {
         for statement in plain.statements {
             outgoing.add(kind, statement);
         }
-        let response = self.write(request(outgoing.take_statements())).await?;
+        let request = request(outgoing.take_statements());
+        let response = match kind {
+            Kind::Vacuum => self.write(request).await?,
+            _ => self.write_counted(request).await?,
+        };
         let at = self.observe_entry(response.entry);
         let output = take_single_result(kind, outgoing.strip(response.reply.outcomes))?;
         Ok(Output { at, ..output })

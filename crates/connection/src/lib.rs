@@ -1,7 +1,7 @@
 //! An emulated SQLite connection on top of [`sqlrep_service::Database`], for client protocols.
 //!
 //! A cluster executes independent requests and transactions. A [`Connection`] adds the state that
-//! SQLite keeps between them: the open transaction, savepoints, pragmas and TEMP tables.
+//! SQLite keeps between them: the open transaction, savepoints, pragmas, counters and TEMP tables.
 //!
 //! ```text
 //!   statement ─► Connection ─┬─ connection pragma:      handled locally
@@ -33,6 +33,7 @@ mod begin;
 mod classify;
 mod commit;
 mod connection;
+mod counters;
 mod describe;
 mod error;
 mod execute;

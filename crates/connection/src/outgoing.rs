@@ -5,6 +5,7 @@
 use crate::ConnectionError;
 use crate::classify::{Change, Kind};
 use crate::output::Output;
+use crate::pragmas::Setting;
 use sqlrep_sql::{Outcome, Request, Rows, Shape, Statement, Value};
 
 /// Query that is appended to an INSERT with RETURNING, because a result with rows has no rowid
@@ -39,7 +40,13 @@ impl Outgoing {
 
     /// Adds one of the client's statements.
     pub(crate) fn add(&mut self, kind: &Kind, statement: Statement) {
-        self.statements.push(statement);
+        self.statements.push(match kind {
+            // Outside a transaction, the connection executes this pragma itself.
+            Kind::Setting(Setting::ForeignKeys(Some(on))) => {
+                Statement::foreign_keys_in_transaction(*on)
+            }
+            _ => statement,
+        });
         if needs_rowid_query(kind) {
             self.statements.push(Statement::text(ROWID));
         }
@@ -137,7 +144,7 @@ pub(crate) fn take_single_result(
 
 fn rowid(rows: &Rows) -> Option<i64> {
     match rows.values.first()?.first()? {
-        // Nothing was inserted.
+        // The connection has not inserted a row yet.
         Value::Integer(0) => None,
         Value::Integer(rowid) => Some(*rowid),
         _ => None,

@@ -1,5 +1,6 @@
 //! The state that a connection keeps between requests.
 
+use crate::counters::Counters;
 use crate::pragmas::Pragmas;
 use crate::temp_dump::TempTables;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,8 @@ pub struct State {
     pub(crate) foreign_keys: Option<bool>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pragmas: Pragmas,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) counters: Counters,
     /// The TEMP objects as of the last COMMIT.
     #[serde(skip_serializing_if = "TempTables::is_empty")]
     pub(crate) temp_tables: TempTables,

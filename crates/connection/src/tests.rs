@@ -1,10 +1,10 @@
 //! Tests of the connection against the service mock, which shows the calls that it makes.
 
 use crate::{ConnectionError, Connector, Limits, Options, Output, Retryable, Rows, State};
-use sqlrep_core::WriteError;
-use sqlrep_service::mock::{Call, Mock};
+use sqlrep_core::{EntryId, LogIndex, Term, WriteError};
+use sqlrep_service::mock::{Call, Mock, response_with};
 use sqlrep_service::{ConnectionDefaults, WriterWait};
-use sqlrep_sql::{Statement, Value};
+use sqlrep_sql::{ConnectionCounters, Outcome, Statement, Value, Written};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -205,5 +205,50 @@ async fn earlier_releases_resume_only_a_state_that_they_understand() {
         let mut client = Client::new().await;
         client.calls(sql).await;
         assert_eq!(client.state().is_backward_compatible(), expected, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn counters_survive_saving_and_become_unknown_with_a_lost_reply() {
+    let report = sqlrep_sql::Rows {
+        values: vec![[41, 1, 3].map(Value::Integer).into()],
+        ..sqlrep_sql::Rows::default()
+    };
+    let reported = ConnectionCounters {
+        last_insert_rowid: Some(41),
+        changes: Some(1),
+        total_changes: Some(3),
+    };
+    let written = Outcome::Written(Written::default());
+    let counted = response_with(vec![written.clone(), Outcome::Rows(report)]);
+    let at = EntryId {
+        term: Term(1),
+        index: LogIndex(1),
+    };
+    let unknown = ConnectionCounters::UNKNOWN;
+    for (second, expected) in [
+        (Err(WriteError::Overloaded), reported),
+        (Err(WriteError::ReplyNotKept { at }), unknown),
+        // An earlier release ran the write.
+        (Ok(response_with(vec![written])), unknown),
+    ] {
+        let mock = Mock::reading(Vec::new());
+        mock.script
+            .lock()
+            .unwrap()
+            .extend([Ok(counted.clone()), second.clone()]);
+        let mut client = Client {
+            mock: Arc::new(mock),
+            state: serde_json::to_string(&State::new((1, 2))).unwrap(),
+        };
+        assert!(client.run(INSERT).await.unwrap().rows.is_empty());
+        assert_eq!(client.run(INSERT).await.is_ok(), second.is_ok());
+        client.run("SELECT 1").await.unwrap();
+        let carried = |call| match call {
+            Call::Write(request, _) | Call::Read(request, _) => request.counters(),
+            _ => None,
+        };
+        let sent = Vec::from_iter(client.mock.take_calls().into_iter().filter_map(carried));
+        assert_eq!(sent, [ConnectionCounters::default(), reported, expected]);
     }
 }

@@ -9,12 +9,11 @@ use crate::classify::{Kind, quoted};
 use crate::error::code;
 use crate::outgoing::{Outgoing, request, take_single_result};
 use crate::output::Output;
-use crate::pragmas::set_flag;
 use crate::state::Transaction;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::LogIndex;
 use sqlrep_service::{CallNumber, End, SessionError, SessionId};
-use sqlrep_sql::{Outcome, Request, SqlError, Statement};
+use sqlrep_sql::{Outcome, Reply, Request, SqlError, Statement};
 
 pub(crate) fn no_such_savepoint(name: &str) -> ConnectionError {
     ConnectionError::sqlite(code::ERROR, format!("no such savepoint: {name}"))
@@ -113,7 +112,9 @@ impl Connection<'_> {
         let open = self.transaction()?;
         open.temporary |= changes_temp_tables && !open.read_only;
         let (None, Some(session)) = (open.committed, open.session) else {
-            return Err(SessionError::Ended(End::Committed(open.committed)).into());
+            let error = SessionError::Ended(End::Committed(open.committed)).into();
+            self.state.counters.note_failure(&error);
+            return Err(error);
         };
         open.wrote |= may_write && kind.may_write() && !open.read_only;
         let read_only = open.read_only;
@@ -145,16 +146,34 @@ impl Connection<'_> {
     ) -> Result<Output, ConnectionError> {
         let mut outgoing = Outgoing::new(leading);
         outgoing.add(kind, statement);
-        let outcomes = self
-            .call(session, number, outgoing.take_statements())
-            .await?;
+        let mut request = request(outgoing.take_statements());
+        // A session recognizes a request that consists only of settings, and holds it back.
+        if !matches!(kind, Kind::Setting(_)) {
+            request = self.state.counters.attach_to(request);
+        }
+        let mut reply = match self.call_with(session, number, request).await {
+            Ok(reply) => reply,
+            Err(error) => {
+                if kind.may_write() {
+                    self.state.counters.note_failure(&error);
+                }
+                return Err(error);
+            }
+        };
+        let is_counted = self.state.counters.update(&mut reply, kind.may_write());
+        let outcomes = reply.outcomes;
         if let Some(open) = &mut self.state.transaction {
             open.fresh &= outgoing.is_rejected(&outcomes);
         }
         if let Some(error) = first_error(&outcomes) {
             self.handle_statement_error(session, error).await;
         }
-        take_single_result(kind, outgoing.strip(outcomes))
+        let mut output = take_single_result(kind, outgoing.strip(outcomes))?;
+        if is_counted {
+            // The statement's own outcome knows only the rowids of this transaction.
+            output.rowid = output.rowid.and(self.state.counters.0.last_insert_rowid);
+        }
+        Ok(output)
     }
 
     /// Restores the connection's state in a new session. This happens at the first statement rather
@@ -168,7 +187,10 @@ impl Connection<'_> {
             return Ok(Vec::new());
         };
         let mut leading = self.leading_pragmas(true);
-        leading.extend(open.foreign_keys.map(|on| set_flag("foreign_keys", on)));
+        leading.extend(
+            open.foreign_keys
+                .map(Statement::foreign_keys_in_transaction),
+        );
         if !open.read_only {
             let savepoint = |name: &String| Statement::text(format!("SAVEPOINT {}", quoted(name)));
             leading.extend(open.savepoints.iter().map(savepoint));
@@ -223,12 +245,21 @@ impl Connection<'_> {
         number: Option<CallNumber>,
         statements: Vec<Statement>,
     ) -> Result<Vec<Outcome>, ConnectionError> {
-        let (database, request) = (&self.connector.database, request(statements));
-        let reply = match number {
+        let reply = self.call_with(session, number, request(statements)).await?;
+        Ok(reply.outcomes)
+    }
+
+    async fn call_with(
+        &self,
+        session: SessionId,
+        number: Option<CallNumber>,
+        request: Request,
+    ) -> Result<Reply, ConnectionError> {
+        let database = &self.connector.database;
+        Ok(match number {
             Some(number) => database.run_once(session, number, request).await?,
             None => database.run(session, request).await?,
-        };
-        Ok(reply.outcomes)
+        })
     }
 
     /// Returns to autocommit mode if a failed statement rolled back the transaction through

@@ -139,3 +139,22 @@ impl NodeService {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_sql::ConnectionCounters;
+
+    #[test]
+    fn key_of_a_retry_does_not_depend_on_the_counters() {
+        let key = |sql: &str, counters| {
+            let mut request = Request::execute(sql).with_counters(counters);
+            let key = ignoring_counters(IdempotencyKey::new("k").unwrap(), &mut request);
+            assert_eq!(request.counters(), Some(counters));
+            key
+        };
+        let first = key("DELETE FROM t", ConnectionCounters::default());
+        assert_eq!(first, key("DELETE FROM t", ConnectionCounters::UNKNOWN));
+        assert_ne!(first, key("DELETE FROM u", ConnectionCounters::default()));
+    }
+}

@@ -217,7 +217,7 @@ async fn a_whole_transaction_is_one_request() {
     let [Call::Write(request, WriteOptions { key: None, .. })] = &calls[..] else {
         panic!("{calls:?}");
     };
-    assert!(request.transaction && request.statements.len() == 4);
+    assert!(request.transaction && request.sql_statements().len() == 4);
 
     let batch = atomic_batch(&[
         "INSERT INTO t VALUES (2)",

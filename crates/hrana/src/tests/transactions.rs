@@ -191,9 +191,11 @@ async fn foreign_keys_setting_persists_in_the_stream() {
     client.run("PRAGMA foreign_keys=OFF").await;
     client.run("CREATE TABLE u (x)").await;
     let texts = client.mock.take_calls().into_iter().map(|call| match call {
-        Call::Write(request, _) | Call::Run(_, request) => {
-            request.statements.into_iter().map(|one| one.sql).collect()
-        }
+        Call::Write(request, _) | Call::Run(_, request) => request
+            .sql_statements()
+            .iter()
+            .map(|one| one.sql.clone())
+            .collect(),
         _ => Vec::new(),
     });
     let texts: Vec<Vec<String>> = texts.collect();
