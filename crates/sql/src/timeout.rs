@@ -13,6 +13,14 @@ const END: &str = "*/";
 /// rqlite's error for a write that exceeds `db_timeout`.
 pub(crate) const MESSAGE: &str = "execute timeout";
 
+/// Removes the comment that carries a time limit from the start of `sql`.
+pub(crate) fn strip(sql: &str) -> &str {
+    let parts = sql
+        .strip_prefix(START)
+        .and_then(|rest| rest.split_once(END));
+    parts.map_or(sql, |(_, rest)| rest)
+}
+
 impl Request {
     /// Limits how long the request may execute as a write in page mode. The statement that exceeds
     /// the limit fails with `execute timeout` and has no effect, and no later statement runs.

@@ -17,6 +17,21 @@ impl WriterState {
         statement: &mut rusqlite::Statement<'_>,
         call: &mut StatementCall<'_, '_>,
     ) -> Result<Outcome, Halt> {
+        // The rows that a procedure changes don't count as the client's changes.
+        let is_procedure = call.facts.procedure.is_some();
+        let saved = is_procedure.then(|| call.connection.counters());
+        let result = self.run_and_count(statement, call);
+        if let Some(saved) = saved.filter(|_| !matches!(result, Err(Halt::Failed(_)))) {
+            self.set_counters(call.connection, saved)?;
+        }
+        result
+    }
+
+    fn run_and_count(
+        &mut self,
+        statement: &mut rusqlite::Statement<'_>,
+        call: &mut StatementCall<'_, '_>,
+    ) -> Result<Outcome, Halt> {
         let connection = call.connection;
         let reads = call.facts.reads(statement);
         if call.request.shape == Shape::Query && !reads {

@@ -11,6 +11,7 @@ use sqlrep_sql::{
 };
 use sqlrep_store::PinKind;
 use std::sync::Arc;
+use std::time::Duration;
 
 const SCHEMA: &str = "
     CREATE TABLE t(a INTEGER PRIMARY KEY, b UNIQUE, c DEFAULT (changes()),
@@ -346,5 +347,33 @@ fn earlier_rules_ignore_the_counters() {
         fixture.writer.begin_entry_under(rules);
         let replay = draft.commit().unwrap().unwrap().unwrap();
         assert_eq!(fixture.write(&replay), Reply::default());
+    }
+}
+
+#[test]
+fn procedures_do_not_affect_the_counters() {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t(a INT); CREATE INDEX i ON t(a); INSERT INTO t VALUES (1), (2)");
+    for sql in ["ALTER TABLE t ALTER COLUMN a TO a TEXT", "PRAGMA optimize"] {
+        let mut reply = fixture.write(&request(sql, known(5, 6, 7)));
+        assert_eq!(reply.take_counters(), Some(known(5, 6, 7)), "{sql}");
+        assert!(!reply.all_failed(), "{reply:?}");
+    }
+}
+
+/// A reply with rows is not stored for a retry.
+#[test]
+fn settings_return_no_rows() {
+    let plain = Request {
+        shape: Shape::Request,
+        ..transaction(&["PRAGMA busy_timeout=10", "CREATE TABLE t(a)"])
+    };
+    for request in [plain.clone(), plain.with_timeout(Duration::from_secs(60))] {
+        let reply = Fixture::page_mode(settings()).write(&request);
+        let written = matches!(
+            reply.outcomes[..],
+            [Outcome::Written(_), Outcome::Written(_)]
+        );
+        assert!(written, "{reply:?}");
     }
 }
