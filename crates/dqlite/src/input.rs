@@ -56,7 +56,10 @@ impl<R: AsyncRead + Unpin> Input<R> {
         Self {
             reader: BufReader::new(reader),
             pending: None,
-            message_bytes_max: options.message_bytes_max,
+            // A message that exceeds the whole budget must not be reported as busy.
+            message_bytes_max: options
+                .message_bytes_max
+                .min(traffic.capacity().max(SMALL_BYTES_MAX)),
             stall_max: options.stall_max,
             traffic: traffic.clone(),
         }

@@ -49,6 +49,13 @@ impl MemoryBudget {
         })
     }
 
+    /// Returns the size of the largest reservation that fits when nothing else is reserved.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        let outer = self.outer.as_deref().map_or(usize::MAX, Self::capacity);
+        self.bytes_max.min(outer)
+    }
+
     /// Returns an empty reservation.
     #[must_use]
     pub fn reservation(self: &Arc<Self>) -> Reservation {
@@ -73,6 +80,14 @@ impl MemoryBudget {
 }
 
 impl Reservation {
+    /// Returns the size beyond which this reservation can never grow. A caller that needs more must
+    /// report a limit, because a retry doesn't help.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        let within = self.within.as_deref().map_or(usize::MAX, Self::capacity);
+        self.budget.bytes_max.min(within)
+    }
+
     /// Reserves `bytes` more. Returns false, and reserves nothing, if any of the budgets would be
     /// exceeded.
     pub fn grow(&mut self, bytes: usize) -> bool {
@@ -154,6 +169,17 @@ mod tests {
         assert!(other.grow(60) && !all.reservation_within(&one).grow(1));
         drop(other);
         assert!(all.reservation_within(&one).grow(60), "no bytes are leaked");
+    }
+
+    #[test]
+    fn the_capacity_is_the_largest_reservation_that_ever_fits() {
+        for [outer, inner, other] in [[10, 20, 30], [20, 10, 30], [30, 20, 10]] {
+            let budget = MemoryBudget::inside(&MemoryBudget::new(outer), inner);
+            assert_eq!(budget.capacity(), outer.min(inner));
+            let mut reservation = budget.reservation_within(&MemoryBudget::new(other));
+            assert!(!reservation.grow(11) && reservation.grow(10));
+            assert_eq!(reservation.capacity(), 10);
+        }
     }
 
     #[test]

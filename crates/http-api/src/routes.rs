@@ -8,6 +8,7 @@ use crate::admin::{backup, checkpoint, members, settings};
 use crate::monitoring::{check, console, metrics, status, vars};
 use crate::options::RELEASE;
 use crate::request::body;
+use crate::response::budget::name_limit;
 use crate::response::{ApiError, Response, empty, plain};
 use crate::router::{Call, Router};
 use crate::sql::{hrana, queue, rewrite, sessions, split, statements};
@@ -132,9 +133,11 @@ macro_rules! routes {
                     let options = &$router.api.options;
                     body::read($body, options, &mut $reservation, expects_continue).await?
                 };
-                match handler {
+                let request_bytes = $body.len();
+                let result = match handler {
                     $(Buffered::$name => $handler,)*
-                }
+                };
+                result.map_err(|error| name_limit(error, &$router.api.options, request_bytes))
             }
         }
     };

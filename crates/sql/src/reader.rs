@@ -84,6 +84,14 @@ pub struct ReadLimits {
     pub room: Option<Arc<sqlrep_env::MemoryBudget>>,
 }
 
+impl ReadLimits {
+    /// Returns the size of the largest result that fits when no other query is running.
+    fn result_bytes_max(&self) -> u64 {
+        let shared = self.room.as_ref().map(|budget| budget.capacity() as u64);
+        self.bytes_max.min(shared.unwrap_or(u64::MAX))
+    }
+}
+
 impl Default for ReadLimits {
     fn default() -> Self {
         Self {
@@ -444,7 +452,7 @@ impl Reader {
         let mut reply = Reply::default();
         let mut budget = ResultBudget {
             rows: limits.rows_max,
-            bytes: limits.bytes_max,
+            bytes: limits.result_bytes_max(),
             shared: limits.room.as_ref().map(ResultReservation::new),
         };
         if let Err(halt) = crate::check_count(request, self.statements_max) {
@@ -574,7 +582,12 @@ impl Reader {
         let outcome = ran.map_err(|error| match error {
             StepError::Sqlite(error) => self.classify(error),
             StepError::Exceeded(Exceeded::Rows) => result_too_large("rows", limits.rows_max),
-            StepError::Exceeded(Exceeded::Bytes) => result_too_large("bytes", limits.bytes_max),
+            StepError::Exceeded(Exceeded::Bytes) => match limits.result_bytes_max() {
+                max if max < limits.bytes_max => {
+                    result_too_large("bytes (this node's --memory)", max)
+                }
+                max => result_too_large("bytes", max),
+            },
             StepError::Exceeded(Exceeded::Shared) => reject(
                 ffi::SQLITE_NOMEM,
                 "the memory limit for the results of concurrent queries is reached; try again \

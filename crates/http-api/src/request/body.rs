@@ -45,7 +45,8 @@ where
         received: 0,
         next_progress: PROGRESS_BYTES,
     };
-    let read = incoming.collect(options.body_bytes_max, reservation).await;
+    let limit = size_limit(options, reservation);
+    let read = incoming.collect(limit, reservation).await;
     let is_rejected = matches!(
         read,
         Err(ApiError::BodyTooLarge { .. } | ApiError::RequestMemoryFull)
@@ -56,6 +57,15 @@ where
         while incoming.received < DRAIN_BYTES_MAX && matches!(incoming.next().await, Ok(Some(_))) {}
     }
     read
+}
+
+/// Returns the size of the largest body that can ever be accepted, and the flag that sets it.
+fn size_limit(options: &Options, reservation: &Reservation) -> (usize, &'static str) {
+    let limit = options.body_bytes_max.min(reservation.capacity());
+    match options.caller.bodies_bytes_max == Some(limit) {
+        true => (limit, "--client-bytes"),
+        false => (limit, "--memory"),
+    }
 }
 
 /// A request body that is being received.
@@ -96,17 +106,17 @@ where
 
     async fn collect(
         &mut self,
-        limit: usize,
+        (limit, flag): (usize, &'static str),
         reservation: &mut Reservation,
     ) -> Result<Bytes, ApiError> {
         if self.announced > limit {
-            return Err(ApiError::BodyTooLarge { limit });
+            return Err(ApiError::BodyTooLarge { limit, flag });
         }
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         while let Some(chunk) = self.next().await? {
             if self.received > limit {
-                return Err(ApiError::BodyTooLarge { limit });
+                return Err(ApiError::BodyTooLarge { limit, flag });
             }
             if !reservation.grow(chunk.len()) {
                 return Err(ApiError::RequestMemoryFull);

@@ -1,6 +1,8 @@
 //! Memory accounting for large responses. A response counts against a budget shared by all clients
 //! until it has been sent.
 
+use crate::Options;
+use crate::response::ApiError;
 use bytes::Bytes;
 use sqlrep_env::{MemoryBudget, Reservation};
 use std::sync::Arc;
@@ -9,15 +11,29 @@ use std::sync::Arc;
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Reserves memory for a response body until the last reference to the returned bytes is dropped.
-/// Returns `None` if the budget is exhausted.
-pub(crate) fn reserve(budget: &Arc<MemoryBudget>, body: Vec<u8>) -> Option<Bytes> {
-    if body.len() <= SMALL_BYTES_MAX {
-        return Some(body.into());
+pub(crate) fn reserve(budget: &Arc<MemoryBudget>, body: Vec<u8>) -> Result<Bytes, ApiError> {
+    let bytes = body.len();
+    if bytes <= SMALL_BYTES_MAX {
+        return Ok(body.into());
     }
     let mut reservation = budget.reservation();
-    reservation
-        .grow(body.len())
-        .then(|| Bytes::from_owner(ReservedBody { body, reservation }))
+    match reservation.grow(bytes) {
+        true => Ok(Bytes::from_owner(ReservedBody { body, reservation })),
+        false => Err(ApiError::ResponseMemoryFull { bytes }),
+    }
+}
+
+/// Replaces the advice to retry if the response wouldn't fit on an idle node either. The body of
+/// the request, which has `request_bytes`, is in memory at the same time.
+pub(crate) fn name_limit(error: ApiError, options: &Options, request_bytes: usize) -> ApiError {
+    let left = options.traffic_bytes_max.saturating_sub(request_bytes);
+    let limit = options.answers_bytes_max.min(left);
+    match error {
+        ApiError::ResponseMemoryFull { bytes } if bytes > limit => {
+            ApiError::ResponseTooLarge { bytes, limit }
+        }
+        error => error,
+    }
 }
 
 struct ReservedBody {
@@ -42,13 +58,13 @@ mod tests {
         let large = SMALL_BYTES_MAX + 1;
         let budget = MemoryBudget::new(large);
         let first = reserve(&budget, vec![7; large]).unwrap();
-        assert!(reserve(&budget, vec![7; large]).is_none());
-        assert!(reserve(&budget, vec![7; SMALL_BYTES_MAX]).is_some());
+        assert!(reserve(&budget, vec![7; large]).is_err());
+        assert!(reserve(&budget, vec![7; SMALL_BYTES_MAX]).is_ok());
         let rest = first.slice(1..);
         drop(first);
-        assert!(reserve(&budget, vec![7; large]).is_none());
+        assert!(reserve(&budget, vec![7; large]).is_err());
         assert_eq!(rest.len(), SMALL_BYTES_MAX);
         drop(rest);
-        assert!(reserve(&budget, vec![7; large]).is_some());
+        assert!(reserve(&budget, vec![7; large]).is_ok());
     }
 }

@@ -72,9 +72,9 @@ pub(crate) enum ApiError {
     /// The body exceeds the size limit.
     #[error(
         "the request body is longer than the limit of {limit} bytes; use /db/load for files of \
-         any size"
+         any size, or raise {flag}"
     )]
-    BodyTooLarge { limit: usize },
+    BodyTooLarge { limit: usize, flag: &'static str },
     /// The client's address exceeded its request rate limit.
     #[error("rate limit exceeded: too many requests per second from this address; try again later")]
     RateLimited,
@@ -83,7 +83,13 @@ pub(crate) enum ApiError {
     RequestMemoryFull,
     /// A query's response doesn't fit in the memory budget for responses.
     #[error("response memory limit reached; try again later, or request fewer rows")]
-    ResponseMemoryFull,
+    ResponseMemoryFull { bytes: usize },
+    /// A query's response is larger than the whole memory budget for responses.
+    #[error(
+        "the response has {bytes} bytes, but the limit is {limit} (this node's --memory); request \
+         fewer rows or smaller values"
+    )]
+    ResponseTooLarge { bytes: usize, limit: usize },
     /// The combined number of statements and parameters exceeds the limit.
     #[error("the request has more than {limit} statements and parameters")]
     TooManyItems { limit: usize },
@@ -144,7 +150,7 @@ impl ApiError {
             Self::BodyTimeout
             | Self::BodyUnreadable(_)
             | Self::RequestMemoryFull
-            | Self::ResponseMemoryFull => Retry::Safe,
+            | Self::ResponseMemoryFull { .. } => Retry::Safe,
             Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
             Self::RateLimited => Retry::Safe,
             Self::QueueTimeout => Retry::Ambiguous,
@@ -158,7 +164,7 @@ impl ApiError {
             Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::RateLimited | Self::RequestMemoryFull | Self::ResponseMemoryFull => {
+            Self::RateLimited | Self::RequestMemoryFull | Self::ResponseMemoryFull { .. } => {
                 StatusCode::TOO_MANY_REQUESTS
             }
             Self::BodyTimeout | Self::QueueTimeout => StatusCode::REQUEST_TIMEOUT,
@@ -170,9 +176,10 @@ impl ApiError {
             Self::Session(error) => session_error_status(error),
             Self::File(error) => file_error_status(error),
             Self::Admin { source, .. } => admin_error_status(source),
-            Self::BadRequest(_) | Self::BadRequestSilent | Self::BodyUnreadable(_) => {
-                StatusCode::BAD_REQUEST
-            }
+            Self::BadRequest(_)
+            | Self::BadRequestSilent
+            | Self::BodyUnreadable(_)
+            | Self::ResponseTooLarge { .. } => StatusCode::BAD_REQUEST,
         }
     }
 }

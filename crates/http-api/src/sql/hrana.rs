@@ -51,7 +51,7 @@ where
     let response = result.unwrap_or_else(|api_error| error_response(&api_error));
     let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     match reserve(&router.responses, response.body.into()) {
-        Some(body) => {
+        Ok(body) => {
             let mut response = with_body(status, body, response.content_type);
             let level = call.params.get("level").filter(|_| status.is_success());
             if let Some(Ok(level)) = level.map(HeaderValue::from_str) {
@@ -59,9 +59,9 @@ where
             }
             response
         }
-        None => {
-            let text = "the request was executed, but its results were dropped: response memory limit \
-                 reached; request fewer rows";
+        Err(_) => {
+            let text = "the request was executed, but its results were dropped: response memory \
+                 limit reached (this node's --memory); request fewer rows";
             let response = HranaResponse::rejected(400, "RESPONSE_TOO_LARGE", text);
             with_body(
                 StatusCode::BAD_REQUEST,

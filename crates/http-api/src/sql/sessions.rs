@@ -156,7 +156,7 @@ async fn run(
     // the transaction, because it hasn't seen their results.
     let mut response = statements::respond(router, call, bytes, render)
         .await
-        .ok_or_else(statements::results_dropped)?;
+        .map_err(|_| statements::results_dropped())?;
     if failed {
         set_outcome_header(&mut response, "failed");
     }

@@ -27,6 +27,5 @@ pub(crate) async fn handle(
         out.push(b']');
         out
     };
-    let response = respond(router, call, body.len(), render).await;
-    response.ok_or(ApiError::ResponseMemoryFull)
+    respond(router, call, body.len(), render).await
 }

@@ -151,7 +151,7 @@ async fn write(
     };
     let format = format(call, false);
     let rendered = render_response(router, call, result, started, format, backup_error).await;
-    let mut response = rendered.ok_or_else(results_dropped)?;
+    let mut response = rendered.map_err(|_| results_dropped())?;
     durable::set_backup_header(router, &mut response);
     response.headers_mut().insert(OUTCOME, outcome);
     Ok(response)
@@ -159,8 +159,8 @@ async fn write(
 
 /// Returns the error for a request that was executed, but whose response exceeds the memory limit.
 pub(crate) fn results_dropped() -> ApiError {
-    let cause =
-        "the request was executed, but its results were dropped: response memory limit reached";
+    let cause = "the request was executed, but its results were dropped: response memory limit \
+                 reached (this node's --memory)";
     ApiError::Write(WriteError::Unknown {
         cause: cause.to_owned(),
     })
@@ -200,9 +200,7 @@ async fn read(
         Ok(mut result) => {
             empty_statements.insert_results(&mut result.reply);
             let format = format(call, true);
-            render_response(router, call, result, started, format, None)
-                .await
-                .ok_or(ApiError::ResponseMemoryFull)
+            render_response(router, call, result, started, format, None).await
         }
         Err(error) => Err(read_error(router, call, error).await),
     }
@@ -268,20 +266,20 @@ pub(crate) fn reply_bytes(reply: &Reply) -> usize {
 }
 
 /// Builds a response from the JSON that `render` produces. `bytes` is the size of the reply in
-/// memory. Returns `None` if the response memory limit is reached.
+/// memory. Fails if the response memory limit is reached.
 pub(crate) async fn respond(
     router: &Router,
     call: &Call<'_>,
     bytes: usize,
     render: impl FnOnce() -> Vec<u8> + Send + 'static,
-) -> Option<Response> {
+) -> Result<Response, ApiError> {
     let pretty = call.pretty();
     let body = offload(bytes, move || format_json(render(), pretty)).await;
-    Some(json_response(reserve(&router.responses, body)?))
+    Ok(json_response(reserve(&router.responses, body)?))
 }
 
-/// Builds the HTTP response, or returns `None` if the response memory limit is reached. `error` is
-/// a request-level error that is reported alongside the valid results.
+/// Builds the HTTP response, or fails if the response memory limit is reached. `error` is a
+/// request-level error that is reported alongside the valid results.
 async fn render_response(
     router: &Router,
     call: &Call<'_>,
@@ -289,7 +287,7 @@ async fn render_response(
     started: Instant,
     format: Format,
     error: Option<String>,
-) -> Option<Response> {
+) -> Result<Response, ApiError> {
     let params = &call.params;
     let index = result.entry.map(|entry| u64::from(entry.index));
     let envelope = Envelope {
@@ -308,5 +306,5 @@ async fn render_response(
     if let Some(index) = index {
         set_index_header(&mut response, index);
     }
-    Some(response)
+    Ok(response)
 }

@@ -3,13 +3,59 @@
 use super::fixture::{Serve, TestApi};
 use crate::Options;
 use proptest::prelude::*;
-use sqlrep_service::mock::Mock;
+use sqlrep_service::mock::{Mock, rows, text};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .unwrap()
+}
+
+#[tokio::test]
+async fn a_body_that_exceeds_a_whole_budget_is_too_large() {
+    let (mut bodies, mut traffic, mut client) =
+        (Options::default(), Options::default(), Options::default());
+    bodies.bodies_bytes_max = 10;
+    traffic.traffic_bytes_max = 10;
+    client.caller.bodies_bytes_max = Some(10);
+    for (options, flag) in [
+        (bodies, "--memory"),
+        (traffic, "--memory"),
+        (client, "--client-bytes"),
+    ] {
+        let api = TestApi::with_options(Mock::new(), options);
+        for path in ["/db/execute", "/db/execute?queue", "/v2/pipeline"] {
+            let response = api.post(path, "[\"1234567\"]").await;
+            let body = response.body;
+            assert_eq!(response.status, 413, "{path}: {body}");
+            assert!(body.contains("10 bytes") && body.contains(flag), "{body}");
+        }
+        assert_eq!(api.post("/db/execute", "[\"123456\"]").await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_response_that_exceeds_a_whole_budget_names_the_limit() {
+    let value = "x".repeat(100_000);
+    let long_query = format!("[\"{value}\"]");
+    for (answers_bytes_max, traffic_bytes_max, query, status) in [
+        (90_000, 900_000, "[\"x\"]", 400),
+        (900_000, 90_000, "[\"x\"]", 400),
+        (900_000, 150_000, "[\"x\"]", 200),
+        (900_000, 150_000, long_query.as_str(), 400),
+    ] {
+        let options = Options {
+            answers_bytes_max,
+            traffic_bytes_max,
+            ..Options::default()
+        };
+        let mock = Mock::reading(vec![rows(&["a:text"], vec![vec![text(&value)]])]);
+        let api = TestApi::with_options(mock, options);
+        let response = api.post("/db/query", query).await;
+        assert_eq!(response.status, status);
+        assert_eq!(response.body.contains("--memory"), status == 400);
+    }
 }
 
 #[tokio::test]
@@ -26,7 +72,7 @@ async fn large_bodies_are_rejected() {
         (
             413,
             "the request body is longer than the limit of 10 bytes; use /db/load for files of \
-             any size\n"
+             any size, or raise --memory\n"
         )
     );
     let response = api.post("/db/execute", "[\"123456\"]").await;

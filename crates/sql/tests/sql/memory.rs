@@ -1,7 +1,7 @@
 //! Rule 45: a statement that needs too much memory fails with an SQL error and changes nothing.
 
 use crate::fixture::{Fixture, only, table, transaction};
-use sqlrep_env::UnixMillis;
+use sqlrep_env::{MemoryBudget, UnixMillis};
 use sqlrep_sql::{
     Draft, ExecutionContext, OpenTransaction, Outcome, Parameter, ReadLimits, Reader, Request,
     Rules, SqlError, SqlSettings, Statement, Stop, Value,
@@ -90,6 +90,38 @@ fn draft(fixture: &Fixture, pool: &Arc<MemoryPool>) -> Draft {
     let pin = Arc::new(fixture.store.pin(PinKind::Sql));
     let draft = Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin);
     draft.unwrap().with_memory(LIMIT, pool)
+}
+
+#[test]
+fn a_retry_is_advised_only_for_a_result_that_can_fit() {
+    const BUDGET: usize = 1 << 20;
+    let (fixture, budget) = (Fixture::new(), MemoryBudget::new(BUDGET));
+    let limits = ReadLimits {
+        room: Some(budget.clone()),
+        ..ReadLimits::default()
+    };
+    let mut reader = fixture.reader();
+    let mut read = |rows: usize, bytes: usize| {
+        let sql = format!(
+            "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < {rows}) \
+             SELECT zeroblob({bytes}) FROM c"
+        );
+        only(reader.run(&Request::query(sql), &limits).unwrap())
+    };
+    for (rows, bytes) in [(1, 2 * BUDGET), (2 * BUDGET / 1000, 1000)] {
+        let Outcome::Failed(SqlError { code, message }) = read(rows, bytes) else {
+            panic!("the query succeeded");
+        };
+        assert_eq!(code, ffi::SQLITE_TOOBIG, "{message}");
+        assert!(message.contains("1048576 bytes (this node's --memory)"));
+    }
+    let mut other = budget.reservation();
+    assert!(other.grow(BUDGET / 2));
+    let busy = read(900, 1000);
+    let is_busy = |error: &SqlError| error.message.contains("try again");
+    assert!(matches!(&busy, Outcome::Failed(error) if is_busy(error)));
+    drop(other);
+    assert!(matches!(read(900, 1000), Outcome::Rows(_)));
 }
 
 #[test]
