@@ -45,7 +45,7 @@ pub(crate) enum Command {
     Status(StatusArguments),
     /// List or change the members of a cluster
     Nodes(NodesArguments),
-    /// Show the settings of a cluster, or change its limits at runtime
+    /// Show the settings of a cluster, or change them at runtime
     Settings(SettingsArguments),
     /// Hash a password for the --auth file. Prompts for the password, or reads it from standard
     /// input

@@ -334,7 +334,7 @@ pub trait Admin: Send + Sync {
     /// See [`AdminError`].
     async fn step_down(&self, to: Option<NodeId>, wait_max: Duration) -> Result<(), AdminError>;
 
-    /// Changes the named cluster limits and returns all cluster settings.
+    /// Changes the named cluster settings and returns all of them.
     ///
     /// # Errors
     ///

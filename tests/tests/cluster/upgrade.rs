@@ -4,7 +4,10 @@
 use crate::backups::{restore, write_durably};
 use crate::client::Outcome;
 use crate::cluster::Cluster;
+use crate::command::run;
+use crate::invalid_input::assert_fails;
 use crate::mode::test_in_both_modes;
+use crate::process::NodeProcess;
 use crate::waiting::until;
 use serde_json::json;
 use sqlrep_core::NodeId;
@@ -205,7 +208,41 @@ fn backup_continues_during_an_upgrade_from_a834171() {
     }
 }
 
+/// `--foreign-keys` is added together with the new binary, and takes effect with the last node.
+fn an_upgrade_changes_only_the_settings_that_the_operator_changes() {
+    let mut cluster = Cluster::new(3);
+    spawn_released(SECOND, &mut cluster, 0..3);
+    let setting = |node: &NodeProcess, name| node.status()["sqlrep"]["settings"][name].clone();
+    let turn_on = |node: &NodeProcess| node.send("/settings", r#"{"writers_wait":true}"#).unwrap();
+    for at in 0..3 {
+        cluster.nodes[at].stop();
+        let mut flags = cluster.bootstrap_flags();
+        flags.extend((at == 0).then(|| "--foreign-keys".to_owned()));
+        cluster.nodes[at].spawn(&flags);
+        cluster.wait_until_ready();
+        if at < 2 {
+            let early = turn_on(&cluster.nodes[at]);
+            assert!(early.text.contains("an earlier release"), "{early:?}");
+            assert_eq!(setting(&cluster.nodes[at], "foreign_keys"), "false");
+        }
+    }
+    for node in &cluster.nodes {
+        until("the flag takes effect", || {
+            (setting(node, "foreign_keys") == "true").then_some(())
+        });
+        assert_eq!(setting(node, "writers_wait"), "false");
+        assert_eq!(setting(node, "driver_foreign_keys"), "false");
+    }
+    assert_eq!(turn_on(&cluster.nodes[1]).status, 200);
+    let join = [format!("--join={}", cluster.nodes[1].raft)];
+    let late = cluster.new_node(4).command_line(Some("4"), &join);
+    let rejected = run(late.build(std::env::var_os(SECOND).unwrap()), "");
+    assert_fails(&rejected, 3, "the cluster setting writers_wait is on");
+}
+
 test_in_both_modes!(
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    an_upgrade_changes_only_the_settings_that_the_operator_changes,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     cluster_serves_during_a_rolling_upgrade,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]

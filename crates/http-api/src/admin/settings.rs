@@ -1,4 +1,4 @@
-//! `/settings`: reads the replicated cluster settings and changes their limits.
+//! `/settings`: reads the replicated cluster settings and changes them.
 
 use crate::response::{ApiError, Response, json};
 use crate::router::{Call, Router};
