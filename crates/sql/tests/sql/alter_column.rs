@@ -146,3 +146,19 @@ fn restrictions_and_limits_apply() {
         ffi::SQLITE_CONSTRAINT
     );
 }
+
+#[test]
+fn counters_ignore_the_rewritten_rows() {
+    for mut fixture in fixtures() {
+        let record =
+            "INSERT INTO t VALUES (9, changes() || total_changes() || last_insert_rowid())";
+        fixture.run(&format!("INSERT INTO t VALUES (5, 5); {ALTER} {record}"));
+        assert_eq!(fixture.text("SELECT a FROM t WHERE id = 9"), "115");
+        let failing = Request::execute("ALTER TABLE t ALTER COLUMN a TO a INT CHECK (a > 100)");
+        let reply = fixture
+            .writer
+            .run_marked(&failing, context(), &mut fixture.counters);
+        let mut reply = reply.unwrap();
+        assert!(!reply.take_partly_applied() && reply.all_failed());
+    }
+}
