@@ -1,8 +1,8 @@
 //! Gathers statistics for the query planner: ANALYZE and `PRAGMA optimize`.
 //!
 //! SQLite's `PRAGMA optimize` normally considers only the tables that the connection has queried.
-//! Queries don't run on the writer, and the result must be the same on every node, so all tables are
-//! considered, in the order of their names.
+//! Queries don't run on the writer, and the result must be the same on every node, so all tables
+//! are considered, in the order of their names.
 //!
 //! A connection loads the statistics together with the schema. Gathering them therefore increments
 //! the schema cookie, which SQLite itself doesn't do.
