@@ -5,7 +5,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 30] = [
+const LEVELS: [(&str, u32); 31] = [
     ("env", 0),
     ("lexer", 0),
     ("alter", 1),
