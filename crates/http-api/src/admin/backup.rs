@@ -1,4 +1,4 @@
-//! `/db/backup`, `/dump`, `/db/load` and `/boot`: streaming download and upload of a whole database.
+//! `/db/backup`, `/dump`, `/db/load` and `/boot`: streaming transfer of a whole database.
 //!
 //! If a backup fails midway, the connection is closed before the end of the body, so a client can't
 //! mistake a truncated backup for a complete one. An upload isn't buffered in memory, so only the
