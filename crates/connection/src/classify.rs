@@ -114,9 +114,10 @@ impl Kind {
         match kind {
             StatementKind::Begin => Self::Begin(begin(words)),
             StatementKind::Commit => Self::Commit,
-            StatementKind::Rollback => match words.find(|word| !is(word, "TRANSACTION")) {
-                Some(word) if is(word, "TO") => Self::RollbackTo(savepoint(words)),
-                _ => Self::Rollback,
+            // `TRANSACTION` and a transaction name may precede `TO`.
+            StatementKind::Rollback => match words.by_ref().take(3).any(|word| is(word, "TO")) {
+                true => Self::RollbackTo(savepoint(words)),
+                false => Self::Rollback,
             },
             StatementKind::Savepoint => Self::Savepoint(savepoint(words)),
             StatementKind::Release => Self::Release(savepoint(words)),
@@ -225,6 +226,7 @@ mod tests {
                 "ROLLBACK TRANSACTION TO SAVEPOINT \"A\"",
                 Kind::RollbackTo(name("A")),
             ),
+            ("ROLLBACK TRANSACTION t TO a", Kind::RollbackTo(name("a"))),
             ("ROLLBACK TO a", Kind::RollbackTo(name("a"))),
             ("SAVEPOINT savepoint", Kind::Savepoint(name("savepoint"))),
             ("RELEASE SAVEPOINT a;", Kind::Release(name("a"))),

@@ -236,7 +236,9 @@ impl<'a> RequestHandler<'a> {
         for statement in statements(sql) {
             let own = values.by_ref().take(parameters(statement)).collect();
             let result = self.statement(statement, own).await?;
-            if !result.changes_rows && !result.rows.is_empty() {
+            // Applications set `busy_timeout` with EXEC, although the pragma returns its value.
+            let expects_rows = result.changes_rows || pragmas::sets_busy_timeout(statement);
+            if !expects_rows && !result.rows.is_empty() {
                 let text = "rows yielded when none expected for EXEC request";
                 return Err(Failure::new(code::ERROR, text));
             }

@@ -1,4 +1,4 @@
-//! The pragmas that dqlite rejects.
+//! Recognizes the pragmas that need special handling in this protocol.
 
 use sqlrep_sql::tokens;
 
@@ -13,20 +13,29 @@ const READ_ONLY: [&str; 4] = [
     "synchronous",
 ];
 
+/// Returns the name of the pragma in `sql`, and whether it is given a value.
+fn parse(sql: &str) -> Option<(&str, bool)> {
+    let mut words = tokens(sql);
+    if !words.next()?.eq_ignore_ascii_case("PRAGMA") {
+        return None;
+    }
+    let (mut name, mut sign) = (words.next()?, words.next());
+    if sign == Some(".") {
+        (name, sign) = (words.next()?, words.next());
+    }
+    Some((name, matches!(sign, Some("=" | "("))))
+}
+
 /// Returns whether `sql` is a pragma that dqlite rejects.
 pub(crate) fn is_rejected(sql: &str) -> bool {
-    let mut words = tokens(sql);
-    let first = words.next().unwrap_or_default();
-    if !first.eq_ignore_ascii_case("PRAGMA") {
-        return false;
-    }
-    let (mut name, mut sign) = (words.next().unwrap_or_default(), words.next());
-    if sign == Some(".") {
-        (name, sign) = (words.next().unwrap_or_default(), words.next());
-    }
-    let is = |known: &&str| name.eq_ignore_ascii_case(known);
-    let sets = matches!(sign, Some("=" | "("));
-    FORBIDDEN.iter().any(is) || (READ_ONLY.iter().any(is) && sets)
+    parse(sql).is_some_and(|(name, sets)| {
+        let is = |known: &&str| name.eq_ignore_ascii_case(known);
+        FORBIDDEN.iter().any(is) || (READ_ONLY.iter().any(is) && sets)
+    })
+}
+
+pub(crate) fn sets_busy_timeout(sql: &str) -> bool {
+    parse(sql).is_some_and(|(name, sets)| sets && name.eq_ignore_ascii_case("busy_timeout"))
 }
 
 #[cfg(test)]

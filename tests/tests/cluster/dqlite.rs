@@ -2,7 +2,7 @@
 //! `cargo xtask dqlite` runs third-party dqlite clients.
 
 use crate::cluster::Cluster;
-use crate::mode::{mode, test_in_both_modes};
+use crate::mode::test_in_both_modes;
 use crate::process::free_addresses;
 use crate::waiting::{LIMIT, until};
 use std::io::{Read, Write};
@@ -155,16 +155,23 @@ fn concurrent_updates_are_not_lost() {
             other.execute_ok("UPDATE t SET a = a + 1 RETURNING a");
             (read, other.exec("COMMIT").0)
         });
-        if mode() == "statement" {
-            // Transactions don't block: the second commits first, so the first gets a conflict.
-            assert_eq!(waits.join().unwrap(), (0, 6));
-            let late = one.exec("COMMIT");
-            assert_eq!((late.0, late.1), (0, 517), "{late:?}");
-        } else {
-            one.execute_ok("COMMIT");
-            assert_eq!(waits.join().unwrap(), (1, 6));
-        }
+        one.execute_ok("COMMIT");
+        assert_eq!(waits.join().unwrap(), (1, 6));
     });
+}
+
+/// Clients retry after this code and message.
+fn busy_timeout_limits_the_wait_for_the_writer() {
+    let (_cluster, nodes) = start_cluster();
+    let (_, address) = leader(&nodes);
+    let [mut one, mut other] = [(); 2].map(|()| Client::open(&address));
+    one.execute_ok("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)");
+    other.execute_ok("PRAGMA busy_timeout = 1");
+    assert_eq!(other.number("PRAGMA busy_timeout"), 1);
+    let locked = (0, 5, "database is locked".to_owned());
+    assert_eq!(other.exec("BEGIN IMMEDIATE"), locked);
+    one.execute_ok("COMMIT");
+    other.execute_ok("BEGIN IMMEDIATE; COMMIT");
 }
 
 /// TEMP objects behave as on a single SQLite connection, although each transaction runs on a
@@ -200,11 +207,10 @@ fn temporary_tables_last_as_long_as_the_connection() {
         "another client must not see the table"
     );
 
-    // TEMP data that is too large is dropped when its transaction ends.
-    client.execute_ok("INSERT INTO own (a) VALUES (zeroblob(1000000))");
-    let gone = client.exec("DELETE FROM own");
-    assert!(gone.2.contains("no such table"), "{gone:?}");
-    client.execute_ok("CREATE TEMP TABLE own (a)");
+    // A statement that exceeds the limits fails, and the earlier content remains.
+    let large = client.exec("INSERT INTO own (a) VALUES (zeroblob(1100000))");
+    assert_eq!((large.0, large.1), (0, 13), "{large:?}");
+    assert_eq!(client.number("SELECT count(*) FROM own"), 7);
     cluster.assert_same_checksums();
 }
 
@@ -237,6 +243,7 @@ fn dqlite_port_cannot_be_combined_with_passwords() {
 test_in_both_modes!(
     client_finds_the_leader_before_and_after_a_transfer,
     concurrent_updates_are_not_lost,
+    busy_timeout_limits_the_wait_for_the_writer,
     temporary_tables_last_as_long_as_the_connection,
     transaction_takes_its_snapshot_at_the_first_statement,
     dqlite_port_cannot_be_combined_with_passwords,

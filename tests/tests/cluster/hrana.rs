@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::mode::{mode, test_in_both_modes};
+use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use serde_json::{Value, json};
 
@@ -38,14 +38,18 @@ impl Driver {
     }
 
     fn run(&mut self, sql: &str) -> Result<Value, Value> {
+        Ok(self.request(&execute_request(sql))?["rows"].clone())
+    }
+
+    fn request(&mut self, request: &Value) -> Result<Value, Value> {
         self.turn += 1;
         let node = &self.nodes[self.turn % self.nodes.len()];
-        let (status, response) = send(node, &self.body(sql));
-        assert_eq!(status, 200, "{sql}: {response}");
+        let (status, response) = send(node, &json!({"baton": self.baton, "requests": [request]}));
+        assert_eq!(status, 200, "{request}: {response}");
         self.baton = response["baton"].clone();
         let result = &response["results"][0];
         match &result["error"] {
-            Value::Null => Ok(result["response"]["result"]["rows"].clone()),
+            Value::Null => Ok(result["response"]["result"].clone()),
             error => Err(error.clone()),
         }
     }
@@ -53,6 +57,11 @@ impl Driver {
     fn execute_ok(&mut self, sql: &str) -> Value {
         self.run(sql)
             .unwrap_or_else(|error| panic!("{sql}: {error}"))
+    }
+
+    fn script(&mut self, sql: &str) {
+        let result = self.request(&json!({"type": "sequence", "sql": sql}));
+        result.unwrap_or_else(|error| panic!("{sql}: {error}"));
     }
 
     fn count(&mut self) -> Value {
@@ -120,9 +129,6 @@ fn concurrent_updates_are_not_lost() {
     );
     other.execute_ok("ROLLBACK");
     assert_eq!(other.execute_ok("SELECT x FROM ledger")[0][0]["value"], "1");
-    if mode() != "page" {
-        return;
-    }
     // `BEGIN IMMEDIATE` takes the write lock, so the second transaction waits.
     one.execute_ok("BEGIN IMMEDIATE");
     assert_eq!(one.execute_ok("SELECT x FROM ledger")[0][0]["value"], "1");
@@ -266,7 +272,143 @@ fn baton_of_another_cluster_has_no_effect() {
     assert_eq!(driver.count(), "1");
 }
 
+fn writers_wait_instead_of_failing_at_commit() {
+    let cluster = Cluster::start(3);
+    let (mut one, mut other) = (Driver::new(&cluster), Driver::new(&cluster));
+    let insert = "INSERT INTO ledger (x) VALUES (0)";
+    one.script("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    one.script(&format!("BEGIN; {insert}"));
+    // A write to a TEMP table doesn't need the writer.
+    other.script("PRAGMA busy_timeout = 1; CREATE TEMP TABLE own (a); INSERT INTO own VALUES (1)");
+    for sql in ["DROP TABLE own", "BEGIN"] {
+        other.execute_ok(sql);
+        let error = other.run(insert).unwrap_err();
+        assert_eq!(error["code"], "SQLITE_BUSY", "{error}");
+        assert_eq!(error["message"], "SQLite error: database is locked");
+    }
+    // The transaction is still open.
+    other.execute_ok("PRAGMA busy_timeout = 60000");
+    std::thread::scope(|scope| {
+        scope.spawn(|| other.script(&format!("{insert}; COMMIT")));
+        one.script(&format!("{insert}; COMMIT"));
+    });
+    assert_eq!(one.count(), "3");
+}
+
+fn foreign_keys_are_enforced_unless_the_connection_disables_them() {
+    let cluster = Cluster::start(1);
+    let mut driver = Driver::new(&cluster);
+    // A dump may contain a child before its parent.
+    driver.script(
+        "PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;
+         CREATE TABLE ledger (p REFERENCES p ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED);
+         INSERT INTO ledger VALUES (1); CREATE TABLE p (id INTEGER PRIMARY KEY);
+         INSERT INTO p VALUES (1); COMMIT;",
+    );
+    // Prisma's migrations rebuild a table this way.
+    let mut driver = Driver::new(&cluster);
+    driver.script(
+        "PRAGMA user_version=1; PRAGMA defer_foreign_keys=ON; PRAGMA foreign_keys=OFF;
+         CREATE TABLE new_p (id INTEGER PRIMARY KEY); INSERT INTO new_p SELECT * FROM p;
+         DROP TABLE p; ALTER TABLE new_p RENAME TO p;
+         PRAGMA foreign_keys=ON; PRAGMA defer_foreign_keys=OFF;",
+    );
+    let mut driver = Driver::new(&cluster);
+    assert_eq!(driver.count(), "1");
+    let orphan = "INSERT INTO ledger VALUES (2)";
+    assert_eq!(driver.run(orphan).unwrap_err()["sqlite_code"], 787);
+    let ok = |step| json!({"type": "ok", "step": step});
+    let steps = json!([
+        {"stmt": {"sql": "BEGIN"}},
+        {"stmt": {"sql": orphan}, "condition": ok(0)},
+        {"stmt": {"sql": "COMMIT"}, "condition": ok(1)},
+        {"stmt": {"sql": "ROLLBACK"}, "condition": {"type": "not", "cond": ok(2)}},
+    ]);
+    let batch = driver.request(&json!({"type": "batch", "batch": {"steps": steps}}));
+    let batch = batch.unwrap();
+    assert_eq!(batch["step_errors"][2]["sqlite_code"], 787, "{batch}");
+    driver.execute_ok("DELETE FROM p");
+    assert_eq!(driver.count(), "0");
+}
+
+/// The content must be the same within the transaction that wrote it and in later ones.
+fn temp_tables_keep_their_exact_content() {
+    let cluster = Cluster::start(3);
+    let mut driver = Driver::new(&cluster);
+    driver.script(
+        "CREATE TABLE ledger (real_table); BEGIN;
+         CREATE TEMP TABLE child (p REFERENCES parent, twice AS (p * 2) STORED);
+         CREATE TEMP TABLE parent (id INTEGER PRIMARY KEY AUTOINCREMENT);
+         CREATE TEMP TABLE keyed (k PRIMARY KEY, rowid) WITHOUT ROWID;
+         CREATE TEMP TABLE ledger (v);
+         INSERT INTO parent VALUES (3), (9); DELETE FROM parent WHERE id = 9;
+         INSERT INTO child VALUES (3); INSERT INTO keyed VALUES ('k', 1);
+         INSERT INTO ledger (rowid, v) VALUES (-5, 0.1 + 0.2), (7, 4.9e-324), (8, -0.0), (20, 1.0),
+           (21, -9223372036854775808), (22, 'it''s' || char(0)), (23, CAST(x'ff' AS TEXT)),
+           (24, x''), (25, x'00ff'), (26, NULL), (27, '1'), (28, '');
+         CREATE TEMP TRIGGER fills AFTER INSERT ON parent BEGIN DELETE FROM keyed; END",
+    );
+    let content = |driver: &mut Driver| {
+        [
+            "SELECT rowid, iif(rowid = 23, NULL, v), typeof(v), hex(v) FROM ledger",
+            "SELECT * FROM child, parent, keyed",
+            "SELECT * FROM temp.sqlite_sequence",
+        ]
+        .map(|sql| driver.execute_ok(sql).to_string())
+    };
+    let expected = content(&mut driver);
+    driver.execute_ok("COMMIT");
+    assert_eq!(content(&mut driver), expected);
+    let fill = "INSERT INTO ledger SELECT i FROM \
+        (WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 10000) SELECT i FROM n)";
+    assert_eq!(driver.run(fill).unwrap_err()["code"], "SQLITE_FULL");
+    driver.script("BEGIN; INSERT INTO main.ledger VALUES (1)");
+    assert_eq!(driver.run(fill).unwrap_err()["code"], "SQLITE_FULL");
+    driver.execute_ok("COMMIT");
+    assert_eq!(content(&mut driver), expected);
+    driver.execute_ok("BEGIN READONLY");
+    assert_eq!(content(&mut driver), expected);
+    driver.script("COMMIT; DROP TABLE ledger");
+    assert_eq!(driver.count(), "1");
+    // The retry writes nothing, and can't know what the trigger did to the TEMP tables.
+    let lost = driver.body("INSERT INTO ledger VALUES (2)");
+    assert_eq!(send(&driver.nodes[0], &lost).1["results"][0]["type"], "ok");
+    let retried = driver.run("INSERT INTO ledger VALUES (2)").unwrap_err();
+    assert_eq!(retried["code"], "TRANSACTION_COMMITTED");
+    assert_eq!(
+        driver.run("SELECT 1").unwrap_err()["code"],
+        "STREAM_EXPIRED"
+    );
+    assert_eq!(Driver::new(&cluster).count(), "2");
+    cluster.assert_same_checksums();
+}
+
+fn stream_writes_again_after_its_idempotency_keys_have_expired() {
+    let flags = ["--key-retention-entries=100", "--key-table-bytes=65536"];
+    let mut cluster = Cluster::with_flags(1, &flags);
+    cluster.start_all();
+    let [mut idle, mut reader, mut retrying, mut busy] = [(); 4].map(|()| Driver::new(&cluster));
+    let insert = "INSERT INTO ledger VALUES (1)";
+    idle.script("CREATE TABLE ledger (x); CREATE TABLE other (x)");
+    reader.execute_ok(insert);
+    retrying.execute_ok("SELECT 1");
+    send(&retrying.nodes[0], &retrying.body(insert));
+    for _ in 0..15 {
+        busy.script(&"INSERT INTO other VALUES (1);".repeat(100));
+    }
+    assert_eq!(retrying.run(insert).unwrap_err()["code"], "SQLITE_BUSY");
+    assert_eq!(reader.count(), "2");
+    reader.execute_ok(insert);
+    assert_eq!(idle.run(insert).unwrap_err()["code"], "SQLITE_BUSY");
+    idle.execute_ok(insert);
+    assert_eq!(idle.count(), "4");
+}
+
 test_in_both_modes!(
+    writers_wait_instead_of_failing_at_commit,
+    foreign_keys_are_enforced_unless_the_connection_disables_them,
+    temp_tables_keep_their_exact_content,
+    stream_writes_again_after_its_idempotency_keys_have_expired,
     stream_moves_between_nodes,
     concurrent_updates_are_not_lost,
     retried_request_writes_once,
