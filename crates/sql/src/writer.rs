@@ -162,7 +162,7 @@ struct WriterState {
 struct TextFlags {
     /// Whether a statement could write or used a savepoint.
     may_write: bool,
-    /// Like `may_write`, but ignores statements that only change TEMP objects.
+    /// Like `may_write`, but ignores savepoints and statements that only change TEMP objects.
     may_write_main: bool,
     /// Whether the server, rather than SQLite, rejected a statement. SQLite has not rolled back the
     /// changes of such a statement.

@@ -278,8 +278,9 @@ fn writers_wait_instead_of_failing_at_commit() {
     let insert = "INSERT INTO ledger (x) VALUES (0)";
     one.script("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     one.script(&format!("BEGIN; {insert}"));
-    // A write to a TEMP table doesn't need the writer.
+    // Savepoints and writes to TEMP tables don't need the writer.
     other.script("PRAGMA busy_timeout = 1; CREATE TEMP TABLE own (a); INSERT INTO own VALUES (1)");
+    other.script("SAVEPOINT a; SELECT * FROM ledger; RELEASE a");
     for sql in ["DROP TABLE own", "BEGIN"] {
         other.execute_ok(sql);
         let error = other.run(insert).unwrap_err();
@@ -326,7 +327,8 @@ fn foreign_keys_are_enforced_unless_the_connection_disables_them() {
     ]);
     let batch = driver.request(&json!({"type": "batch", "batch": {"steps": steps}}));
     let batch = batch.unwrap();
-    assert_eq!(batch["step_errors"][2]["sqlite_code"], 787, "{batch}");
+    assert_eq!(batch["step_errors"][1]["sqlite_code"], 787, "{batch}");
+    assert_eq!(batch["step_results"][2], Value::Null, "{batch}");
     driver.execute_ok("DELETE FROM p");
     assert_eq!(driver.count(), "0");
 }

@@ -39,7 +39,7 @@ impl WriterState {
         }
         let touches = !reads || call.facts.savepoint.is_some();
         self.flags.may_write |= touches;
-        self.flags.may_write_main |= touches && !call.facts.changes_only_temporary();
+        self.flags.may_write_main |= !reads && !call.facts.changes_only_temporary();
         self.flags.irreproducible = call.facts.is_node_local();
         if let Some(outcome) = self.execute_in_server(call)? {
             return Ok(outcome);
