@@ -150,6 +150,8 @@ fn retried_request_writes_once() {
     let cluster = Cluster::start(3);
     let mut driver = Driver::new(&cluster);
     driver.execute_ok("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
+    // The pragmas that accompany each write must not keep its reply from being stored.
+    driver.execute_ok("PRAGMA busy_timeout = 20000");
     let everywhere = |body: &Value, field: &str| -> Vec<Value> {
         let responses = cluster.nodes.iter().map(|node| send(node, body).1);
         let found = responses.map(|response| response.pointer(field).cloned());
