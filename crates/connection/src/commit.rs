@@ -76,11 +76,16 @@ impl Connection<'_> {
     async fn release_savepoints(&self, session: SessionId) -> Result<(), ConnectionError> {
         let in_session = |open: &&Transaction| !open.fresh && !open.read_only;
         let open = self.state.transaction.as_ref().filter(in_session);
-        let Some(first) = open.and_then(|open| open.savepoints.first()) else {
+        let names = open.map_or(&[][..], |open| &open.savepoints);
+        let Some(first) = names.first() else {
             return Ok(());
         };
+        // RELEASE ends the most recent savepoint of that name, and names can repeat.
+        let count = names.iter().filter(|name| *name == first).count();
         let release = Statement::text(format!("RELEASE {}", quoted(first)));
-        let outcomes = self.call(session, self.number(), vec![release]).await?;
+        let outcomes = self
+            .call(session, self.number(), vec![release; count])
+            .await?;
         // A COMMIT that failed and left the transaction open has already released the savepoints.
         let error = first_error(&outcomes).filter(|e| !e.message.starts_with("no such savepoint"));
         error.map_or(Ok(()), |error| Err(error.clone().into()))

@@ -137,8 +137,10 @@ impl Connection<'_> {
         kind: &Kind,
         statement: Statement,
     ) -> Result<Output, ConnectionError> {
+        // The cluster ignores or rejects such a pragma, and needs no writer for either.
+        let sets_option = is_connection_pragma(kind, &statement.sql);
         let plain = request(vec![statement]);
-        if self.reads(std::slice::from_ref(kind), &plain).await {
+        if sets_option || self.reads(std::slice::from_ref(kind), &plain).await {
             let response = self.query(plain).await?;
             return take_result(kind, &mut response.reply.outcomes.into_iter());
         }
@@ -183,6 +185,7 @@ impl Connection<'_> {
     pub(crate) async fn writes(&self, kind: &Kind, statement: &Statement) -> bool {
         match kind {
             Kind::Change(_) | Kind::Vacuum | Kind::Begin(Begin::Immediate) => true,
+            Kind::Pragma { .. } if is_connection_pragma(kind, &statement.sql) => false,
             Kind::Other if changes_schema(&statement.sql) => true,
             Kind::Other | Kind::Pragma { .. } => {
                 let request = request(vec![statement.clone()]);

@@ -280,9 +280,10 @@ fn writers_wait_instead_of_failing_at_commit() {
     let insert = "INSERT INTO ledger (x) VALUES (0)";
     one.script("CREATE TABLE ledger (id INTEGER PRIMARY KEY, x)");
     one.script(&format!("BEGIN; {insert}"));
-    // Savepoints and writes to TEMP tables don't need the writer.
+    // Savepoints, options and writes to TEMP tables don't need the writer.
     other.script("PRAGMA busy_timeout = 1; CREATE TEMP TABLE own (a); INSERT INTO own VALUES (1)");
-    other.script("SAVEPOINT a; SELECT * FROM ledger; RELEASE a");
+    other.script("SAVEPOINT a; SELECT * FROM ledger; SAVEPOINT a; COMMIT");
+    other.script("PRAGMA recursive_triggers = OFF; PRAGMA journal_mode = WAL");
     for sql in ["DROP TABLE own", "BEGIN"] {
         other.execute_ok(sql);
         let error = other.run(insert).unwrap_err();
