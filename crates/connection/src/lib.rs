@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A protocol whose clients stay connected keeps one [`Connection`] per client. Other protocols
-//! [save](Connection::save) the [`State`] after each request, and [resume](Connector::resume) it for
-//! the next one.
+//! [save](Connection::save) the [`State`] after each request, and [resume](Connector::resume) it
+//! for the next one.
 //!
 //! # Invariants
 //!

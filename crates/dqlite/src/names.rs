@@ -14,8 +14,8 @@ const NAMES_MAX: usize = 1024;
 pub(crate) struct Names(Mutex<BTreeSet<String>>);
 
 impl Names {
-    /// Records that a client opened `name`. If the name is new but not the first, returns one of the
-    /// earlier names.
+    /// Records that a client opened `name`. If the name is new but not the first, returns one of
+    /// the earlier names.
     pub(crate) fn add(&self, name: &str) -> Option<String> {
         let mut names = self
             .0
