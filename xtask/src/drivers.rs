@@ -5,6 +5,8 @@
 //! ```
 //!
 //! The tests run against the leader, against a follower, and through a round-robin load balancer.
+//! The tests of concurrent writers and of `drizzle-kit` run only through the load balancer, which
+//! reaches all nodes.
 //!
 //! Requires python3, npm and go; the error for a missing tool names the package that provides it.
 //! The drivers are installed in a temporary directory. Only the build caches of Go and cargo are
@@ -21,21 +23,25 @@ use sqlrep_launcher::Process;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
-const PYTHON: [&str; 4] = [
+const PYTHON: [&str; 5] = [
     "libsql-client==0.3.1",
     "sqlalchemy-libsql==0.2.0",
     "libsql-experimental==0.0.55",
     "SQLAlchemy==2.1.10",
+    "Django==5.2.20",
 ];
 
-const PYTHON_TESTS: [ClientTest; 2] = [
+const PYTHON_TESTS: [ClientTest; 4] = [
     ("libsql-client (Python)", "test_libsql_client.py"),
     ("SQLAlchemy", "test_sqlalchemy_libsql.py"),
+    SQLALCHEMY_WRITERS,
+    DJANGO_WRITERS,
 ];
 
-const JAVASCRIPT: [&str; 7] = [
+const JAVASCRIPT: [&str; 8] = [
     "@libsql/client@0.18.0",
     "drizzle-orm@0.45.4",
+    "drizzle-kit@0.31.11",
     "@libsql/kysely-libsql@0.4.1",
     "kysely@0.28.21",
     "@libsql/knex-libsql@0.1.0",
@@ -43,12 +49,13 @@ const JAVASCRIPT: [&str; 7] = [
     "@prisma/adapter-libsql@7.10.0",
 ];
 
-const JAVASCRIPT_TESTS: [ClientTest; 5] = [
+const JAVASCRIPT_TESTS: [ClientTest; 6] = [
     ("@libsql/client", "test_libsql_client.cjs"),
     ("Drizzle", "test_drizzle.cjs"),
     ("Kysely", "test_kysely.cjs"),
     ("Knex", "test_knex.cjs"),
     ("Prisma's adapter", "test_prisma.cjs"),
+    DRIZZLE_KIT,
 ];
 
 const GO_TEST: ClientTest = ("libsql-client-go", "test_libsql_client_go.go");
@@ -60,6 +67,26 @@ go 1.21
 
 require github.com/tursodatabase/libsql-client-go v0.0.0-20260528064733-9d5d30a29a60
 ";
+
+/// The additional requirements of the GORM test. Without cgo, GORM's SQLite dialect is built
+/// without SQLite itself.
+const GORM: &str = "require gorm.io/driver/sqlite v1.6.0
+require gorm.io/gorm v1.31.2
+";
+
+const GORM_WRITERS: ClientTest = ("GORM with ten writers", "test_gorm_writers.go");
+const DJANGO_WRITERS: ClientTest = ("Django with ten writers", "test_django_writers.py");
+const SQLALCHEMY_WRITERS: ClientTest =
+    ("SQLAlchemy with ten writers", "test_sqlalchemy_writers.py");
+const DRIZZLE_KIT: ClientTest = ("drizzle-kit push", "test_drizzle_kit.cjs");
+
+/// The tests that run only through the load balancer, and their URL schemes.
+const APPLICATIONS: [(ClientTest, &str); 4] = [
+    (GORM_WRITERS, "http"),
+    (DJANGO_WRITERS, "ws"),
+    (SQLALCHEMY_WRITERS, "http"),
+    (DRIZZLE_KIT, "http"),
+];
 
 const RUST_TEST: ClientTest = ("libsql (Rust)", "test_libsql.rs");
 
@@ -85,6 +112,8 @@ const WEBSOCKET_DRIVERS: [&str; 2] = ["@libsql/client", "libsql-client (Python)"
 /// because all nodes share a certificate, and the load balancer does not support TLS.
 const FOLLOWER: &str = "a follower";
 
+const BALANCER: &str = "a round-robin load balancer";
+
 /// Runs all driver tests and prints their results.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let result = run_tests(&tree.root);
@@ -100,12 +129,33 @@ fn install(scripts_dir: &Path, directory: &Path, target: &Path) -> TaskResult<Ve
             Ok(drivers)
         },
     );
-    let built = [go.wait(), rust.wait()];
+    let go = go.wait();
+    // This build starts after the other Go build, so that it can reuse the compiled driver.
+    let gorm = PendingBuild::go(
+        scripts_dir,
+        GORM_WRITERS,
+        &[GO, GORM].concat(),
+        directory,
+        target,
+    );
+    let built = [go, gorm.and_then(PendingBuild::wait), rust.wait()];
     let mut drivers = others?;
     for driver in built {
         drivers.push(driver?);
     }
     Ok(drivers)
+}
+
+/// Returns the URL schemes with which a test runs at an endpoint.
+fn schemes(name: &str, endpoint: &str) -> Vec<&'static str> {
+    if let Some((_, scheme)) = APPLICATIONS.iter().find(|(test, _)| test.0 == name) {
+        return Vec::from_iter((endpoint == BALANCER).then_some(*scheme));
+    }
+    match (WEBSOCKET_DRIVERS.contains(&name), endpoint) {
+        (true, FOLLOWER) => vec!["http", "ws", "https", "wss", "libsql"],
+        (true, _) => vec!["http", "ws"],
+        (false, _) => vec!["http"],
+    }
 }
 
 fn run_tests(root: &Path) -> TaskResult<()> {
@@ -121,15 +171,10 @@ fn run_tests(root: &Path) -> TaskResult<()> {
         for (endpoint, address) in [
             ("the leader", &endpoints.leader),
             (FOLLOWER, &endpoints.follower),
-            ("a round-robin load balancer", &balancer.address),
+            (BALANCER, &balancer.address),
         ] {
             for driver in &drivers {
-                let schemes: &[&str] = match (WEBSOCKET_DRIVERS.contains(&driver.name), endpoint) {
-                    (true, FOLLOWER) => &["http", "ws", "https", "wss", "libsql"],
-                    (true, _) => &["http", "ws"],
-                    (false, _) => &["http"],
-                };
-                for scheme in schemes {
+                for scheme in schemes(driver.name, endpoint) {
                     let what = format!(
                         "{} over {scheme}, --mode={mode}, at {endpoint}",
                         driver.name

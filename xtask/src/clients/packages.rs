@@ -225,7 +225,7 @@ impl PendingBuild {
         directory: &Path,
         target: &Path,
     ) -> TaskResult<Self> {
-        let module = directory.join("go");
+        let module = directory.join(script.trim_end_matches(".go"));
         let code = source(scripts_dir, script)?;
         write_files(
             &module,
