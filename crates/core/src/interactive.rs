@@ -40,6 +40,9 @@ pub enum CommitStep<R> {
 ///    `Epoch::run` nor `seal` is called until the transaction has ended.
 /// 2. Uncommitted changes are not part of any command and leave no trace in the state.
 /// 3. Calls without an open transaction are rejected and change nothing.
+/// 4. An application that requests [pipelined](crate::ReserveOptions::pipelined) transactions must
+///    support two exceptions to rule 1: `begin` without a base may directly follow `commit`, and
+///    `seal` may be called during a transaction. That seal covers only the earlier commits.
 pub trait Interactive {
     /// A client's request.
     type Request;

@@ -88,6 +88,8 @@ pub use state_machine::{
 pub use transport::{
     FrameReceiver, FrameSender, Lane, Link, MemberCall, Transport, TransportError,
 };
-pub use write::{CommitOutcome, ReserveOptions, Reserved, Route, WriterHolder, Written};
+pub use write::{
+    CommitOutcome, PendingStep, ReserveOptions, Reserved, Route, WriterHolder, Written,
+};
 #[doc(hidden)]
 pub use {state::InvalidKey as NoKey, state_machine::NoInterrupt as NothingRuns};

@@ -72,7 +72,7 @@ pub use node::{JoinState, Node};
 #[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
 pub use options::{JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
-pub use service::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
+pub use service::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX, mark_client_thread};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};
 pub use sqlrep_replica::CheckpointPolicy;

@@ -30,6 +30,7 @@ use sqlrep_service::{
     Database, Executed, QueryOptions, Response, Session, SessionError, SessionOptions, WriteOptions,
 };
 use sqlrep_sql::{ReadLimits, Reply, Request};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -51,6 +52,22 @@ thread_local! {
     /// Cached, because every access to the runtime's handle writes to memory that all threads
     /// share.
     static INLINE_MAX: usize = inline_max();
+    static IS_CLIENT_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Declares that the calling thread only serves clients, and that its runtime stays responsive
+/// while the thread is blocked. Statements of locking transactions that are usually short then run
+/// on this thread, which is faster. Never call this on a runtime that also runs Raft.
+pub fn mark_client_thread() {
+    IS_CLIENT_THREAD.set(true);
+}
+
+/// Returns how many statements may be running inline when a write starts on this thread.
+pub(crate) fn inline_writes_max() -> usize {
+    match IS_CLIENT_THREAD.get() {
+        true => INLINE_MAX.with(|max| *max),
+        false => 0,
+    }
 }
 
 /// Returns how many queries may run inline at once on the current runtime. An inline query can

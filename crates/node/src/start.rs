@@ -255,6 +255,7 @@ fn build_service(
         shared_settings.clone(),
         opened.identity.mode,
         MemoryBudget::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
+        readers.inline_writes(&opened.replica),
     );
     Ok(NodeService {
         member,

@@ -41,7 +41,7 @@ pub(crate) struct ShortQueries {
 }
 
 impl ShortQueries {
-    fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let texts = (0..TEXTS).map(|_| AtomicU64::new(0));
         Self {
             clock,
@@ -62,7 +62,13 @@ impl ShortQueries {
         &self.texts[usize::try_from(at).expect("the slot index is below 1024")]
     }
 
-    fn has(&self, text: u64) -> bool {
+    /// Records whether the statement with the hash `text` is short.
+    pub(crate) fn set(&self, text: u64, is_short: bool) {
+        self.slot(text)
+            .store(if is_short { text } else { 0 }, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has(&self, text: u64) -> bool {
         self.slot(text).load(Ordering::Relaxed) == text
     }
 
@@ -78,7 +84,7 @@ impl ShortQueries {
         let since = self.clock.now();
         let done = run();
         if self.is_short(since) {
-            self.slot(text).store(text, Ordering::Relaxed);
+            self.set(text, true);
         }
         done
     }
@@ -113,7 +119,10 @@ impl InlineReaders {
     }
 
     /// Locks one of the first `concurrency_max` connections, if any of them is idle.
-    fn free_reader(&self, concurrency_max: usize) -> Option<MutexGuard<'_, LocalReader>> {
+    pub(crate) fn free_reader(
+        &self,
+        concurrency_max: usize,
+    ) -> Option<MutexGuard<'_, LocalReader>> {
         let readers = &self.readers[..self.readers.len().min(concurrency_max)];
         let mut indexes = std::iter::once(LAST.get()).chain(0..readers.len());
         indexes.find_map(|index| {
@@ -147,7 +156,7 @@ impl InlineReaders {
         if self.short.is_short(since) {
             return Some(result);
         }
-        self.short.slot(text).store(0, Ordering::Relaxed);
+        self.short.set(text, false);
         let was_interrupted =
             |reply: &Reply| matches!(reply.outcomes.first(), Some(Outcome::Failed(_)));
         Some(result).filter(|result| !result.as_ref().is_ok_and(was_interrupted))

@@ -173,7 +173,7 @@ pub struct Readers {
     queue: Arc<Queue>,
     workers: Arc<Workers>,
     stops: Vec<Arc<Stop>>,
-    inline: InlineReaders,
+    inline: Arc<InlineReaders>,
 }
 
 /// Capacity of a worker's mailbox: the wake-up message being handled, plus one that is sent while
@@ -251,7 +251,7 @@ impl Readers {
             let executor = &*replica.env().executor;
             workers.push(Actor::start(executor, "reader", WAKEUPS_MAX, reader));
         }
-        let inline = InlineReaders::new(replica, settings, readers);
+        let inline = Arc::new(InlineReaders::new(replica, settings, readers));
         let queue = Arc::new(Queue {
             state: Mutex::new(state),
             jobs_max: options.queue_max,
@@ -263,6 +263,13 @@ impl Readers {
             stops,
             inline,
         })
+    }
+
+    /// Returns a new record of short writes, which shares this pool's limit on inline statements.
+    #[must_use]
+    pub fn inline_writes(&self, replica: &Replica) -> crate::InlineWrites {
+        let short = ShortQueries::new(replica.env().clock.clone());
+        crate::InlineWrites::new(short, self.inline.clone())
     }
 
     /// Runs a read-only request on the calling thread if it is known to finish within about 0.1 ms.

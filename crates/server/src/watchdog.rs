@@ -74,6 +74,7 @@ pub(crate) fn start_client_runtime(processors: usize) -> io::Result<Runtime> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("http")
+        .on_thread_start(sqlrep_node::mark_client_thread)
         .on_thread_park(move || {
             parking.busy.fetch_sub(1, Ordering::SeqCst);
         })

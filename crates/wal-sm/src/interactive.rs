@@ -7,8 +7,9 @@
 //! ```
 //!
 //! An interactive transaction creates no version until it commits, so none of its changes can
-//! appear in a page set before then. After the commit, the next page set contains only this
-//! transaction. Admission and timeouts are handled by higher layers.
+//! appear in a page set before then. The commits of several transactions can therefore share a page
+//! set, and a set can be sealed while a later transaction is open. Admission and timeouts are
+//! handled by higher layers.
 
 use crate::epoch::{PageEpoch, StopHandle, next_context};
 use sqlrep_core::{CommitStep, EpochEnd, Interactive, Interrupt, Step, StepOutcome, WriteError};

@@ -19,7 +19,7 @@
 //! Invariant 4 (safety rule 26: split page sets): no request runs until all parts of the last
 //! sealed set have been taken.
 
-use crate::worker::Worker;
+use crate::worker::SharedWorker;
 use crate::{Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term};
 use sqlrep_env::{Env, Executor, InlineExecutor};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -58,7 +58,7 @@ struct Live {
 /// Manages the lifecycle of epochs.
 pub(crate) struct Epochs<M: StateMachine> {
     machine: Arc<M>,
-    writer: Worker<Writer<M>>,
+    writer: SharedWorker<Writer<M>>,
     gate: Arc<Mutex<Gate>>,
     /// The live epoch, for tasks that wait for it to end.
     alive: watch::Sender<Option<EpochId>>,
@@ -104,7 +104,7 @@ impl<M: StateMachine> Epochs<M> {
             &InlineExecutor
         };
         Self {
-            writer: Worker::start(executor, "writer", None),
+            writer: SharedWorker::start(executor, "writer"),
             machine,
             gate: Arc::new(Mutex::new(gate)),
             alive: watch::channel(None).0,
@@ -178,6 +178,17 @@ impl<M: StateMachine> Epochs<M> {
     ) -> Option<T> {
         let within = move |writer: &mut Writer<M>| Some(job(&mut active(writer, id)?.epoch));
         self.writer.call(within).await.ok().flatten()
+    }
+
+    /// Runs `job` in the epoch on the calling thread. Returns `None` without running it if the
+    /// writer is busy or the epoch has ended.
+    pub(crate) fn try_within<T>(
+        &self,
+        id: EpochId,
+        job: impl FnOnce(&mut M::Epoch) -> T,
+    ) -> Option<T> {
+        let within = |writer: &mut Writer<M>| Some(job(&mut active(writer, id)?.epoch));
+        self.writer.try_inline(within).flatten()
     }
 
     /// Waits until the epoch `id` has been dropped.

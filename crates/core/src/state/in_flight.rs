@@ -93,6 +93,11 @@ impl Claims {
         }
         is_free
     }
+
+    /// Takes over the claims of `other`.
+    pub(crate) fn absorb(&mut self, mut other: Self) {
+        self.own.append(&mut other.own);
+    }
 }
 
 impl Drop for Claims {

@@ -25,6 +25,6 @@ pub use attempts::Written;
 pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
 pub use queue::WriterHolder;
-pub use reserve::{CommitOutcome, ReserveOptions, Reserved};
+pub use reserve::{CommitOutcome, PendingStep, ReserveOptions, Reserved};
 pub use writes::Route;
 pub(crate) use writes::Writes;

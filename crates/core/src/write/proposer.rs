@@ -124,7 +124,7 @@ impl<M: StateMachine> Proposer<M> {
     /// transaction.
     async fn start_first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
         self.queue.filled().await;
-        if !self.queue.is_exclusive_next() {
+        if !self.queue.is_exclusive_next(|_| true) {
             self.wait_for_batch().await;
         }
         let ready = self.slot_and_epoch(slots).await;
@@ -138,13 +138,9 @@ impl<M: StateMachine> Proposer<M> {
             return None;
         }
         match ready {
-            Ok((slot, epoch)) => match self.queue.next_exclusive() {
+            Ok((slot, epoch)) => match self.queue.next_exclusive(|_| true) {
                 None => return Some(self.start_round(slot, epoch)),
-                Some((number, exclusive)) => {
-                    self.run_reservation(slot, epoch, number, exclusive).await;
-                    self.queue.release(number);
-                    self.queue.mark_submitted();
-                }
+                Some(first) => self.run_reservations(slots, slot, epoch, first).await,
             },
             Err(leader) => {
                 self.end_epoch().await;
@@ -506,7 +502,7 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Reply>)>) {
+pub(super) fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Reply>)>) {
     for ((client, _), step) in steps {
         let error = match step {
             Step::Refused(error) => error,

@@ -6,7 +6,7 @@ use crate::shared_settings::SharedSettings;
 use crate::{Mode, QUERY_RUN_MAX};
 use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
 use sqlrep_env::{Env, MemoryBudget, Pool};
-use sqlrep_replica::{Replica, ReplicaError};
+use sqlrep_replica::{InlineWrites, Replica, ReplicaError};
 use sqlrep_service::{End, SessionError, SessionOptions};
 use sqlrep_sql::SqlFailure;
 use sqlrep_store::{Pin, PinKind};
@@ -29,6 +29,7 @@ pub(crate) struct SessionContext {
     pub(crate) mode: Mode,
     /// The memory budget for the rows that queries and sessions read.
     pub(crate) read_budget: Arc<MemoryBudget>,
+    pub(crate) inline_writes: InlineWrites,
     pool: Pool,
 }
 
@@ -54,6 +55,7 @@ impl SessionContext {
         shared_settings: SharedSettings,
         mode: Mode,
         read_budget: Arc<MemoryBudget>,
+        inline_writes: InlineWrites,
     ) -> Self {
         let pool = Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX);
         Self {
@@ -63,6 +65,7 @@ impl SessionContext {
             shared_settings,
             mode,
             read_budget,
+            inline_writes,
             pool,
         }
     }

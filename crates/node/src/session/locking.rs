@@ -20,10 +20,12 @@ use super::read_only::{NeedsWriter, ReadTransaction};
 use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
 use crate::machine::Machine;
+use crate::service::inline_writes_max;
 use async_trait::async_trait;
 use sqlrep_core::{
     CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,
 };
+use sqlrep_replica::RequestText;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
 use sqlrep_sql::{Outcome, Reader, Reply, Request};
 use std::sync::Arc;
@@ -154,9 +156,15 @@ impl Transaction for LockingTransaction {
             return Err(SessionError::Ended(End::Failed(what)));
         };
         let pragmas = self.pragmas.prepend_to(&mut request);
-        let ran = writer.run(request).await;
+        let (inline, text) = (&self.context.inline_writes, RequestText::of(&request));
+        let run_inline = |request| writer.run_inline(request);
+        let ran = match inline.run(text, request, inline_writes_max(), run_inline) {
+            Ok(pending) => writer.finish(pending).await,
+            Err(request) => writer.run(request).await,
+        };
         let StepOutcome { mut reply, open } =
             ran.map_err(|error| SessionError::Ended(lost(error)))?;
+        inline.learn(text, &reply);
         LeadingPragmas::strip(&mut reply, pragmas);
         let over = (!open).then_some(End::Statement);
         Ok(RunResult { reply, over })

@@ -51,6 +51,42 @@ fn both(leader: &Fixture, follower: &Fixture, entry: &Entry) {
     }
 }
 
+/// Pipelined transactions share a page set. A seal during a later transaction includes none of that
+/// transaction's changes, whether it then commits or rolls back.
+#[test]
+fn seal_during_a_transaction_covers_only_the_earlier_commits() {
+    for commits in [true, false] {
+        let (leader, follower, mut epoch) = pair();
+        for id in 1..=3 {
+            epoch.begin(None).unwrap();
+            done(&mut epoch, &format!("INSERT INTO t VALUES ({id}, 'a')"));
+            if id < 3 {
+                assert!(matches!(
+                    epoch.commit(),
+                    CommitStep::Over(Step::Executed { .. })
+                ));
+            }
+        }
+        both(&leader, &follower, &(id(1, 3), seal(&mut epoch)));
+        assert_eq!(follower.numbers(IDS), [1, 2]);
+        done(&mut epoch, "INSERT INTO t VALUES (4, 'b')");
+        match commits {
+            true => both(&leader, &follower, &(id(1, 4), committed(&mut epoch))),
+            false => epoch.roll_back(),
+        }
+        change(&mut epoch, "INSERT INTO t VALUES (5, 'c')");
+        let last = id(1, 4 + u64::from(commits));
+        both(&leader, &follower, &(last, seal(&mut epoch)));
+        let expected: &[i64] = if commits {
+            &[1, 2, 3, 4, 5]
+        } else {
+            &[1, 2, 5]
+        };
+        assert_eq!(follower.numbers(IDS), expected);
+        assert_equal(&leader, &follower);
+    }
+}
+
 /// Rule 41: a transaction starts after the sets in flight, gets its own page set, and is invisible
 /// to readers until that set is committed.
 #[test]

@@ -13,8 +13,18 @@ pub(crate) struct ExclusiveRequest {
     pub base: Option<u64>,
     /// Whether the transaction's statements run in the epoch.
     pub interactive: bool,
+    /// Whether the transaction may see commits that are not decided yet.
+    pub pipelined: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
+}
+
+impl ExclusiveRequest {
+    /// Returns whether the transaction may begin before the previous commit is sealed. A base names
+    /// a sealed state, so it can't be checked in that case.
+    pub(crate) const fn may_join_group(&self) -> bool {
+        self.pipelined && self.base.is_none()
+    }
 }
 
 /// A queued request for exclusive use of the writer.
@@ -59,18 +69,24 @@ impl<Q, R, G> Queue<Q, R, G> {
         Ok(ExclusiveTicket { position, response })
     }
 
-    /// Returns whether the oldest item is a request for exclusive use.
-    pub(crate) fn is_exclusive_next(&self) -> bool {
-        self.state().first_exclusive().is_some()
+    /// Returns whether the oldest item is a request for exclusive use that is `wanted`.
+    pub(crate) fn is_exclusive_next(&self, wanted: fn(&ExclusiveRequest) -> bool) -> bool {
+        self.state().first_exclusive(wanted).is_some()
     }
 
-    /// Takes the oldest item if it is a request for exclusive use, and records that it holds the
-    /// writer. The returned number is the argument for [`release`](Self::release).
-    pub(crate) fn next_exclusive(&self) -> Option<(u64, Exclusive<G>)> {
+    /// Takes the oldest item if it is a request for exclusive use that is `wanted`, and records
+    /// that it holds the writer. The returned number is the argument for
+    /// [`release`](Self::release).
+    pub(crate) fn next_exclusive(
+        &self,
+        wanted: fn(&ExclusiveRequest) -> bool,
+    ) -> Option<(u64, Exclusive<G>)> {
         let mut state = self.state();
-        let number = state.first_exclusive().filter(|_| state.pauses == 0)?;
+        let number = state
+            .first_exclusive(wanted)
+            .filter(|_| state.pauses == 0)?;
         let Waiting::Exclusive(exclusive) = state.remove(number)? else {
-            unreachable!("`exclusive` lists only requests for exclusive use");
+            unreachable!("the item was just found to be a request for exclusive use");
         };
         state.holder = Some(Holder {
             number,
@@ -102,9 +118,11 @@ impl<Q, R, G> Queue<Q, R, G> {
 }
 
 impl<Q, R, G> State<Q, R, G> {
-    fn first_exclusive(&self) -> Option<u64> {
-        let (first, _) = self.waiting.first_key_value()?;
-        self.exclusive.contains(first).then_some(*first)
+    fn first_exclusive(&self, wanted: fn(&ExclusiveRequest) -> bool) -> Option<u64> {
+        match self.waiting.first_key_value()? {
+            (number, Waiting::Exclusive(first)) if wanted(&first.request) => Some(*number),
+            _ => None,
+        }
     }
 
     /// Returns whether a transaction holds the writer or will hold it before the item `number`.

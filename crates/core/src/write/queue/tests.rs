@@ -122,7 +122,7 @@ async fn exclusive_request_is_served_in_arrival_order() {
     let withdrawn = queue.push_exclusive(on(None)).unwrap();
     let _second = queue.push(2, 1);
     assert!(
-        queue.next_exclusive().is_none(),
+        queue.next_exclusive(|_| true).is_none(),
         "an ordinary request arrived first"
     );
     assert_eq!(requests(queue.take_batch(10, 100)), [1]);
@@ -130,7 +130,7 @@ async fn exclusive_request_is_served_in_arrival_order() {
         queue.take_batch(10, 100).is_empty(),
         "an exclusive request is next"
     );
-    let (_, taken) = queue.next_exclusive().unwrap();
+    let (_, taken) = queue.next_exclusive(|_| true).unwrap();
     assert_eq!(taken.request.base, Some(7));
     taken.to.send(Ok("granted")).unwrap();
     let now = Instant::now();
@@ -161,7 +161,7 @@ async fn busy_timeout_applies_only_behind_a_transaction() {
     assert_eq!(waited().await, wait_max, "no transaction is ahead");
     let _exclusive = queue.push_exclusive(on(None)).unwrap();
     assert_eq!(waited().await, busy_max, "a transaction is queued");
-    let (number, _taken) = queue.next_exclusive().unwrap();
+    let (number, _taken) = queue.next_exclusive(|_| true).unwrap();
     assert_eq!(waited().await, busy_max, "a transaction holds the writer");
     queue.release(number + 1);
     assert_eq!(queue.holder().unwrap().held, busy_max);

@@ -3,7 +3,7 @@
 //! ```text
 //!   Member::reserve ─► write queue ─► begin ─► confirm the leadership ─► Reserved
 //!   run ─► executes in the epoch ─► wait until the base is committed ─► reply
-//!   commit ─► a command of its own ─► the queue continues ─► quorum ─► applied ─► outcome
+//!   commit ─► the next command ─► the queue continues ─► quorum ─► applied ─► outcome
 //!   drop, or the epoch ends ─► rollback, and the queue continues
 //! ```
 //!
@@ -17,6 +17,7 @@
 //! Invariant 3: only a commit proposes an entry. A commit succeeds only if the base state is
 //! committed and a quorum has confirmed the leadership, through the entry or through a round.
 
+mod group;
 mod serve;
 
 use crate::deadline::after;
@@ -51,7 +52,8 @@ pub struct ReserveOptions {
     /// round trip to a quorum.
     pub trusts_lease: bool,
     /// Whether results are returned before the preceding commands are committed. The client may
-    /// then see changes that are lost with the leader, in which case its commit fails.
+    /// then see changes that are lost with the leader, in which case its commit fails. Consecutive
+    /// pipelined transactions may share a command; see [`Interactive`](crate::Interactive).
     pub pipelined: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
@@ -91,10 +93,41 @@ pub enum CommitOutcome<R> {
     Open(R),
 }
 
+/// The result of a step that has run, but that may not be shown to the client yet. Pass it to
+/// [`Reserved::finish`].
+#[must_use]
+pub struct PendingStep<R>(Option<Result<StepOutcome<R>, WriteError>>);
+
+/// Runs a step, unless the transaction's access to the epoch has been revoked.
+fn step<E: Epoch>(
+    epoch: &mut E,
+    revocation: &Revocation,
+    request: E::Request,
+) -> PendingStep<E::Reply> {
+    let transaction = epoch.interactive().filter(|_| !revocation.is_revoked());
+    let outcome = transaction.map(|transaction| transaction.step(request));
+    // An interrupt may have affected the result.
+    PendingStep(outcome.filter(|_| !revocation.is_revoked()))
+}
+
 /// Ends the transaction if the caller's future is dropped during a step.
 struct AbortOnDrop<'a, M: StateMachine> {
     reserved: &'a mut Reserved<M>,
     completed: bool,
+}
+
+impl<'a, M: StateMachine> AbortOnDrop<'a, M> {
+    const fn new(reserved: &'a mut Reserved<M>) -> Self {
+        let completed = false;
+        Self {
+            reserved,
+            completed,
+        }
+    }
+
+    fn disarm(mut self) {
+        self.completed = true;
+    }
 }
 
 impl<M: StateMachine> Drop for AbortOnDrop<'_, M> {
@@ -118,16 +151,18 @@ impl<M: StateMachine> Writes<M> {
         let since = Instant::now();
         let deadline = after(since, options.wait_max);
         self.state.in_flight.commit_delay.record_request();
+        let pipelined = options.pipelined && options.interactive;
         let ticket = self.queue.push_exclusive(ExclusiveRequest {
             base: options.base,
             interactive: options.interactive,
+            pipelined,
             client: options.client,
         })?;
         let granted = ticket.granted(since, deadline, options.busy_max).await;
         let mut reserved = Reserved {
             grant: granted.map_err(|error| self.unproposed(error))?,
             writes: self.clone(),
-            pipelined: options.pipelined,
+            pipelined,
         };
         let confirmation = reserved.confirm_leadership(options.trusts_lease);
         timeout_at(deadline, confirmation).await.map_err(|_| {
@@ -180,38 +215,62 @@ impl<M: StateMachine> Reserved<M> {
     ///
     /// Any error means that the transaction has ended and none of its changes will be applied.
     pub async fn run(&mut self, request: M::Request) -> Result<StepOutcome<M::Reply>, WriteError> {
-        let mut guard = AbortOnDrop {
-            reserved: self,
-            completed: false,
-        };
-        let outcome = guard.reserved.step(request).await;
-        guard.completed = true;
-        if !outcome.as_ref().is_ok_and(|outcome| outcome.open) {
-            guard.reserved.release();
-        }
-        outcome
-    }
-
-    /// Submits the step directly to the writer. A detour through the proposer would double the
-    /// thread switches per statement.
-    async fn step(&mut self, request: M::Request) -> Result<StepOutcome<M::Reply>, WriteError> {
-        let revocation: Arc<Revocation> = self.grant.revocation.clone();
+        let revocation = self.grant.revocation.clone();
         if revocation.is_revoked() {
             return Err(self.lost().await);
         }
-        let job = move |epoch: &mut M::Epoch| {
-            let transaction = epoch.interactive().filter(|_| !revocation.is_revoked())?;
-            // An interrupt may have affected the result.
-            Some(transaction.step(request)).filter(|_| !revocation.is_revoked())
-        };
+        let guard = AbortOnDrop::new(self);
+        // A detour through the proposer would double the thread switches per statement.
+        let Self { grant, writes, .. } = &*guard.reserved;
+        let job = move |epoch: &mut M::Epoch| step(epoch, &revocation, request);
+        let pending = writes.state.epochs.within(grant.epoch, job).await;
+        guard.disarm();
+        self.finish(pending.unwrap_or(PendingStep(None))).await
+    }
+
+    /// Runs `request` on the calling thread, which saves the two thread switches of
+    /// [`run`](Self::run) but blocks that thread until the request completes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the request without running it if the writer is busy or the epoch has ended.
+    pub fn run_inline(&mut self, request: M::Request) -> Result<PendingStep<M::Reply>, M::Request> {
+        let mut request = Some(request);
+        let revocation = &*self.grant.revocation;
+        let job = |epoch: &mut M::Epoch| Some(step(epoch, revocation, request.take()?));
         let epochs = &self.writes.state.epochs;
-        let Some(outcome) = epochs.within(self.grant.epoch, job).await.flatten() else {
-            self.release();
-            return Err(self.lost().await);
+        let pending = epochs.try_within(self.grant.epoch, job).flatten();
+        pending.ok_or_else(|| request.expect("a request that did not run was not taken"))
+    }
+
+    /// Waits until the result of a step may be shown to the client (invariant 2), and returns it.
+    /// Dropping the future before it completes ends the transaction.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run`](Self::run).
+    pub async fn finish(
+        &mut self,
+        pending: PendingStep<M::Reply>,
+    ) -> Result<StepOutcome<M::Reply>, WriteError> {
+        let outcome = match pending.0 {
+            Some(Ok(outcome)) => outcome,
+            Some(Err(error)) => {
+                self.release();
+                return Err(error);
+            }
+            None => {
+                self.release();
+                return Err(self.lost().await);
+            }
         };
-        let outcome = outcome?;
         if !self.pipelined {
-            self.wait_for_base().await?;
+            let guard = AbortOnDrop::new(self);
+            guard.reserved.wait_for_base().await?;
+            guard.disarm();
+        }
+        if !outcome.open {
+            self.release();
         }
         Ok(outcome)
     }

@@ -1,20 +1,19 @@
 //! The proposer's side of an interactive transaction, from the front of the queue until the
 //! transaction ends.
 
+use super::group::{CommitOf, Group, SealedOf};
 use crate::state::in_flight::Claims;
 use crate::state::keys::KeyOutcome;
-use crate::state::{BatchResult, Key, epochs};
+use crate::state::{Key, epochs};
 use crate::write::proposer::Proposer;
 use crate::write::queue::{Exclusive, ExclusiveRequest};
-use crate::write::requests::{
-    CommitCall, Grant, GrantOf, Proposed, ResponseOf, Revocation, Waiting,
-};
+use crate::write::requests::{CommitCall, Grant, GrantOf, Proposed, Revocation, Waiting};
 use crate::{
     CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, WriteError,
 };
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 /// A transaction that holds the writer for this long is logged. The message is repeated at
@@ -22,27 +21,22 @@ use tokio::time::Instant;
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
 type CallOf<M> = CommitCall<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
-type RanOf<M> = BatchResult<Waiting<M>, <M as StateMachine>::Reply>;
-/// The result of a commit, the claim on its key, and the channel for its outcome.
-type ClosedOf<M> = (
-    Closed<<M as StateMachine>::Reply, RanOf<M>>,
-    Claims,
-    oneshot::Receiver<ResponseOf<M>>,
-);
 type Begun = Result<Option<Arc<dyn Interrupt>>, WriteError>;
 
 /// The result of a step, and the reason why the epoch ended, if it did.
 type StepResult<T> = (T, Option<EpochEnd>);
 
 /// The result of a commit within the epoch.
-enum Closed<R, Run> {
-    Open(R),
-    Over(Run),
+enum Closed<M: StateMachine> {
+    /// The commit failed, and the transaction is still open.
+    Open(M::Reply),
+    /// The commit waits for a later seal.
+    Deferred(CommitOf<M>),
+    Sealed(SealedOf<M>),
 }
 
 /// The proposer's state for the transaction that holds the writer.
 struct Reservation<M: StateMachine> {
-    epoch: EpochId,
     number: u64,
     commits: mpsc::Receiver<CallOf<M>>,
     revocation: Arc<Revocation>,
@@ -52,15 +46,39 @@ struct Reservation<M: StateMachine> {
 }
 
 impl<M: StateMachine> Proposer<M> {
-    /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
-    /// any uncommitted changes.
-    pub(crate) async fn run_reservation(
+    /// Serves the transaction `first`, and then the transactions that share its log entry.
+    pub(crate) async fn run_reservations(
         &mut self,
+        slots: &Arc<Semaphore>,
         slot: OwnedSemaphorePermit,
         epoch: EpochId,
+        first: (u64, Exclusive<GrantOf<M>>),
+    ) {
+        let mut group = Group::new(slots, slot, epoch);
+        let mut next = Some(first);
+        while let Some((number, exclusive)) = next.take() {
+            self.run_reservation(&mut group, number, exclusive).await;
+            self.queue.release(number);
+            if !group.is_empty() && group.has_room() {
+                next = self.queue.next_exclusive(ExclusiveRequest::may_join_group);
+            }
+            if !group.is_empty() && next.is_none() {
+                let sealed = self.seal_group(epoch).await;
+                self.propose_group(&mut group, sealed).await;
+            }
+            self.queue.mark_submitted();
+        }
+    }
+
+    /// Grants one client exclusive use of the epoch until its transaction ends, and then rolls back
+    /// any uncommitted changes.
+    async fn run_reservation(
+        &mut self,
+        group: &mut Group<M>,
         number: u64,
         exclusive: Exclusive<GrantOf<M>>,
     ) {
+        let epoch = group.epoch;
         let Exclusive { request, to } = exclusive;
         let since = Instant::now();
         // Send errors are ignored below: they mean that the client has stopped waiting.
@@ -84,14 +102,13 @@ impl<M: StateMachine> Proposer<M> {
             confirmations: self.confirmations.clone(),
         })));
         let mut reservation = Reservation {
-            epoch,
             number,
             commits,
             revocation,
             since,
             log_after: LOG_AFTER,
         };
-        let served = self.serve(slot, &mut reservation).await;
+        let served = self.serve(group, &mut reservation).await;
         if reservation.log_after > LOG_AFTER {
             let (client, held) = (&request.client, since.elapsed());
             tracing::info!(%client, ?held, "a long transaction released the writer");
@@ -122,68 +139,121 @@ impl<M: StateMachine> Proposer<M> {
     /// ended without a commit.
     async fn serve(
         &mut self,
-        slot: OwnedSemaphorePermit,
+        group: &mut Group<M>,
         reservation: &mut Reservation<M>,
     ) -> Result<(), WriteError> {
-        let epoch = reservation.epoch;
         loop {
-            let CommitCall { request, key, to } = self.next_commit(reservation).await?;
-            match self.close(epoch, request, key).await {
+            let CommitCall { request, key, to } = self.next_commit(group, reservation).await?;
+            let (client, outcome) = oneshot::channel();
+            let closed = self.close(group, request, (client, key)).await;
+            if !matches!(closed, Ok(Closed::Open(_))) {
+                reservation.revocation.revoke();
+                self.queue.release(reservation.number);
+            }
+            // A commit is proposed even if its client has stopped waiting.
+            match closed {
                 Err(error) => {
-                    self.queue.release(reservation.number);
                     to.send(Err(error.clone())).ok();
                     return Err(error);
                 }
-                Ok((Closed::Open(reply), ..)) => drop(to.send(Ok(Proposed::Open(reply)))),
-                Ok((Closed::Over(result), claims, outcome)) => {
-                    reservation.revocation.revoke();
-                    self.queue.release(reservation.number);
-                    // The commit is proposed even if the client has stopped waiting.
+                Ok(Closed::Open(reply)) => drop(to.send(Ok(Proposed::Open(reply)))),
+                Ok(Closed::Deferred(commit)) => {
                     to.send(Ok(Proposed::InFlight(outcome))).ok();
-                    self.propose(slot, epoch, result, claims).await;
+                    group.add(commit);
+                    return Ok(());
+                }
+                Ok(Closed::Sealed(sealed)) => {
+                    to.send(Ok(Proposed::InFlight(outcome))).ok();
+                    self.propose_group(group, Some(sealed)).await;
                     return Ok(());
                 }
             }
         }
     }
 
-    /// Waits for the client's next commit, and logs a transaction that takes long.
-    async fn next_commit(&self, reservation: &mut Reservation<M>) -> Result<CallOf<M>, WriteError> {
+    /// Waits for the client's next commit. In the meantime, proposes earlier commits when they are
+    /// due, and logs a transaction that takes long.
+    async fn next_commit(
+        &mut self,
+        group: &mut Group<M>,
+        reservation: &mut Reservation<M>,
+    ) -> Result<CallOf<M>, WriteError> {
+        let epoch = group.epoch;
         loop {
             let log_at = reservation.since + reservation.log_after;
             tokio::select! {
                 biased;
-                error = self.wait_for_abort(reservation.epoch) => return Err(error),
+                error = self.wait_for_abort(epoch) => return Err(error),
                 // The channel closes when the client rolls back or a step ends the transaction.
                 call = reservation.commits.recv() => return call.ok_or(WriteError::NotDone),
-                () = tokio::time::sleep_until(log_at) => reservation.log_after *= 2,
+                () = Group::<M>::wait_until_due(group.due()) => {
+                    self.propose_during(group, &reservation.revocation).await;
+                }
+                () = tokio::time::sleep_until(log_at) => {
+                    reservation.log_after *= 2;
+                    self.log_holder();
+                }
             }
-            if let Some(holder) = self.queue.holder() {
-                tracing::info!(
-                    client = %holder.client,
-                    held = ?holder.held,
-                    waiting = holder.waiting,
-                    "a transaction is holding the writer"
-                );
+        }
+    }
+
+    /// Proposes the group while a transaction is open. The seal waits for a running statement, so
+    /// that statement is interrupted if the transaction must end.
+    async fn propose_during(&mut self, group: &mut Group<M>, revocation: &Revocation) {
+        let sealed = {
+            let sealing = self.seal_group(group.epoch);
+            tokio::pin!(sealing);
+            tokio::select! {
+                biased;
+                sealed = &mut sealing => sealed,
+                _ = self.wait_for_abort(group.epoch) => {
+                    revocation.abort();
+                    sealing.await
+                }
             }
+        };
+        self.propose_group(group, sealed).await;
+    }
+
+    fn log_holder(&self) {
+        if let Some(holder) = self.queue.holder() {
+            tracing::info!(
+                client = %holder.client,
+                held = ?holder.held,
+                waiting = holder.waiting,
+                "a transaction is holding the writer"
+            );
         }
     }
 
     async fn close(
         &self,
-        epoch: EpochId,
+        group: &mut Group<M>,
         request: Option<M::Request>,
-        key: Option<Key>,
-    ) -> Result<ClosedOf<M>, WriteError> {
+        client: Waiting<M>,
+    ) -> Result<Closed<M>, WriteError> {
+        let epoch = group.epoch;
+        tokio::select! {
+            biased;
+            () = group.acquire_slot() => {}
+            error = self.wait_for_abort(epoch) => return Err(error),
+        }
         if self.state.log.is_full() {
             return Err(WriteError::DiskFull);
         }
-        let claims = self.claim_key(key.as_ref())?;
-        let (client, outcome) = oneshot::channel();
-        let job = |it: &mut M::Epoch| commit_and_seal::<M>(it, request, (client, key));
+        let claims = self.claim_key(client.1.as_ref())?;
+        let defers = request.is_none()
+            && group.has_room()
+            && self
+                .queue
+                .is_exclusive_next(ExclusiveRequest::may_join_group);
+        let job = move |it: &mut M::Epoch| commit::<M>(it, request, client, defers);
         let closed = self.state.epochs.within(epoch, job).await.flatten();
         let closed = closed.ok_or_else(|| self.not_leader_error())?;
-        Ok((closed, claims, outcome))
+        if !matches!(closed, Closed::Open(_)) {
+            group.add_claims(claims);
+        }
+        Ok(closed)
     }
 
     /// Claims a commit's key. Fails if the key is already in use, because a caller has then used
@@ -246,12 +316,14 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-/// Runs `request`, or commits the open transaction if there is no request, and seals the command.
-fn commit_and_seal<M: StateMachine>(
+/// Runs `request`, or commits the open transaction if there is no request. Then seals the command,
+/// unless the commit `defers` that.
+fn commit<M: StateMachine>(
     epoch: &mut M::Epoch,
     request: Option<M::Request>,
     client: Waiting<M>,
-) -> Option<Closed<M::Reply, RanOf<M>>> {
+    defers: bool,
+) -> Option<Closed<M>> {
     let step = match request {
         Some(request) => {
             // A transaction that was open by mistake must not become part of the command.
@@ -268,6 +340,8 @@ fn commit_and_seal<M: StateMachine>(
             CommitStep::Over(step) => step,
         },
     };
-    let steps = vec![(client, step)];
-    Some(Closed::Over(epochs::seal_batch(epoch, steps)))
+    Some(match defers && epoch.ended().is_none() {
+        true => Closed::Deferred((client, step)),
+        false => Closed::Sealed(epochs::seal_batch(epoch, vec![(client, step)])),
+    })
 }

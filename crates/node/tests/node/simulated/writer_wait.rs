@@ -79,8 +79,50 @@ fn transactions_that_begin_by_writing_never_conflict() {
 fn pipelined_transactions_are_serializable() {
     simulated(async || {
         let (_world, nodes) = start_with(72, "pipelined_transactions", true).await;
+        let entries = || metric(&nodes[leader(&nodes)], "proposed_entries_total");
+        let before = entries();
         assert_concurrent_writers_succeed(&nodes).await;
+        let entries = entries() - before;
+        assert!(entries < 60.0, "100 commits should share {entries} entries");
     });
+}
+
+/// A commit that waits for the next transaction is proposed even if that transaction stays open,
+/// and it doesn't depend on how that transaction ends.
+fn pipelined_commit_does_not_wait_for_an_idle_transaction() {
+    simulated(async || {
+        let (_world, nodes) = start_with(81, "pipelined_transactions", true).await;
+        let (node, database) = (&nodes[0], nodes[0].database());
+        for (commits, rows) in [(false, 3), (true, 5)] {
+            let first = lock(&*database, SECOND).await.unwrap();
+            run(node, first, &[INSERT]).await.unwrap();
+            let second = async {
+                let second = lock(&*database, LIMIT).await.unwrap();
+                run(node, second, &[INSERT]).await.unwrap();
+                second
+            };
+            let first = async {
+                sleep(SECOND).await;
+                let since = Instant::now();
+                commit(node, first).await.unwrap();
+                assert!(since.elapsed() < SECOND);
+            };
+            let (second, ()) = tokio::join!(second, first);
+            match commits {
+                true => drop(commit(node, second).await.unwrap()),
+                false => rollback(node, second).await.unwrap(),
+            }
+            assert_eq!(query_integer(node, COUNT).await, rows);
+        }
+        assert_same_state(&nodes).await;
+    });
+}
+
+fn inline_statements_have_the_same_results() {
+    sqlrep_node::mark_client_thread();
+    transactions_that_begin_by_writing_never_conflict();
+    transaction_never_sees_a_commit_that_is_lost();
+    pipelined_transactions_are_serializable();
 }
 
 /// The busy timeout applies to transactions, standalone writes and optimistic commits, on every
@@ -256,6 +298,8 @@ test_in_both_modes!(
 test_in_mode!(
     pipelined, Page:
     pipelined_transactions_are_serializable,
+    pipelined_commit_does_not_wait_for_an_idle_transaction,
+    inline_statements_have_the_same_results,
     pipelined_transaction_may_see_a_lost_commit_but_cannot_commit,
 );
 
