@@ -7,10 +7,8 @@
 //!     └─► in each mode: three nodes ─► SQLAlchemy's suite, the Go test, the packages' tests
 //! ```
 //!
-//! Requires Go, and either CPython 3.13 or newer or micromamba to install it. Most of the packages'
-//! tests assume that concurrent writers wait for each other. In statement mode they do not, so only
-//! one of those suites runs in that mode. The task fails if a test fails that is not listed in
-//! [`EXPECTED_FAILURES`].
+//! Requires Go, and either CPython 3.13 or newer or micromamba to install it. The task fails if a
+//! test fails that is not listed in [`EXPECTED_FAILURES`].
 
 use crate::clients::nodes::Nodes;
 use crate::clients::packages::PendingBuild;
@@ -88,7 +86,7 @@ const WIRE: Suite = Suite {
 const ADDRESSES: [&str; 3] = ["localhost:9001", "localhost:9002", "localhost:9003"];
 
 /// The expected failures: a part of the test name, and the reason.
-const EXPECTED_FAILURES: [(&str, &str); 11] = [
+const EXPECTED_FAILURES: [(&str, &str); 10] = [
     (
         "test_add_remove_round_trip_against_running_node",
         NO_FIXTURE,
@@ -111,10 +109,6 @@ const EXPECTED_FAILURES: [(&str, &str); 11] = [
     (
         "test_async_close_after_commit_preserves_committed_row",
         ONE_DATABASE,
-    ),
-    (
-        "test_pool_two_concurrent_writers_no_lost_rows",
-        "in statement mode, the second writer's COMMIT fails with code 517 instead of 5",
     ),
     (
         "test_check_constraint_parenthesized_expressions[True-",
@@ -167,8 +161,7 @@ fn suites(root: &Path) -> TaskResult<()> {
         let what = "go-dqlite";
         run_command(what, go.command().args(ADDRESSES))?;
         println!("  {what}: ok");
-        let suites = if mode == "page" { SUITES.len() } else { 1 };
-        for suite in &SUITES[..suites] {
+        for suite in &SUITES {
             run_suite(&python, directory, suite, &ADDRESSES)?;
         }
         nodes.stop()?;
