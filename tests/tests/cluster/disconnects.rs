@@ -72,7 +72,7 @@ fn transaction(amount: i64) -> [String; 3] {
 
 /// Encodes a WebSocket client frame. Client frames must be masked, and a mask of zeros leaves the
 /// payload unchanged.
-fn frame(message: &Value) -> Vec<u8> {
+pub(crate) fn frame(message: &Value) -> Vec<u8> {
     let text = message.to_string();
     let length = u16::try_from(text.len()).unwrap().to_be_bytes();
     [&[0x81, 0x80 | 126], &length[..], &[0; 4], text.as_bytes()].concat()
@@ -84,8 +84,12 @@ fn request(sql: &str) -> Vec<u8> {
     frame(&json!({"type": "request", "request_id": 1, "request": execute}))
 }
 
-/// Reads the server's next text message.
 fn read_message(socket: &mut impl Read) -> Value {
+    serde_json::from_str(&read_text(socket)).unwrap()
+}
+
+/// Reads the server's next text message.
+pub(crate) fn read_text(socket: &mut impl Read) -> String {
     let mut header = [0; 2];
     // Skip ping frames.
     while header != [0x81, header[1]] {
@@ -98,16 +102,16 @@ fn read_message(socket: &mut impl Read) -> Value {
     }
     let mut text = vec![0; bytes];
     socket.read_exact(&mut text).unwrap();
-    serde_json::from_slice(&text).unwrap()
+    String::from_utf8(text).unwrap()
 }
 
 /// Opens a WebSocket and a Hrana stream on it.
-fn open_stream(http: &str) -> BufReader<TcpStream> {
+pub(crate) fn open_stream(http: &str) -> BufReader<TcpStream> {
     let mut socket = TcpStream::connect(http).unwrap();
     socket.set_read_timeout(Some(LIMIT)).unwrap();
     let upgrade = format!(
         "GET / HTTP/1.1\r\nHost: {http}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: hrana2\r\n\r\n"
+         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: hrana3\r\n\r\n"
     );
     socket.write_all(upgrade.as_bytes()).unwrap();
     let mut socket = BufReader::new(socket);

@@ -10,12 +10,12 @@ use std::net::TcpStream;
 
 const LEADER: u8 = 0;
 const OPEN: u8 = 3;
-const EXEC_SQL: u8 = 8;
-const QUERY_SQL: u8 = 9;
+pub(crate) const EXEC_SQL: u8 = 8;
+pub(crate) const QUERY_SQL: u8 = 9;
 const TRANSFER: u8 = 17;
 
 /// Encodes a string: NUL-terminated, and padded with zeros to a whole word.
-fn text(text: &str) -> Vec<u8> {
+pub(crate) fn text(text: &str) -> Vec<u8> {
     let mut bytes = text.as_bytes().to_vec();
     bytes.resize((text.len() + 1).next_multiple_of(8), 0);
     bytes
@@ -53,7 +53,7 @@ impl Client {
     }
 
     /// Sends a request, and returns the type byte of the response followed by its body.
-    fn round_trip(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
+    pub(crate) fn round_trip(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
         self.0.write_all(&message(kind, body)).unwrap();
         let mut header = [0; 8];
         self.0.read_exact(&mut header).unwrap();
@@ -94,7 +94,12 @@ impl Client {
 
 /// Starts three nodes, and returns the cluster and the dqlite address of each node.
 pub(crate) fn start_cluster() -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::new(3);
+    start_cluster_with(&[])
+}
+
+/// Like [`start_cluster`], but passes `flags` to every node.
+pub(crate) fn start_cluster_with(flags: &[&str]) -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::with_flags(3, flags);
     let addresses = free_addresses(3);
     let bootstrap_flags = cluster.bootstrap_flags();
     for (node, address) in cluster.nodes.iter_mut().zip(&addresses) {

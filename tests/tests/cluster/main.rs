@@ -13,6 +13,7 @@ mod client;
 mod cluster;
 mod command;
 mod compatible;
+mod connections;
 mod determinism;
 mod directories;
 mod disconnects;
