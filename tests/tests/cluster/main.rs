@@ -50,6 +50,7 @@ mod schemas;
 mod secure;
 mod sessions;
 mod settings;
+mod shell;
 mod single_node;
 mod snapshot;
 mod subcommands;

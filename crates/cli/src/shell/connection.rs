@@ -83,6 +83,21 @@ enum Stream {
     Unsupported,
 }
 
+impl Stream {
+    fn baton(&self) -> Option<&str> {
+        match self {
+            Self::Ready(baton) | Self::Used(baton) => Some(baton),
+            Self::New | Self::Unsupported => None,
+        }
+    }
+}
+
+impl From<Failure> for ShellError {
+    fn from(failure: Failure) -> Self {
+        Self::Sql(failure.message().to_owned())
+    }
+}
+
 pub(super) struct Connection<L> {
     link: L,
     env: Env,
@@ -125,24 +140,35 @@ impl<L: Link> Connection<L> {
             _ => sql,
         };
         if let Stream::Used(baton) = &self.stream {
-            self.exchange(&hrana::renew(baton), level)?;
+            self.exchange(&hrana::renew(baton), level)??;
         }
-        let baton = match &self.stream {
-            Stream::New => None,
-            Stream::Ready(baton) | Stream::Used(baton) => Some(baton.as_str()),
-            Stream::Unsupported => return stateless::execute(&self.link, sql, parameters, level),
-        };
-        let result = self.exchange(&hrana::execute(baton, sql, parameters), level);
+        if matches!(self.stream, Stream::Unsupported) {
+            return stateless::execute(&self.link, sql, parameters, level);
+        }
+        let body = |stream: &Stream| hrana::execute(stream.baton(), sql, parameters);
+        let mut result = self.exchange(&body(&self.stream), level);
+        if matches!(&result, Ok(Err(failure)) if failure.needs_new_baton()) {
+            result = self.exchange(&body(&self.stream), level);
+        }
         if matches!(self.stream, Stream::Unsupported) {
             self.link.warn(stateless::WARNING);
             return stateless::execute(&self.link, sql, parameters, level);
         }
-        result
+        result?.map_err(|failure| {
+            if failure.ends_stream() && !self.in_transaction {
+                self.stream = Stream::New;
+                self.link.warn(
+                    "later statements run on a new connection, without the pragmas and TEMP tables \
+                     of this one",
+                );
+            }
+            failure.into()
+        })
     }
 
     /// Sends a request, and repeats it for as long as its outcome is unknown and can still become
     /// known.
-    fn exchange(&mut self, body: &str, level: Level) -> Result<Rows, ShellError> {
+    fn exchange(&mut self, body: &str, level: Level) -> Result<Result<Rows, Failure>, ClientError> {
         let mut key = None;
         match &mut self.stream {
             Stream::Ready(baton) => self.stream = Stream::Used(std::mem::take(baton)),
@@ -153,21 +179,19 @@ impl<L: Link> Connection<L> {
             Stream::Used(_) | Stream::Unsupported => {}
         }
         let mut cause = match self.attempt(key.as_deref(), body, level) {
-            Ok(Ok(rows)) => return Ok(rows),
-            Ok(Err(failure)) if failure.is_unknown() => failure.message().to_owned(),
-            Ok(Err(failure)) => return Err(ShellError::Sql(failure.message().to_owned())),
+            Ok(Err(failure)) if failure.is_unknown() && !failure.ends_stream() => {
+                failure.message().to_owned()
+            }
             Err(ClientError::Unknown(cause)) => cause,
-            Err(error) => return Err(error.into()),
+            known => return known,
         };
         let mut since = self.env.clock.now();
         while self.env.clock.now().since(since) < RETRY_TIMEOUT {
             self.link.sleep(RETRY_INTERVAL);
             let sent = self.env.clock.now();
             match self.attempt(key.as_deref(), body, level) {
-                Ok(Ok(rows)) => return Ok(rows),
-                Ok(Err(failure)) if failure.is_outcome() => {
-                    return Err(ShellError::Sql(failure.message().to_owned()));
-                }
+                Ok(Ok(rows)) => return Ok(Ok(rows)),
+                Ok(Err(failure)) if failure.is_outcome() => return Ok(Err(failure)),
                 Ok(Err(failure)) if failure.is_unknown() || failure.is_busy() => {
                     // A retry that times out under a leader is queued behind the first attempt.
                     let now = self.env.clock.now();
@@ -185,7 +209,7 @@ impl<L: Link> Connection<L> {
             }
         }
         let cause = cause.trim_start_matches("the outcome is unknown: ");
-        Err(ClientError::Unknown(cause.to_owned()).into())
+        Err(ClientError::Unknown(cause.to_owned()))
     }
 
     /// Sends a request once, and adopts the state of the stream from its response.

@@ -50,6 +50,18 @@ impl Failure {
         self.code.as_deref() == Some("SQLITE_BUSY") && !self.is_conflict()
     }
 
+    /// Returns whether the write wasn't executed because its baton is too old to detect a retry.
+    pub(super) fn needs_new_baton(&self) -> bool {
+        self.is_busy() && self.message.contains("the connection was idle")
+    }
+
+    /// Returns whether later statements on the stream would fail too. On a node of release a834171,
+    /// that is the case once an idempotency key of the stream has expired.
+    pub(super) fn ends_stream(&self) -> bool {
+        self.code.as_deref() == Some("STREAM_EXPIRED")
+            || (self.is_unknown() && self.message.starts_with("the idempotency key"))
+    }
+
     fn is_conflict(&self) -> bool {
         self.extended_code.as_deref() == Some("SQLITE_BUSY_SNAPSHOT")
     }

@@ -3,6 +3,7 @@
 use super::*;
 use rusqlite::types::Value;
 use serde_json::{Value as Json, json};
+use sqlrep_connection::ConnectionError;
 use sqlrep_env::{Clock, Moment, UnixMillis};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -181,6 +182,33 @@ fn two_statements_never_share_a_key_or_baton() {
     assert_eq!(requests[2].1["baton"], "b2");
     assert_eq!(requests[3].1.to_string(), hrana::renew("b2"));
     assert_eq!(requests[4].1["baton"], "b4");
+}
+
+#[test]
+fn a_write_after_a_long_pause_is_sent_with_the_new_baton_unless_it_is_a_retry() {
+    let message = ConnectionError::StateExpired.to_string().leak();
+    let expired = Fails("SQLITE_BUSY", message, 0);
+    let mut connection = connect(&[expired, Done, Lost, expired]);
+    run(&mut connection, "DELETE FROM t").unwrap();
+    let error = run(&mut connection, "DELETE FROM u").unwrap_err();
+    assert!(error.contains("is unknown"), "{error}");
+    let requests = connection.link.requests.take();
+    assert_eq!(requests[1].1["baton"], "b1");
+    assert!(requests[2..].iter().all(|(_, body)| body["baton"] == "b2"));
+}
+
+#[test]
+fn an_unusable_stream_is_replaced_with_a_warning() {
+    for failure in [
+        Fails("STREAM_EXPIRED", "the TEMP tables were lost", 0),
+        Fails("OUTCOME_UNKNOWN", "the idempotency key has expired", 0),
+    ] {
+        let mut connection = connect(&[failure, Done]);
+        run(&mut connection, "DELETE FROM t").unwrap_err();
+        run(&mut connection, "DELETE FROM t").unwrap();
+        assert_eq!(connection.link.requests.take()[1].1["baton"], Json::Null);
+        assert_eq!(connection.link.warnings.take().len(), 1);
+    }
 }
 
 #[test]
