@@ -194,7 +194,7 @@ fn newest_version() -> Option<u32> {
     versions.max()
 }
 
-/// If root owns the directory, gives it to the user `postgres`, and returns that user and its group.
+/// If root owns the directory, gives it to the user `postgres`, and returns the new owner.
 fn hand_over(directory: &Path) -> TaskResult<Option<(u32, u32)>> {
     let failed = |error| format!("{}: {error}", directory.display());
     if fs::metadata(directory).map_err(failed)?.uid() != 0 {
