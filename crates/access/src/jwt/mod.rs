@@ -12,6 +12,7 @@ mod keys;
 use crate::watched::Watched;
 use crate::{AccessError, Permission};
 use claims::{Claims, Grant};
+use jsonwebtoken::crypto::{CryptoProvider, rust_crypto};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use ring::digest::{SHA256, digest};
 use sqlrep_env::Clock;
@@ -98,6 +99,11 @@ impl JwtKeys {
     ///
     /// Fails if the file can't be read, has no key, or contains anything but Ed25519 public keys.
     pub fn read(path: &Path, clock: Arc<dyn Clock>) -> Result<Self, AccessError> {
+        // The library panics if an application enables a second provider without choosing one.
+        if CryptoProvider::try_get_default().is_none() {
+            // A failure means that another thread has just installed a provider.
+            rust_crypto::DEFAULT_PROVIDER.install_default().ok();
+        }
         let file = path.to_owned();
         let load = move || {
             Ok(KeySet {
