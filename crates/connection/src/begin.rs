@@ -96,7 +96,8 @@ impl Connection<'_> {
             (true, true) => {
                 // The session runs on the leader, whichever node opens it.
                 options.level = ReadLevel::Weak;
-                let wait = WriterWait::new(self.busy_timeout(), &self.options.client);
+                let mut wait = WriterWait::new(self.busy_timeout(), &self.options.client);
+                wait.attempt_of = self.statement_name();
                 database.open_writer(options, wait).await?
             }
             (true, false) => database.open(options).await?,

@@ -7,11 +7,10 @@
 use crate::classify::quoted;
 use crate::error::code;
 use crate::output::Output;
-use crate::state::Transaction;
 use crate::transaction::first_error;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::{Retry, WriteError};
-use sqlrep_service::{End, SessionError, SessionId};
+use sqlrep_service::{Committed, End, SessionError, SessionId};
 use sqlrep_sql::Statement;
 
 impl Connection<'_> {
@@ -32,8 +31,8 @@ impl Connection<'_> {
         if !self.may_write {
             return self.end_without_permission(session).await;
         }
-        let mut prepared = self.release_savepoints(session).await.map(|()| None);
-        if changed_temp_tables && prepared.is_ok() {
+        let mut prepared = Ok(None);
+        if changed_temp_tables {
             prepared = Box::pin(self.dump_temp_tables(session)).await.map(Some);
         }
         // Ignore other errors: if the session has ended, the commit below reports why.
@@ -43,11 +42,16 @@ impl Connection<'_> {
             self.state.undone = true;
             return Err(error);
         }
-        let database = &self.connector.database;
-        let committed = match self.commit_name() {
-            Some(name) => database.commit_named(session, name).await,
-            None => database.commit_once(session).await,
-        };
+        let mut committed = self.commit_session(session).await;
+        // The savepoints are released only now, because a COMMIT that violates a deferred
+        // constraint must keep them.
+        if matches!(&committed, Err(SessionError::Open(error)) if error.is_open_savepoint()) {
+            // Ignore other errors: if the session has ended, the commit below reports why.
+            if let Err(error @ ConnectionError::Sql(_)) = self.release_savepoints(session).await {
+                return Err(error);
+            }
+            committed = self.commit_session(session).await;
+        }
         let at = match committed {
             Ok(committed) => committed.wrote.then_some(committed.at),
             // An earlier COMMIT succeeded, but its response was lost.
@@ -71,11 +75,18 @@ impl Connection<'_> {
         Ok(Output::committed(at))
     }
 
+    async fn commit_session(&self, session: SessionId) -> Result<Committed, SessionError> {
+        let database = &self.connector.database;
+        match self.commit_name() {
+            Some(name) => database.commit_named(session, name).await,
+            None => database.commit_once(session).await,
+        }
+    }
+
     /// Releases all open savepoints. SQLite's COMMIT does that implicitly, but a session requires
     /// it before the commit.
     async fn release_savepoints(&self, session: SessionId) -> Result<(), ConnectionError> {
-        let in_session = |open: &&Transaction| !open.fresh && !open.read_only;
-        let open = self.state.transaction.as_ref().filter(in_session);
+        let open = self.state.transaction.as_ref();
         let names = open.map_or(&[][..], |open| &open.savepoints);
         let Some(first) = names.first() else {
             return Ok(());
@@ -86,9 +97,7 @@ impl Connection<'_> {
         let outcomes = self
             .call(session, self.number(), vec![release; count])
             .await?;
-        // A COMMIT that failed and left the transaction open has already released the savepoints.
-        let error = first_error(&outcomes).filter(|e| !e.message.starts_with("no such savepoint"));
-        error.map_or(Ok(()), |error| Err(error.clone().into()))
+        first_error(&outcomes).map_or(Ok(()), |error| Err(error.clone().into()))
     }
 
     /// Ends the transaction of a client without write permission. The transaction is always rolled

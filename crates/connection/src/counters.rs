@@ -49,6 +49,14 @@ impl Counters {
         reported.is_some()
     }
 
+    /// Records that the last statement failed when it was committed. As in SQLite, its rows then
+    /// don't count, but its rowid and the changes of its triggers do.
+    pub(crate) fn undo_last_change(&mut self) {
+        let undone = self.0.changes.replace(0);
+        let both = self.0.total_changes.zip(undone);
+        self.0.total_changes = both.map(|(total, undone)| total.wrapping_sub(undone));
+    }
+
     /// Forgets the values if a write that failed with `error` has run or may have run.
     pub(crate) fn note_failure(&mut self, error: &ConnectionError) {
         let has_run = matches!(

@@ -26,7 +26,7 @@ impl Connection<'_> {
         statement: Statement,
         rows: Rows,
     ) -> Result<Output, ConnectionError> {
-        let result = self.dispatch(statement).await;
+        let result = self.run_counted(statement).await;
         self.skip(1);
         self.limit_rows(result?, rows)
     }
@@ -72,8 +72,25 @@ impl Connection<'_> {
         Ok(output)
     }
 
-    async fn dispatch(&mut self, statement: Statement) -> Result<Output, ConnectionError> {
+    /// Runs a statement. As in SQLite, a valid change that can't get the writer resets `changes()`.
+    async fn run_counted(&mut self, statement: Statement) -> Result<Output, ConnectionError> {
         let kind = Kind::of(single_statement(&statement.sql)?);
+        let change = matches!(kind, Kind::Change(_)).then(|| statement.sql.clone());
+        let result = self.dispatch(kind, statement).await;
+        if let (Some(sql), Err(error)) = (change, &result)
+            && (error.is_locked() || *error == ConnectionError::read_only())
+            && Box::pin(self.describe(&sql)).await.is_ok()
+        {
+            self.state.counters.0.changes = Some(0);
+        }
+        result
+    }
+
+    async fn dispatch(
+        &mut self,
+        kind: Kind,
+        statement: Statement,
+    ) -> Result<Output, ConnectionError> {
         if self.begin_failed {
             // The statements that were sent with the BEGIN must not run in autocommit mode.
             self.begin_failed = !kind.is_control();
@@ -86,6 +103,7 @@ impl Connection<'_> {
             return self.roll_back().await.map(|()| Output::default());
         }
         self.check_temp_tables()?;
+        self.check_pragma_functions(&statement.sql)?;
         self.state.undone = false;
         if let Kind::Setting(setting) = kind
             && let Some(output) = self.apply_setting(setting)
@@ -240,6 +258,7 @@ fn accesses_database(kind: &Kind, sql: &str) -> bool {
     match kind {
         Kind::Select => tokens(sql).any(|token| is(token, "FROM")),
         Kind::Explain => false,
+        Kind::Pragma { .. } => is_stored_pragma(sql) || takes_object_name(sql),
         kind => !is_connection_pragma(kind, sql),
     }
 }

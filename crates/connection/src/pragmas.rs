@@ -4,11 +4,12 @@
 //! values and repeats them at the start of each write. Every other pragma goes to the cluster,
 //! which executes it or rejects it by name.
 
-use crate::Connection;
+use crate::error::code;
 use crate::output::{Column, Output};
 use crate::state::is_default;
+use crate::{Connection, ConnectionError};
 use serde::{Deserialize, Serialize};
-use sqlrep_lexer::unquote;
+use sqlrep_lexer::{tokens, unquote};
 use sqlrep_service::WRITER_WAIT_MAX;
 use sqlrep_sql::{Statement, Value};
 use std::time::Duration;
@@ -105,6 +106,34 @@ impl Connection<'_> {
             all.push(set_flag("defer_foreign_keys", true));
         }
         all
+    }
+
+    /// Rejects the table-valued function of a pragma that this connection has set. The function
+    /// would return the value of the node's own SQLite connection instead.
+    pub(crate) fn check_pragma_functions(&self, sql: &str) -> Result<(), ConnectionError> {
+        const PREFIX: &str = "pragma_";
+        let mut windows = sql.as_bytes().windows(PREFIX.len());
+        if !windows.any(|window| window.eq_ignore_ascii_case(PREFIX.as_bytes())) {
+            return Ok(());
+        }
+        let pragmas = self.state.pragmas;
+        for token in tokens(sql).filter(|token| !token.starts_with('\'')) {
+            let function = unquote(token).to_ascii_lowercase();
+            let name = function.strip_prefix(PREFIX).unwrap_or_default();
+            let is_set = match name {
+                "busy_timeout" => true,
+                "defer_foreign_keys" => pragmas.defer_foreign_keys,
+                "foreign_keys" => self.state.foreign_keys.is_some(),
+                "query_only" => pragmas.query_only,
+                _ => false,
+            };
+            if is_set {
+                let text =
+                    format!("{function} can't read the connection's value; use PRAGMA {name}");
+                return Err(ConnectionError::sqlite(code::ERROR, text));
+            }
+        }
+        Ok(())
     }
 
     /// Executes a connection pragma. Returns `None` if the cluster must execute it too.

@@ -118,6 +118,14 @@ impl Connection<'_> {
         })
     }
 
+    /// Returns a value that identifies the current statement in every attempt of this request.
+    pub(crate) fn statement_name(&self) -> Option<u128> {
+        let (first, second) = self.state.name;
+        let position = u64::from(self.deduplication.as_ref()?.position);
+        let parts = [first, second, self.state.turn, position].map(u64::to_le_bytes);
+        Some(xxh3_128(parts.as_flattened()))
+    }
+
     /// Notes that the current statement begins a transaction. Returns the identification of the
     /// previous transaction.
     pub(crate) fn note_begin(&mut self) -> Option<Commit> {

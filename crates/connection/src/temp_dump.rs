@@ -20,12 +20,13 @@ const VALUE_BYTES: usize = 2;
 const PARAMETERS_MAX: usize = 900;
 
 /// Lists the TEMP objects in the order of their creation, each table with its stored columns.
-/// `sqlite_sequence` is last, because filling the other tables changes it.
+/// SQLite never drops `sqlite_sequence`, so a writer may have that table from an earlier client.
+/// The query omits it, because a replay must return the same rows.
 pub(crate) const SCHEMA: &str = "SELECT s.type AS kind, s.name AS name, s.sql AS text, c.name AS of, \
     c.hidden AS hidden FROM sqlite_temp_schema AS s \
     LEFT JOIN pragma_table_xinfo(CASE s.type WHEN 'table' THEN s.name END, 'temp') AS c \
-    WHERE s.sql IS NOT NULL AND (s.name = 'sqlite_sequence' OR s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\') \
-    ORDER BY s.name = 'sqlite_sequence', s.rowid, c.cid";
+    WHERE s.sql IS NOT NULL AND s.name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
+    ORDER BY s.rowid, c.cid";
 
 const SEQUENCE: &str = "sqlite_sequence";
 
@@ -86,12 +87,17 @@ pub(crate) fn objects(rows: Vec<Vec<Value>>) -> Vec<Object> {
             table.columns.push((column, hidden != Value::Integer(0)));
         }
     }
-    // SQLite never drops `sqlite_sequence`, but recreates it only for a table that needs it.
-    if !all
+    // `sqlite_sequence` comes last, because filling the other tables changes it.
+    if all
         .iter()
         .any(|object| has_keyword(&object.sql, "AUTOINCREMENT"))
     {
-        all.retain(|object| object.name != SEQUENCE);
+        all.push(Object {
+            kind: "table".to_owned(),
+            name: SEQUENCE.to_owned(),
+            sql: format!("CREATE TEMP TABLE {SEQUENCE}(name,seq)"),
+            columns: vec![("name".to_owned(), false), ("seq".to_owned(), false)],
+        });
     }
     all
 }

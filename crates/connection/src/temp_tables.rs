@@ -224,7 +224,14 @@ impl Connection<'_> {
         }
         match self.run_in_transaction(kind, statement, true).await {
             Ok(output) => {
-                let at = self.commit().await?.at;
+                let committed = self.commit().await;
+                if matches!(
+                    (&committed, kind),
+                    (Err(ConnectionError::Sql(_)), Kind::Change(_))
+                ) {
+                    self.state.counters.undo_last_change();
+                }
+                let at = committed?.at;
                 Ok(Output { at, ..output })
             }
             // SQLite has already reverted the statement, except for the rows that `OR FAIL` keeps.

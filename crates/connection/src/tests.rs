@@ -141,8 +141,10 @@ async fn a_timeout_leaves_a_deferred_transaction_open() {
     let waited = Duration::from_millis(5);
     client.mock.sqlite().open_error = Some(WriteError::Expired { waited }.into());
     assert!(client.run(INSERT).await.unwrap_err().is_locked());
-    let wait = WriterWait::new(waited, "test");
-    assert!(matches!(&client.mock.calls()[..], [Call::OpenWriter(_, used)] if *used == wait));
+    let is_expected = |wait: &WriterWait| (wait.wait_max, &*wait.client) == (waited, "test");
+    assert!(
+        matches!(&client.mock.calls()[..], [Call::OpenWriter(_, used), ..] if is_expected(used))
+    );
     client.calls(&format!("{INSERT}; ROLLBACK")).await;
     assert_eq!(
         client.value("SELECT count(*) FROM t").await,
@@ -188,6 +190,21 @@ async fn query_only_rejects_writes_and_can_change_in_a_transaction() {
     client
         .calls(&format!("PRAGMA query_only = OFF; {INSERT}; COMMIT"))
         .await;
+}
+
+#[tokio::test]
+async fn the_function_of_a_connection_pragma_never_returns_another_value() {
+    let mut client = Client::new().await;
+    let query_only = "SELECT * FROM pragma_query_only";
+    assert_eq!(client.value(query_only).await, Value::Integer(0));
+    client
+        .calls("PRAGMA query_only = ON; PRAGMA foreign_keys = 0")
+        .await;
+    for sql in [query_only, "SELECT * FROM \"Pragma_Foreign_Keys\"()"] {
+        let error = client.run(sql).await.unwrap_err().to_string();
+        assert!(error.contains("use PRAGMA"), "{error}");
+    }
+    client.calls("SELECT 'pragma_foreign_keys'").await;
 }
 
 #[tokio::test]

@@ -27,7 +27,8 @@
 //!
 //! 1. The file is replaced atomically: a temporary file is written, synced and renamed, and then
 //!    the directory is synced.
-//! 2. The node, directory and mode never change once the file exists. Nor do the immutable settings.
+//! 2. The node, directory and mode never change once the file exists. Nor do the immutable
+//!    settings.
 
 use crate::replace::replace;
 use crate::settings_change::Values;
@@ -139,8 +140,8 @@ impl Identity {
 /// Updates the identity file of a running node on a dedicated worker.
 pub(crate) struct IdentityWriter(Actor<(Arc<dyn Disk>, Identity)>);
 
-/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and settings change
-/// occasionally.
+/// Capacity of the worker's queue. Updates are rare: the cluster ID is set once, and settings
+/// change occasionally.
 const UPDATES_MAX: usize = 4;
 
 impl IdentityWriter {

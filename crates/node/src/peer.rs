@@ -235,7 +235,7 @@ mod tests {
             };
             assert_eq!(
                 encode(&open_writer)[..],
-                [&[1, 8], &expected[2..], b"\x09\x0a\x01x"].concat()
+                [&[1, 8], &expected[2..], b"\x09\x0a\x01x\x00"].concat()
             );
             assert_eq!(encode(&PeerRequest::Open { options })[..], expected);
         }

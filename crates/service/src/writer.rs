@@ -15,6 +15,9 @@ pub struct WriterWait {
     pub wait_max: Duration,
     /// A description of the client, which the status and the log show while it holds the writer.
     pub client: String,
+    /// An unguessable value that is the same for every attempt to open this transaction. A retry
+    /// then rolls back the session of an earlier attempt, instead of waiting for it to time out.
+    pub attempt_of: Option<u128>,
 }
 
 impl WriterWait {
@@ -24,7 +27,11 @@ impl WriterWait {
     pub fn new(wait_max: Duration, client: &str) -> Self {
         let client = &client[..client.floor_char_boundary(CLIENT_BYTES_MAX)];
         let client = client.replace(char::is_control, "?");
-        Self { wait_max, client }
+        Self {
+            wait_max,
+            client,
+            attempt_of: None,
+        }
     }
 }
 

@@ -19,6 +19,10 @@ pub(crate) const NOT_STARTED_BEFORE_V5: &str = "what stands before it in the sam
 pub(crate) const CONFLICT: &str =
     "what the transaction was shown has changed since; nothing was done";
 
+/// The end of the error for a transaction that ends with an open savepoint. This text is frozen
+/// too.
+pub(crate) const OPEN_SAVEPOINT: &str = "is still open at the end of the transaction; RELEASE it";
+
 /// The error of a statement that hit an internal error. This text is frozen too.
 pub(crate) const INTERNAL_ERROR: &str = "the server failed inside while it ran this statement; \
      nothing of it was done. The server's log tells more; please report it";
@@ -171,6 +175,12 @@ pub struct SqlError {
 }
 
 impl SqlError {
+    /// Whether a COMMIT was rejected because a savepoint is still open.
+    #[must_use]
+    pub fn is_open_savepoint(&self) -> bool {
+        self.code == rusqlite::ffi::SQLITE_ERROR && self.message.ends_with(OPEN_SAVEPOINT)
+    }
+
     /// Whether SQLite reported a constraint violation and applied the statement's conflict
     /// resolution. The server's rejection of the largest rowid has a constraint error code too, but
     /// doesn't count as a violation.

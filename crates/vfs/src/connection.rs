@@ -314,6 +314,21 @@ impl Connection {
         self.counters.since_reset(&self.sqlite)
     }
 
+    /// Returns whether a COMMIT would fail now because of a deferred foreign key.
+    #[must_use]
+    pub fn violates_deferred_keys(&self) -> bool {
+        let (mut current, mut highest) = (0, 0);
+        // SAFETY: the handle is only used for the call below, while `self` is borrowed.
+        let handle = unsafe { self.sqlite.handle() };
+        let status = rusqlite::ffi::SQLITE_DBSTATUS_DEFERRED_FKS;
+        // SAFETY: `handle` is an open connection that no other thread uses, and both pointers are
+        // valid for writes.
+        let code = unsafe {
+            rusqlite::ffi::sqlite3_db_status(handle, status, &raw mut current, &raw mut highest, 0)
+        };
+        code == rusqlite::ffi::SQLITE_OK && current != 0
+    }
+
     /// Returns the rowid of the last INSERT, or zero if it is unknown.
     #[must_use]
     pub fn last_insert_rowid(&self) -> i64 {

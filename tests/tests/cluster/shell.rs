@@ -133,8 +133,7 @@ fn lose_responses(proxy: &TcpListener, node: &str, count: usize) {
 
 fn lost_responses_write_nothing_twice() {
     let cluster = Cluster::start(1);
-    // A repeated request that takes the writer would wait for the session of its first attempt.
-    let script = "CREATE TABLE t (x); INSERT INTO t VALUES (1); BEGIN CONCURRENT;
+    let script = "CREATE TABLE t (x); INSERT INTO t VALUES (1); BEGIN;
         INSERT INTO t VALUES (2); INSERT INTO t VALUES (3); COMMIT; SELECT x FROM t;";
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = proxy.local_addr().unwrap().to_string();

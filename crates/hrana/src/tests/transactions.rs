@@ -163,6 +163,10 @@ async fn a_savepoint_begins_and_ends_a_transaction() {
 #[tokio::test]
 async fn commit_releases_open_savepoints() {
     let mut client = client().await;
+    client.mock.sqlite().commit_rejection = Some(SqlError {
+        code: 1,
+        message: "savepoint c is still open at the end of the transaction; RELEASE it".to_owned(),
+    });
     for sql in [
         "BEGIN",
         "SAVEPOINT \"A b\"",

@@ -94,7 +94,19 @@ impl NodeService {
         options: &SessionOptions,
         wait: Option<WriterWait>,
     ) -> Result<SessionId, SessionError> {
-        self.open_locally(options, Concurrency::Locking(wait)).await
+        let name = wait.as_ref().and_then(|wait| wait.attempt_of);
+        if let Some(earlier) = name.and_then(|name| self.sessions.writer_named(name)) {
+            self.sessions.rollback(earlier).await.or_else(|error| {
+                // The session has ended in some other way, so it doesn't hold the writer either.
+                let has_ended = matches!(error, SessionError::Ended(_) | SessionError::NotFound);
+                has_ended.then_some(()).ok_or(error)
+            })?;
+        }
+        let session = self
+            .open_locally(options, Concurrency::Locking(wait))
+            .await?;
+        self.sessions.name_writer(name, session);
+        Ok(session)
     }
 
     /// Opens a session that may lock the writer, if the cluster's settings allow that. Like a

@@ -44,6 +44,9 @@ struct State {
     opening: usize,
     ended: BTreeMap<SessionId, End>,
     order: VecDeque<(Moment, SessionId)>,
+    /// The session that most recently obtained the writer under a name. No earlier session can
+    /// still hold the writer.
+    named_writer: Option<(u128, SessionId)>,
     opened: u64,
     counted: BTreeMap<&'static str, u64>,
 }
@@ -167,6 +170,19 @@ impl Registry {
             drop(task.calls);
         });
         id
+    }
+
+    /// Records that the session `id` has obtained the writer, if its transaction has a name.
+    pub(super) fn name_writer(&self, name: Option<u128>, id: SessionId) {
+        if let Some(name) = name {
+            self.state().named_writer = Some((name, id));
+        }
+    }
+
+    /// Returns the session that may still hold the writer under `name`.
+    pub(super) fn writer_named(&self, name: u128) -> Option<SessionId> {
+        let (known, id) = self.state().named_writer?;
+        (known == name).then_some(id)
     }
 
     fn record_end(&self, id: SessionId, end: End) {

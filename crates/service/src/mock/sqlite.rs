@@ -13,6 +13,8 @@ pub struct SqliteBackend {
     pub open_error: Option<SessionError>,
     /// Error that the next COMMIT fails with.
     pub commit_error: Option<WriteError>,
+    /// If set, the next commit fails with this error and leaves the transaction open.
+    pub commit_rejection: Option<SqlError>,
     /// A statement and the error that it always fails with. If the statement is an INSERT, its
     /// failure also rolls back the open transaction.
     pub statement_error: Option<(&'static str, SqlError)>,
@@ -31,6 +33,7 @@ impl SqliteBackend {
         Self {
             open_error: None,
             commit_error: None,
+            commit_rejection: None,
             statement_error: None,
             named_commits: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -127,6 +130,9 @@ impl SqliteBackend {
     }
 
     pub(super) fn commit(&mut self) -> Result<Committed, SessionError> {
+        if let Some(error) = self.commit_rejection.take() {
+            return Err(SessionError::Open(error));
+        }
         if let Some(error) = self.commit_error.take() {
             self.abort(End::Refused(error.clone()));
             return Err(error.into());

@@ -266,9 +266,12 @@ impl WriterState {
                 "the transaction was rolled back; begin another one",
             ));
         }
-        self.savepoints
-            .check()
-            .and_then(|()| self.commit(connection))
+        // A deferred violation takes precedence, so that the client can still roll back to a
+        // savepoint. SQLite reports that violation at COMMIT.
+        if !connection.violates_deferred_keys() {
+            self.savepoints.check()?;
+        }
+        self.commit(connection)
     }
 
     /// Copies the session's `last_insert_id` and `rows_affected` to the database's counters.

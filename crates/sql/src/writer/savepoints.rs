@@ -3,6 +3,7 @@
 
 use crate::classify_error::{Halt, reject};
 use crate::guard::SavepointStep;
+use crate::reply::OPEN_SAVEPOINT;
 use rusqlite::ffi;
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl Savepoints {
             None => Ok(()),
             Some(name) => Err(reject(
                 ffi::SQLITE_ERROR,
-                format!("savepoint {name} is still open at the end of the transaction; RELEASE it"),
+                format!("savepoint {name} {OPEN_SAVEPOINT}"),
             )),
         }
     }
