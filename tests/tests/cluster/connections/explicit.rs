@@ -4,18 +4,32 @@
 //! verifies that it had no effect.
 
 use super::oracle::Oracle;
-use super::script::{Failure, Statement};
+use super::schedule::Phase;
+use super::script::{Condition, Failure, Outcome, Statement};
 
-/// Returns whether `failure` is the error with which SQLite refuses to start an INSERT, UPDATE or
-/// DELETE. SQLite then resets `changes()`, while sqlrep leaves it unchanged.
-pub(super) fn is_refused_write(oracle: &Oracle, statement: &Statement, failure: &Failure) -> bool {
-    let is_expected = match failure.is_busy() {
-        true => oracle.is_locked_out,
-        false => {
-            failure.message == "attempt to write a readonly database" && oracle.is_query_only()
+/// Returns the name of the rule that allows the `outcome` of a step in a batch, if there is one. A
+/// batch that is a whole transaction runs as one request, which is rejected or rolled back whole.
+pub(super) fn batch_rule(
+    oracle: &Oracle,
+    batch: &[(Condition, Statement)],
+    condition: Condition,
+    outcome: &Outcome,
+) -> Option<&'static str> {
+    let contains = |text: &str| batch.iter().any(|(_, step)| step.sql.contains(text));
+    match (condition, outcome) {
+        (Condition::Succeeded(0), Err(failure))
+            if contains("recursive_triggers = ON")
+                && failure.message.contains("recursive_triggers") =>
+        {
+            Some("recursive_triggers is a setting of the cluster")
         }
-    };
-    is_expected && statement.changes_rows()
+        (Condition::NotSucceeded(_), Ok(_))
+            if contains("OR ROLLBACK") && oracle.phase == Phase::Autocommit =>
+        {
+            Some("the ROLLBACK of a batch succeeds after OR ROLLBACK")
+        }
+        _ => None,
+    }
 }
 
 /// Returns the name of the rule that allows `failure`, if there is one.

@@ -75,7 +75,14 @@ impl Oracle {
 
     pub(super) fn execute(&mut self, statement: &Statement) -> Outcome {
         self.reload_schema();
-        let outcome = self.query(statement).map_err(failure);
+        // Within a transaction, SQLite takes the write lock before it rejects BEGIN IMMEDIATE.
+        // sqlrep only rejects it.
+        let is_nested = statement.starts_with(&["BEGIN"])
+            && !self.sqlite.is_autocommit()
+            && !self.is_query_only();
+        let plain = is_nested.then(|| Statement::new("BEGIN"));
+        let outcome = self.query(plain.as_ref().unwrap_or(statement));
+        let outcome = outcome.map_err(failure);
         self.phase = match self.sqlite.is_autocommit() {
             true => Phase::Autocommit,
             false => {

@@ -222,10 +222,6 @@ struct Pair {
 impl Pair {
     /// Returns whether `failure` is accepted without running the statement on the oracle.
     fn is_explicit(&self, statement: &Statement, failure: &Failure, totals: &mut Totals) -> bool {
-        if explicit::is_refused_write(&self.oracle, statement, failure) {
-            totals.count(self.protocol, &Err(failure.clone()));
-            return true;
-        }
         let rule = explicit::rule(&self.oracle, statement, failure);
         rule.inspect(|rule| *totals.explicit.entry(rule).or_default() += 1)
             .is_some()
@@ -299,7 +295,12 @@ impl Pair {
                 Condition::NotSucceeded(at) => !succeeded(at),
             };
             match (outcome, runs) {
-                (Some(outcome), true) => self.check(statement, outcome, totals)?,
+                (Some(outcome), true) => {
+                    match explicit::batch_rule(&self.oracle, statements, *condition, outcome) {
+                        Some(rule) => *totals.explicit.entry(rule).or_default() += 1,
+                        None => self.check(statement, outcome, totals)?,
+                    }
+                }
                 (None, false) => {}
                 _ => return Err(describe(format!("whether {statement} runs"), &found, runs)),
             }
