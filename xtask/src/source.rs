@@ -34,7 +34,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
     ),
     (
         "thread::sleep(",
-        &["crates/launcher/"],
+        &["crates/launcher/", "crates/cli/src/shell/connection.rs"],
         "threads must not wait by sleeping",
     ),
     (

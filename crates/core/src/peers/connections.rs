@@ -172,7 +172,8 @@ impl Connections {
     }
 
     /// Sends `request` to the member `node` at `peer`, and waits for the response until `deadline`.
-    /// `deposed` completes when `node` has been replaced as the leader, if that matters to the call.
+    /// `deposed` completes when `node` has been replaced as the leader, if that matters to the
+    /// call.
     pub(crate) async fn call(
         &self,
         node: NodeId,

@@ -1,3 +1,5 @@
+//! Tests of the queue's order, limits and timeouts.
+
 use super::*;
 
 type Small = Queue<u32, u32, &'static str>;
