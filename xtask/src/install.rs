@@ -234,7 +234,7 @@ fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> T
     let noon = "datetime('2024-07-03 12:00', 'localtime')";
     run_sql(last, &format!("INSERT INTO t VALUES (sqrt(16), {noon})"))?;
     let found = run_sql(first, "SELECT * FROM t")?;
-    let expected = "root,at\n4,2024-07-03 12:00:00\n";
+    let expected = "root,at\n4.0,2024-07-03 12:00:00\n";
     if found != expected {
         return Err(format!("expected the rows {expected:?}, got {found:?}"));
     }

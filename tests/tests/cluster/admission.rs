@@ -226,27 +226,22 @@ fn queued_writes_of_disconnected_clients_are_canceled() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let leader = cluster.leader();
-    let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    for follower in followers {
-        cluster.nodes[follower].pause();
-    }
     let node = &cluster.nodes[leader];
-    let mut in_flight = Vec::new();
-    for id in 0..3_u32 {
-        in_flight.push(start_write(node, u64::from(id)));
-        wait_for_gauge(node, "proposer_in_flight_entries", f64::from(id + 1));
-    }
+    // A transaction keeps the writes in the queue. Paused followers would do that only until the
+    // leader's lease expires.
+    let options = r#"{"begin": "immediate", "idle_ms": 300000, "total_ms": 300000}"#;
+    let opened = node.send("/v1/sessions", options).unwrap();
+    assert_eq!(opened.status, 201, "{opened:?}");
+    let session = opened.text.split('"').nth(3).unwrap();
     let rejected: BTreeSet<u64> = (100..140).collect();
     let waiting: Vec<_> = rejected.iter().map(|id| start_write(node, *id)).collect();
     wait_for_gauge(node, "proposer_waiting_requests", 40.0);
     drop(waiting);
     wait_for_gauge(node, "proposer_waiting_requests", 0.0);
-    for follower in followers {
-        cluster.nodes[follower].resume();
-    }
-    cluster.wait_until_ready();
-    cluster.check_ledger(&BTreeSet::new(), &rejected);
-    drop(in_flight);
+    let rollback = format!("/v1/sessions/{session}/rollback");
+    assert_eq!(node.send(&rollback, "").unwrap().status, 200);
+    assert!(is_committed(&insert(node, 0)));
+    cluster.check_ledger(&BTreeSet::from([0]), &rejected);
     wait_until_idle(&cluster);
 }
 
