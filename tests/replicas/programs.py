@@ -17,7 +17,9 @@ SQLREP, LITESTREAM, DIRECTORY = *sys.argv[1:3], pathlib.Path(sys.argv[3])
 SERVERS = sys.argv[4:]
 
 # Use dummy credentials for the local S3 server, never the host's own credentials.
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "LITESTREAM_"))}
+# .cargo/without-cloud has removed those, and has disabled the metadata services.
+assert os.environ.get("AWS_EC2_METADATA_DISABLED") == "true", "run this script with cargo xtask replicas"
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("LITESTREAM_")}
 ENVIRONMENT |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 
 

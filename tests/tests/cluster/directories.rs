@@ -70,9 +70,15 @@ fn set_permissions(path: &Path, mode: u32) {
 fn run_unprivileged(node: &NodeProcess, program: &Path) -> Run {
     let mut command = Command::new(program);
     let original = node.command(&[]);
+    // These variables keep the node away from cloud metadata services; see `.cargo/without-cloud`.
+    let disables_cloud = |name: &str| {
+        let prefixes = ["AWS_", "AZURE_", "GCE_", "IDENTITY_"];
+        prefixes.iter().any(|prefix| name.starts_with(prefix))
+    };
     command
         .args(original.get_args())
         .env_clear()
+        .envs(std::env::vars().filter(|(name, _)| disables_cloud(name)))
         .current_dir("/");
     let is_root = tempfile::tempfile().unwrap().metadata().unwrap().uid() == 0;
     if is_root {
