@@ -5,9 +5,10 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 31] = [
+const LEVELS: [(&str, u32); 32] = [
     ("env", 0),
     ("lexer", 0),
+    ("pages-wire", 0),
     ("alter", 1),
     ("script", 2),
     ("launcher", 1),

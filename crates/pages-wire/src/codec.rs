@@ -1,0 +1,361 @@
+//! The framing and the binary encoding of messages.
+//!
+//! A frame is the length of its body as a little-endian `u32`, followed by the body. A body is a
+//! one-byte tag, followed by the message's fields in the order of their declaration.
+
+use std::io::{self, Read};
+
+use crate::{
+    CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind, Hello, IMAGE_BYTES_MAX, Level,
+    Pages, Pinned, Request, Response, State, VERSION, Welcome, WireError, board, is_page_size,
+};
+
+/// The size of a frame's header.
+pub const HEADER_BYTES: usize = 4;
+
+/// Maximum size of a frame's body. Every valid message fits.
+pub const BODY_BYTES_MAX: usize = 384 << 10;
+
+/// Maximum size of a text field. The encoder truncates longer text.
+pub const TEXT_BYTES_MAX: usize = 8 << 10;
+
+/// A [`Request`] or a [`Response`].
+pub trait Message: Sized {
+    /// Appends the message to `out` as a complete frame.
+    fn encode(&self, out: &mut Vec<u8>);
+
+    /// Decodes the body of a frame.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error unless `body` is exactly one valid message.
+    fn decode(body: &[u8]) -> Result<Self, WireError>;
+}
+
+/// Returns the length of the body that follows a frame's header.
+///
+/// # Errors
+///
+/// Returns an error if the length exceeds [`BODY_BYTES_MAX`].
+pub fn body_length(header: [u8; HEADER_BYTES]) -> Result<usize, WireError> {
+    let length = u32::from_le_bytes(header) as usize;
+    check(length <= BODY_BYTES_MAX, "the frame is too large")?;
+    Ok(length)
+}
+
+/// Reads one message from a blocking stream. `buffer` is scratch space that calls can share.
+///
+/// # Errors
+///
+/// Returns the stream's error, or [`io::ErrorKind::InvalidData`] for an invalid message.
+pub fn read_message<M: Message>(stream: &mut impl Read, buffer: &mut Vec<u8>) -> io::Result<M> {
+    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header)?;
+    let length = body_length(header).map_err(invalid)?;
+    if buffer.len() < length {
+        buffer.resize(length, 0);
+    }
+    stream.read_exact(&mut buffer[..length])?;
+    M::decode(&buffer[..length]).map_err(invalid)
+}
+
+fn check(is_valid: bool, reason: &'static str) -> Result<(), WireError> {
+    is_valid.then_some(()).ok_or(WireError::Malformed(reason))
+}
+
+const TRUNCATED: WireError = WireError::Malformed("the message is truncated");
+
+/// A value with an encoding. `take` removes the value from the start of `input`.
+trait Field: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+    fn take(input: &mut &[u8]) -> Result<Self, WireError>;
+}
+
+impl<const N: usize> Field for [u8; N] {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let (bytes, rest) = input.split_first_chunk().ok_or(TRUNCATED)?;
+        *input = rest;
+        Ok(*bytes)
+    }
+}
+
+macro_rules! integers {
+    ($($integer:ty),*) => {$(
+        impl Field for $integer {
+            fn put(&self, out: &mut Vec<u8>) {
+                self.to_le_bytes().put(out);
+            }
+
+            fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+                Field::take(input).map(Self::from_le_bytes)
+            }
+        }
+    )*};
+}
+integers!(u8, u32, u64);
+
+/// Encodes a value as one byte, which is its position in the list.
+macro_rules! choices {
+    ($name:ty: $($value:expr),*) => {
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                let tags = (0..).zip([$($value),*]);
+                out.extend(tags.filter(|(_, value)| value == self).map(|(tag, _): (u8, _)| tag));
+            }
+
+            fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+                let value = [$($value),*].get(usize::from(u8::take(input)?)).copied();
+                value.ok_or(WireError::Malformed("a field has an unknown value"))
+            }
+        }
+    };
+}
+choices!(bool: false, true);
+choices!(Level: Level::Linearizable, Level::Local);
+choices!(FailureKind:
+    FailureKind::Unavailable, FailureKind::SnapshotLost, FailureKind::Conflict,
+    FailureKind::ReadOnly, FailureKind::TooLarge, FailureKind::Rejected, FailureKind::Unknown,
+    FailureKind::Incompatible
+);
+
+impl<T: Field> Field for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_some().put(out);
+        if let Some(value) = self {
+            value.put(out);
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        bool::take(input)?.then(|| T::take(input)).transpose()
+    }
+}
+
+/// A length that doesn't fit is encoded as one that every decoder rejects.
+fn encoded_length(length: usize) -> u32 {
+    u32::try_from(length).unwrap_or(u32::MAX)
+}
+
+fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    encoded_length(bytes.len()).put(out);
+    out.extend_from_slice(bytes);
+}
+
+/// Takes a count of at most `count_max`, and that many items of `item_bytes` bytes.
+fn take_items<'a>(
+    input: &mut &'a [u8],
+    item_bytes: usize,
+    count_max: usize,
+) -> Result<&'a [u8], WireError> {
+    let count = u32::take(input)? as usize;
+    check(count <= count_max, "a field is too long")?;
+    input.split_off(..count * item_bytes).ok_or(TRUNCATED)
+}
+
+impl Field for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        let end = self.floor_char_boundary(TEXT_BYTES_MAX);
+        put_bytes(&self.as_bytes()[..end], out);
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let text = str::from_utf8(take_items(input, 1, TEXT_BYTES_MAX)?);
+        let text = text.map_err(|_| WireError::Malformed("a text field isn't UTF-8"))?;
+        Ok(text.to_owned())
+    }
+}
+
+/// A list of page numbers.
+impl Field for Vec<u32> {
+    fn put(&self, out: &mut Vec<u8>) {
+        encoded_length(self.len()).put(out);
+        out.extend(self.iter().flat_map(|number| number.to_le_bytes()));
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let (numbers, _) = take_items(input, 4, CHANGED_PAGES_MAX)?.as_chunks();
+        let numbers: Self = numbers.iter().copied().map(u32::from_le_bytes).collect();
+        check(!numbers.contains(&0), "a page number is 0")?;
+        Ok(numbers)
+    }
+}
+
+impl Field for Pages {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.numbers.put(out);
+        put_bytes(&self.images, out);
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        let numbers = <Vec<u32> as Field>::take(input)?;
+        let ascend = numbers.is_sorted_by(|earlier, later| earlier < later);
+        check(ascend, "the page numbers don't ascend")?;
+        let images = take_items(input, 1, IMAGE_BYTES_MAX)?.to_vec();
+        let is_whole = match images.len().checked_div(numbers.len()) {
+            Some(size) => is_page_size(size) && size * numbers.len() == images.len(),
+            None => images.is_empty(),
+        };
+        check(is_whole, "the page images have an invalid size")?;
+        Ok(Self { numbers, images })
+    }
+}
+
+impl Field for CommitKey {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+        Field::take(input).map(Self)
+    }
+}
+
+/// Encodes a struct as its fields. The decoder rejects a value that fails the optional test.
+macro_rules! record {
+    ($name:ident { $($field:ident),* } $(, $is_valid:expr, $reason:literal)?) => {
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
+
+            fn take(input: &mut &[u8]) -> Result<Self, WireError> {
+                $(let $field = Field::take(input)?;)*
+                let value = Self { $($field),* };
+                $(check($is_valid(&value), $reason)?;)?
+                Ok(value)
+            }
+        }
+    };
+}
+record! {
+    State { generation, term, index, checksum, pages, page_size },
+    |state: &State| is_page_size(state.page_size as usize),
+    "the page size is invalid"
+}
+record! {
+    Welcome { read_only, page_size, transaction_pages_max, board_id, slot },
+    |welcome: &Welcome| {
+        is_page_size(welcome.page_size as usize) && welcome.slot.unwrap_or(0) < board::SLOTS
+    },
+    "the page size or the slot is invalid"
+}
+record! { Hello { cluster, process, program, sqlite_version, wait_ms, wants_slot } }
+record! { Pinned { state, counter, changed, pages } }
+record! { Commit { key, base, size, written, digest } }
+record! { Failure { kind, message } }
+
+/// Appends a frame with the given tag and fields.
+macro_rules! frame {
+    ($out:ident, $tag:literal $(, $field:expr)*) => {{
+        let start = $out.len();
+        $out.extend_from_slice(&[0, 0, 0, 0, $tag]);
+        $($field.put($out);)*
+        let length = encoded_length($out.len() - start - HEADER_BYTES);
+        $out[start..start + HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
+    }};
+}
+
+impl Message for Request {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Hello(hello) => frame!(out, 1, VERSION, hello),
+            Self::Begin { level, since } => frame!(out, 2, level, since),
+            Self::End => frame!(out, 3),
+            Self::Read {
+                state,
+                first,
+                count,
+            } => frame!(out, 4, state, first, count),
+            Self::Reserve { base, offer } => frame!(out, 5, base, offer),
+            Self::Release => frame!(out, 6),
+            Self::Write(pages) => frame!(out, 7, pages),
+            Self::Commit(commit) => frame!(out, 8, commit),
+            Self::Settle { key, base } => frame!(out, 9, key, base),
+            Self::Status => frame!(out, 10),
+        }
+    }
+
+    fn decode(mut body: &[u8]) -> Result<Self, WireError> {
+        let input = &mut body;
+        let request = match u8::take(input)? {
+            1 => match u32::take(input)? {
+                VERSION => Self::Hello(Field::take(input)?),
+                other => return Err(WireError::Version(other)),
+            },
+            2 => Self::Begin {
+                level: Field::take(input)?,
+                since: Field::take(input)?,
+            },
+            3 => Self::End,
+            4 => {
+                let state = State::take(input)?;
+                let (first, count) = (u32::take(input)?, u32::take(input)?);
+                let is_inside = (1..=state.pages).contains(&first) && count > 0;
+                check(is_inside, "the read is empty or outside the database")?;
+                Self::Read {
+                    state,
+                    first,
+                    count,
+                }
+            }
+            5 => Self::Reserve {
+                base: Field::take(input)?,
+                offer: Field::take(input)?,
+            },
+            6 => Self::Release,
+            7 => Self::Write(Field::take(input)?),
+            8 => Self::Commit(Field::take(input)?),
+            9 => Self::Settle {
+                key: Field::take(input)?,
+                base: Field::take(input)?,
+            },
+            10 => Self::Status,
+            _ => return Err(WireError::Malformed("the request has an unknown tag")),
+        };
+        check(body.is_empty(), "the request has trailing bytes")?;
+        Ok(request)
+    }
+}
+
+impl Message for Response {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Failed(failure) => frame!(out, 128, failure),
+            Self::Welcome(welcome) => frame!(out, 129, welcome),
+            Self::Pinned(pinned) => frame!(out, 130, pinned),
+            Self::Pages(pages) => frame!(out, 131, pages),
+            Self::Queued => frame!(out, 132),
+            Self::Granted => frame!(out, 133),
+            Self::Outdated => frame!(out, 134),
+            Self::Released => frame!(out, 135),
+            Self::Committed(state) => frame!(out, 136, state),
+            Self::NotCommitted => frame!(out, 137),
+            Self::Status(text) => frame!(out, 138, text),
+        }
+    }
+
+    fn decode(mut body: &[u8]) -> Result<Self, WireError> {
+        let input = &mut body;
+        let response = match u8::take(input)? {
+            128 => Self::Failed(Field::take(input)?),
+            129 => Self::Welcome(Field::take(input)?),
+            130 => Self::Pinned(Field::take(input)?),
+            131 => Self::Pages(Field::take(input)?),
+            132 => Self::Queued,
+            133 => Self::Granted,
+            134 => Self::Outdated,
+            135 => Self::Released,
+            136 => Self::Committed(Field::take(input)?),
+            137 => Self::NotCommitted,
+            138 => Self::Status(Field::take(input)?),
+            _ => return Err(WireError::Malformed("the response has an unknown tag")),
+        };
+        check(body.is_empty(), "the response has trailing bytes")?;
+        Ok(response)
+    }
+}
