@@ -109,7 +109,7 @@ fn unsupported_rqlited_flags_are_rejected() {
             "-cdc-config isn't supported",
         ),
         (&["-raft-snap", "1"], "the data directory is missing"),
-        (&["-help"], "no flag -help"),
+        (&["-verbose", "d"], "no flag -verbose"),
     ] {
         let mut command = program();
         command.arg("rqlited").args(words);

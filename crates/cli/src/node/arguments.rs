@@ -235,8 +235,9 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_DISCO_MODE", help_heading = MEMBERSHIP)]
     pub(crate) disco_mode: Option<DiscoMode>,
 
-    /// Configuration of --disco-mode, as JSON or as the path of a JSON file. Default:
-    /// {"name":"rqlite","port":4002} for dns, and {"name":"rqlite","service":"rqlite"} for dns-srv
+    /// Configuration of --disco-mode, as JSON or as the path of a JSON file. $NAME is replaced with
+    /// the environment variable. Default: {"name":"rqlite"} with the port of --raft-addr for dns,
+    /// and {"name":"rqlite","service":"rqlite"} for dns-srv
     #[arg(long, env = "SQLREP_DISCO_CONFIG", value_name = "JSON", help_heading = MEMBERSHIP)]
     pub(crate) disco_config: Option<String>,
 

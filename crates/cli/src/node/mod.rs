@@ -24,5 +24,12 @@ mod telemetry;
 mod values;
 
 pub(crate) use run::run;
+pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;
 pub(crate) use values::Mode;
+
+/// Validates a node's settings without starting the node.
+#[cfg(test)]
+pub(crate) fn check(command: &NodeCommand) -> Result<(), String> {
+    settings::NodeSettings::read(command).map(drop)
+}

@@ -191,7 +191,7 @@ fn configure_http(
 }
 
 /// Accepts `*`, or an origin as browsers send it (RFC 6454): scheme, host and an optional port.
-fn check_origin(origin: &str) -> Result<(), String> {
+pub(crate) fn check_origin(origin: &str) -> Result<(), String> {
     let host = origin.split_once("://").map_or("", |(_, host)| host);
     let is_origin = !host.is_empty()
         && !host.contains('/')
