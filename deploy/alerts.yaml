@@ -48,3 +48,22 @@ groups:
         expr: sqlrep_backup_proof_age_seconds > 172800
         annotations:
           summary: "The backup of {{ $labels.instance }} hasn't been verified for two days"
+      - alert: SqlrepAutoBackupFails
+        expr: sqlrep_auto_backup_failing == 1
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} fails to upload its scheduled backup; see /status"
+      - alert: SqlrepAutoRestoreFailed
+        expr: sqlrep_auto_restore_failing == 1 and sqlrep_uptime_seconds < 3600
+        annotations:
+          summary: "{{ $labels.instance }} failed to download its backup and started without it"
+      - alert: SqlrepAutoVacuumFails
+        expr: sqlrep_auto_vacuum_failing == 1
+        for: 10m
+        annotations:
+          summary: "Automatic VACUUM failed on {{ $labels.instance }}; see /status"
+      - alert: SqlrepAutoOptimizeFails
+        expr: sqlrep_auto_optimize_failing == 1
+        for: 10m
+        annotations:
+          summary: "Automatic PRAGMA optimize failed on {{ $labels.instance }}; see /status"

@@ -28,7 +28,10 @@ pub enum WriteError {
         waited: Duration,
     },
     /// Not proposed: the request exceeds the size limit.
-    #[error("the request has {bytes} bytes, the limit is {limit_bytes}")]
+    #[error(
+        "the request has {bytes} bytes, but the limit is {limit_bytes}; split it, or raise the \
+         cluster setting request_bytes_max (--request-limit)"
+    )]
     TooLarge {
         /// The size of the request in bytes.
         bytes: u64,

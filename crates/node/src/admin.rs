@@ -19,9 +19,9 @@ use sqlrep_replica::Replica;
 use sqlrep_service::{
     Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, FileError, Health,
     Histogram, LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS,
-    Role as ServiceRole, SqliteStatus, Status,
+    Role as ServiceRole, SqliteStatus, Status, Task, TaskStatus,
 };
-use sqlrep_sql::Rules;
+use sqlrep_sql::{Counters, Rules};
 use sqlrep_store::Store;
 use sqlrep_transport_tcp::TcpTransport;
 use sqlrep_vfs::{Engine, PRAGMAS};
@@ -58,6 +58,8 @@ pub(crate) struct NodeInfo {
     pub(crate) backup: Option<Arc<BackupState>>,
     /// `None` if no scheduled uploads are configured.
     pub(crate) auto_backup: tokio::sync::watch::Sender<Option<AutoBackupStatus>>,
+    /// The results of the background tasks that the application runs.
+    pub(crate) tasks: tokio::sync::watch::Sender<BTreeMap<Task, TaskStatus>>,
     /// Whether the node is still applying its options to the cluster settings.
     pub(crate) is_configuring: AtomicBool,
     /// The newest execution rules that this node allows.
@@ -118,7 +120,8 @@ impl NodeInfo {
             reachable: true,
             leader: leads,
             matched: None,
-            took: Some(Duration::ZERO),
+            // There is no round trip, but rqlite's format omits a time of zero.
+            took: Some(Duration::from_nanos(1)),
             error: None,
         }
     }
@@ -281,9 +284,13 @@ impl NodeService {
         metrics.extend(mirror.map(|(name, value)| (name.to_owned(), number(value))));
         let backup = self.info.backup.iter();
         metrics.extend(backup.flat_map(|shared| shared.metrics(self.env.clock.wall().0)));
-        if let Some(uploads) = self.auto_backup_status() {
-            let failing = flag(uploads.failing.is_some());
-            metrics.insert("auto_backup_failing".to_owned(), failing);
+        for (task, status) in self.tasks() {
+            let values = [
+                ("failing", flag(status.failing.is_some())),
+                ("failures_total", number(status.failures)),
+                ("successes_total", number(status.successes)),
+            ];
+            metrics.extend(values.map(|(name, value)| (format!("{}_{name}", task.name()), value)));
         }
         for (old, new) in RENAMED_METRICS {
             metrics.insert(old.to_owned(), metrics[new]);
@@ -431,15 +438,18 @@ impl Admin for NodeService {
             Some(leader) if leader == self.info.node => Ok(()),
             Some(leader) => self.probe_leader(leader, status.contact, wait_max).await,
         };
-        let sync = if sync {
+        // Without a leader, the node isn't ready whatever a wait would show.
+        let waits = sync && leader_contact.is_ok();
+        let reached = if waits {
             let reached = self.member.catch_up(wait_max).await;
-            Some(reached.map_err(|error| error.to_string()))
+            reached.map_err(|error| error.to_string())
         } else {
-            None
+            leader_contact.clone()
         };
+        let sync = sync.then_some(reached);
         // Read the status again, because the waits above may have been long.
         let status = self.member.status();
-        let database = self.probe_database(sync.is_some(), wait_max).await;
+        let database = self.probe_database(waits, wait_max).await;
         Health {
             leader: status.leader.is_some(),
             leader_contact,
@@ -548,9 +558,7 @@ impl Admin for NodeService {
     }
 
     async fn checkpoint(&self) -> Result<bool, AdminError> {
-        let before = self.member.status().durable;
-        let now = self.member.checkpoint(true).await.map_err(admin_error)?;
-        Ok(now != before)
+        Box::pin(self.checkpoint_all()).await
     }
 
     async fn change_settings(
@@ -569,6 +577,10 @@ impl Admin for NodeService {
         self.info.auto_backup.borrow().clone()
     }
 
+    fn tasks(&self) -> BTreeMap<Task, TaskStatus> {
+        self.info.tasks.borrow().clone()
+    }
+
     fn backed_up_index(&self) -> Option<LogIndex> {
         self.info.backup.as_ref()?.index()
     }
@@ -582,6 +594,14 @@ impl Admin for NodeService {
         file: Box<dyn ByteStream>,
         options: LoadOptions,
     ) -> Result<Loaded, FileError> {
+        Ok(self.load_with_counters(file, options).await?.0)
+    }
+
+    async fn load_with_counters(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<(Loaded, Counters), FileError> {
         Box::pin(self.load_upload(file, options)).await
     }
 }

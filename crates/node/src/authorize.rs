@@ -79,7 +79,9 @@ impl Authorizer {
             PeerRequest::Open { .. }
             | PeerRequest::OpenWriter { .. }
             | PeerRequest::Session { .. } => |error| PeerResponse::Session(Err(error.into())),
-            PeerRequest::Load(_) => |error| PeerResponse::Loaded(Err(error)),
+            PeerRequest::Load(_) | PeerRequest::Compact { .. } => {
+                |error| PeerResponse::Loaded(Err(error))
+            }
             PeerRequest::Query { .. }
             | PeerRequest::Describe
             | PeerRequest::BackedUp { .. }
@@ -169,6 +171,12 @@ mod tests {
             (PeerRequest::Open { options }, true),
             (PeerRequest::Session { session, call }, true),
             (PeerRequest::Load(LoadStep::End { load: 1, parts: 1 }), true),
+            (
+                PeerRequest::Compact {
+                    wait_max: std::time::Duration::ZERO,
+                },
+                true,
+            ),
             (PeerRequest::Describe, false),
         ] {
             let rejection = leader.rejection(node(7), b"", &request).await;

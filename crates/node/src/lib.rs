@@ -37,6 +37,7 @@ mod authorize;
 mod backup;
 mod builder;
 pub mod check;
+mod checkpoint;
 mod deprecated;
 mod error;
 mod files;

@@ -55,6 +55,10 @@ pub(crate) enum PeerRequest {
         options: SessionOptions,
         wait: WriterWait,
     },
+    /// Compacts the database on the leader. `wait_max` limits the wait for the writer.
+    Compact {
+        wait_max: Duration,
+    },
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -194,6 +198,8 @@ mod tests {
         let expected = [1, 5, 1, b'x', 1, 5, 0, 0, 0, 0, 0];
         assert_eq!(encode(&response)[..], expected);
         assert_eq!(encode(&PeerRequest::LegacyAddress)[..], [1, 6]);
+        let wait_max = Duration::new(6, 7);
+        assert_eq!(encode(&PeerRequest::Compact { wait_max })[..], [1, 9, 6, 7]);
         let protocol = "pg".to_owned();
         assert_eq!(
             encode(&PeerRequest::Address { protocol })[..],

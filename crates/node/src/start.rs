@@ -129,6 +129,9 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
         PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => service.info.advertised.respond(&protocol),
         PeerRequest::Load(step) => PeerResponse::Loaded(service.load_locally(step).await),
+        PeerRequest::Compact { wait_max } => {
+            PeerResponse::Loaded(service.compact_as_leader(wait_max).await)
+        }
         PeerRequest::BackedUp {
             index,
             urgent,
@@ -192,10 +195,10 @@ async fn start_node(options: NodeOptions) -> Result<Node, NodeError> {
     );
     crate::sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
     let service = Arc::new(build_service(&options, &opened, &network, member)?);
-    handler
-        .service
-        .set(Arc::downgrade(&service))
-        .expect("the service is set only here");
+    for handle in [&handler.service, &service.loading.service] {
+        let set = handle.set(Arc::downgrade(&service));
+        set.expect("the service is set only here");
+    }
     Ok(run(&options, opened, network, plan, service, tracker))
 }
 
@@ -311,6 +314,7 @@ fn node_info(options: &NodeOptions, opened: &Opened, network: &Network) -> NodeI
             .as_ref()
             .map(|backup| Arc::new(BackupState::new(backup.store.name()))),
         auto_backup: watch::Sender::new(None),
+        tasks: watch::Sender::default(),
         is_configuring: AtomicBool::new(opened.setting_options.has_pending()),
         rules_max: options.rules_max,
         started: opened.env.clock.now(),

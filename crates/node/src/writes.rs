@@ -2,9 +2,10 @@
 //! a request with an idempotency key that was not started because its log entry had run out of
 //! capacity.
 
+use crate::files::is_vacuum;
 use crate::service::{NodeService, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
-use sqlrep_service::{Executed, Response, WriteOptions};
+use sqlrep_service::{Database, Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
@@ -44,8 +45,20 @@ impl NodeService {
         Err(WriteError::Unsupported { what })
     }
 
-    /// Replicates one request. The reply may still be marked as partly applied.
+    /// Executes one request. The reply may still be marked as partly applied.
     pub(crate) async fn write(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
+        match is_vacuum(&request) {
+            true => Box::pin(self.write_vacuum(request, options)).await,
+            false => self.write_sql(request, options).await,
+        }
+    }
+
+    /// Submits a request to the leader's writer.
+    pub(crate) async fn write_sql(
         &self,
         mut request: Request,
         options: WriteOptions,
@@ -105,6 +118,17 @@ impl NodeService {
         match writes.iter().enumerate().find_map(too_large) {
             Some((0, error)) => return vec![Err(error)],
             Some((index, _)) => writes.truncate(index),
+            None => {}
+        }
+        // A VACUUM is sent alone, because it may take many log entries.
+        match writes.iter().position(|(request, _)| is_vacuum(request)) {
+            Some(0) => {
+                let (request, key) = writes.swap_remove(0);
+                let (wait_max, key) = (None, Some(key));
+                let executed = self.execute_with_effect(request, WriteOptions { wait_max, key });
+                return vec![executed.await];
+            }
+            Some(index) => writes.truncate(index),
             None => {}
         }
         let transactions: Vec<bool> = writes

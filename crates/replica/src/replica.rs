@@ -94,6 +94,12 @@ impl Replica {
         self.staged.store(staged, Ordering::Release);
     }
 
+    /// Returns whether a database is being loaded, which blocks checkpoints of newer states.
+    #[must_use]
+    pub fn is_staged(&self) -> bool {
+        self.staged.load(Ordering::Acquire)
+    }
+
     /// Logs and counts an internal error that occurred while a client's statement was running.
     pub fn record_internal_error(&self, what: &str) {
         tracing::error!(
@@ -176,7 +182,7 @@ impl Replica {
             core: finished.end.side,
             mode: finished.mode,
         };
-        let anchor = finished.anchor && !self.staged.load(Ordering::Acquire);
+        let anchor = finished.anchor && !self.is_staged();
         self.store.finish(Finish {
             position: position(id),
             version,

@@ -24,6 +24,7 @@ mod dqlite;
 mod error;
 mod join_auth;
 mod local_file;
+mod maintenance;
 mod memory;
 mod metrics_exporter;
 mod options;

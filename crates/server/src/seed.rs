@@ -96,7 +96,11 @@ fn seed_error(seed: &Seed, source: impl Into<Box<dyn Error + Send + Sync>>) -> S
 
 /// Makes the seed available as a local file. A continuous backup is restored into `directory`.
 /// Returns `None` if the cluster should start with an empty database.
-async fn fetch<'a>(seed: &'a Seed, directory: &Path) -> Result<Option<Fetched<'a>>, ServerError> {
+async fn fetch<'a>(
+    seed: &'a Seed,
+    node: &Node,
+    directory: &Path,
+) -> Result<Option<Fetched<'a>>, ServerError> {
     match seed {
         Seed::File(file) => Ok(Some(Fetched::File(file))),
         Seed::Backup {
@@ -106,7 +110,7 @@ async fn fetch<'a>(seed: &'a Seed, directory: &Path) -> Result<Option<Fetched<'a
             .await
             .map_err(|error| seed_error(seed, error)),
         Seed::AutoRestore(restore) => {
-            let file = restore.fetch().await;
+            let file = restore.fetch(node).await;
             let file = file.map_err(|error| seed_error(seed, error))?;
             Ok(file.map(Fetched::Upload))
         }
@@ -151,7 +155,7 @@ pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<(), Ser
             return Ok(());
         }
         if fetched.is_none() {
-            fetched = fetch(seed, &options.node.directory).await?;
+            fetched = fetch(seed, node, &options.node.directory).await?;
         }
         let Some(file) = &fetched else {
             return Ok(());

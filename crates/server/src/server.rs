@@ -16,12 +16,11 @@ use crate::options::{HTTP, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{rqlite_data, seed};
+use crate::{maintenance, rqlite_data, seed};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Node, NodeError};
-use sqlrep_service::{Listener, Role, WriteOptions};
-use sqlrep_sql::{Outcome, Request};
+use sqlrep_service::Listener;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::SocketAddr;
@@ -136,16 +135,7 @@ impl Server {
 
     /// Runs the scheduled tasks that are configured. Never returns.
     async fn run_scheduled_tasks(&self, options: &ServerOptions) {
-        let vacuum = async {
-            if let Some(interval) = options.vacuum_interval {
-                run_auto_vacuum(&self.node, interval).await;
-            }
-        };
-        let optimize = async {
-            if let Some(interval) = options.optimize_interval {
-                run_auto_optimize(&self.node, interval).await;
-            }
-        };
+        let maintain = maintenance::run(&self.node, options);
         let backup = async {
             if let Some(backup) = &options.auto_backup {
                 backup.run(&self.node).await;
@@ -156,7 +146,7 @@ impl Server {
                 exporter.run(&self.node, &self.http).await;
             }
         };
-        tokio::join!(vacuum, optimize, backup, export, pending::<()>());
+        tokio::join!(maintain, backup, export, pending::<()>());
     }
 
     async fn shut_down(self, leave: bool) {
@@ -188,6 +178,7 @@ async fn serve<E: From<ServerError>>(
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
     let node = Box::pin(start_node(&options)).await?;
+    maintenance::register_tasks(&node, &options);
     tokio::select! {
         loaded = Box::pin(seed::load(&node, &options)) => loaded?,
         () = wait_for_signal(&mut signals) => {
@@ -286,40 +277,5 @@ async fn wait_for_join_error(node: &Node) -> NodeError {
     match node.entered().await {
         Err(error) => error,
         Ok(()) => pending().await,
-    }
-}
-
-/// Runs VACUUM once per interval while this node is the leader. Never returns.
-async fn run_auto_vacuum(node: &Node, interval: Duration) {
-    let admin = node.admin();
-    loop {
-        tokio::time::sleep(interval).await;
-        if admin.role() != Role::Leader {
-            continue;
-        }
-        match node.vacuum().await {
-            Ok(()) => tracing::info!("the database was vacuumed"),
-            Err(error) => tracing::warn!(%error, "automatic VACUUM failed"),
-        }
-    }
-}
-
-/// Runs `PRAGMA optimize` once per interval while this node is the leader. Never returns.
-async fn run_auto_optimize(node: &Node, interval: Duration) {
-    let (admin, database) = (node.admin(), node.database());
-    loop {
-        tokio::time::sleep(interval).await;
-        if admin.role() != Role::Leader {
-            continue;
-        }
-        let request = Request::execute("PRAGMA optimize");
-        let error = match database.execute(request, WriteOptions::default()).await {
-            Ok(mut response) => match response.reply.outcomes.pop() {
-                Some(Outcome::Failed(error)) => error.client_message().into_owned(),
-                _ => continue,
-            },
-            Err(error) => error.to_string(),
-        };
-        tracing::warn!(%error, "automatic PRAGMA optimize failed");
     }
 }

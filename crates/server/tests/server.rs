@@ -4,8 +4,8 @@
 use sqlrep_access::{JwtKeys, Users};
 use sqlrep_env::{Env, Retry};
 use sqlrep_server::{
-    Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, Seed, Server, ServerError,
-    ServerOptions, run,
+    AutoBackup, AutoRestore, Dqlite, MemoryLimit, Mode, Profile, Protocol, ProtocolContext, Seed,
+    Server, ServerError, ServerOptions, run,
 };
 use sqlrep_service::{ClientProtocol, Listener, ShutdownSignal};
 use std::borrow::Cow;
@@ -255,4 +255,89 @@ fn invalid_registrations_are_rejected_before_the_node_starts() {
     assert_eq!(error.retry(), Retry::Safe);
 
     assert!(!directory.path().join("data").exists());
+}
+
+/// Returns the status of a background task once its counter `count` is positive.
+async fn task_status(server: &Server, task: &str, count: &str) -> serde_json::Value {
+    let poll = async {
+        loop {
+            let response = get(server, &format!("/status?key=sqlrep.tasks.{task}")).await;
+            let (_, body) = response.split_once("\r\n\r\n").unwrap();
+            let status: serde_json::Value = serde_json::from_str(body).unwrap();
+            if status[count].as_u64().unwrap() > 0 {
+                return status;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, poll).await.unwrap()
+}
+
+#[test]
+fn background_tasks_report_their_failures_and_their_recovery() {
+    let directory = tempfile::tempdir().unwrap();
+    // A file in the place of the destination's directory makes downloads and uploads fail.
+    let blocked = directory.path().join("backups");
+    std::fs::write(&blocked, "").unwrap();
+    let config = |key: &str, value: serde_json::Value| {
+        let sub = serde_json::json!({ "dir": blocked, "name": "app.db" });
+        let text = serde_json::json!({ "version": 1, "type": "file", "sub": sub, key: value });
+        let path = directory.path().join(key);
+        std::fs::write(&path, text.to_string()).unwrap();
+        path
+    };
+    let mut options = options(directory.path());
+    let restore = AutoRestore::read(&config("continue_on_failure", true.into()));
+    options.seed = Some(Seed::AutoRestore(Box::new(restore.unwrap())));
+    options.auto_backup = Some(AutoBackup::read(&config("interval", "50ms".into())).unwrap());
+    options.vacuum_interval = Some(Duration::from_millis(200));
+    options.optimize_interval = Some(Duration::from_millis(200));
+    with_server(options, async |server| {
+        post(server, "/db/execute", "CREATE TABLE t (v)").await;
+        for task in ["auto_restore", "auto_backup"] {
+            assert!(task_status(server, task, "failures").await["failing"].is_string());
+            let metrics = get(server, "/metrics").await;
+            assert!(metrics.contains(&format!("\nsqlrep_{task}_failing 1\n")));
+        }
+        let vars = get(server, "/debug/vars?key=downloader").await;
+        assert!(vars.contains(r#""num_downloads_fail":1"#), "{vars}");
+        std::fs::remove_file(&blocked).unwrap();
+        for task in ["auto_backup", "auto_vacuum", "auto_optimize"] {
+            let status = task_status(server, task, "successes").await;
+            assert!(status["failing"].is_null() && status["succeeded_unix_ms"].is_u64());
+        }
+        let uploads = get(server, "/status?key=auto_backups").await;
+        assert!(uploads.contains("app.db") && !uploads.contains("0001-01-01"));
+
+        // Without its directory for scratch files, VACUUM can't copy the database.
+        let scratch = directory.path().join("data/tmp");
+        std::fs::rename(&scratch, scratch.with_extension("moved")).unwrap();
+        let status = task_status(server, "auto_vacuum", "failures").await;
+        assert!(status["failing"].is_string(), "{status}");
+        std::fs::rename(scratch.with_extension("moved"), &scratch).unwrap();
+    });
+}
+
+#[test]
+fn load_and_nodes_have_the_fields_that_rqlite_reports() {
+    let directory = tempfile::tempdir().unwrap();
+    with_server(options(directory.path()), async |server| {
+        // The second text runs on a copy of the database, because it has a VACUUM.
+        for (sql, rowid) in [
+            (
+                "BEGIN; CREATE TABLE t (x); INSERT INTO t VALUES (1); COMMIT;",
+                1,
+            ),
+            ("VACUUM; INSERT INTO t VALUES (1);", 2),
+        ] {
+            let length = sql.len();
+            let request =
+                format!("POST /db/load HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{sql}");
+            let response = exchange(server.http_address(), &request).await;
+            let expected = format!(r#"[{{"last_insert_id":{rowid},"rows_affected":1}}]}}"#);
+            assert!(response.ends_with(&expected), "{response}");
+        }
+        let nodes = get(server, "/nodes").await;
+        assert!(nodes.contains(r#""time":"#) && nodes.contains(r#""time_s":"#));
+    });
 }

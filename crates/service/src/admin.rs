@@ -2,11 +2,12 @@
 
 use crate::{
     AutoBackupStatus, Backup, BackupOptions, BackupStatus, ByteStream, FileError, LoadOptions,
-    Loaded,
+    Loaded, Task, TaskStatus,
 };
 use async_trait::async_trait;
 use serde::Serialize;
 use sqlrep_core::{ClusterId, Comparison, DirectoryId, EntryId, LogIndex, NodeId, Retry, Term};
+use sqlrep_sql::Counters;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -351,8 +352,8 @@ pub trait Admin: Send + Sync {
         ))
     }
 
-    /// Checkpoints this node's state into its database file immediately. Returns whether there was
-    /// anything to write.
+    /// Checkpoints this node's state, including the last write, into its database file immediately.
+    /// Returns whether there was anything to write.
     ///
     /// # Errors
     ///
@@ -366,6 +367,11 @@ pub trait Admin: Send + Sync {
     /// Returns the status of scheduled backups, or `None` if none are configured.
     fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
         None
+    }
+
+    /// Returns the status of each background task that is configured.
+    fn tasks(&self) -> BTreeMap<Task, TaskStatus> {
+        BTreeMap::new()
     }
 
     /// Returns the last log index that this node knows to be in the continuous backup, or `None` if
@@ -412,5 +418,19 @@ pub trait Admin: Send + Sync {
         Err(FileError::Failed(
             "this node does not support loading a database".to_owned(),
         ))
+    }
+
+    /// Like [`load`](Self::load), but also returns the counters after the last statement of SQL
+    /// text.
+    ///
+    /// # Errors
+    ///
+    /// As for [`load`](Self::load).
+    async fn load_with_counters(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<(Loaded, Counters), FileError> {
+        Ok((self.load(file, options).await?, Counters::default()))
     }
 }

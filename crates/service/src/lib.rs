@@ -26,6 +26,7 @@ mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;
 mod session;
+mod tasks;
 mod writer;
 
 pub use admin::{
@@ -44,4 +45,5 @@ pub use session::{
     SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,
     Sessions, WRITER_WAIT_MAX,
 };
+pub use tasks::{Task, TaskOutcome, TaskStatus};
 pub use writer::{ConnectionDefaults, WriterWait};

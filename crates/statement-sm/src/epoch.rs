@@ -145,6 +145,7 @@ impl Epoch for StatementEpoch {
         if let Some(error) = self.rejection(bytes) {
             return Step::Refused(error);
         }
+        self.reset.observe(&request);
         self.bytes += bytes;
         self.requests.push(request);
         Step::Encoded

@@ -58,6 +58,7 @@ pub use epoch::StatementEpoch;
 pub use error::StatementError;
 pub use machine::StatementMachine;
 pub use metadata::{last_stamp, rules_in_use};
+pub use reset::reset_request;
 
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::Request;

@@ -6,6 +6,7 @@
 //! bounds how much a restart replays.
 
 use sqlrep_env::Moment;
+use sqlrep_sql::Request;
 use std::time::Duration;
 
 /// Limits on the interval between two reset points: number of entries, entry bytes, time, and bytes
@@ -15,6 +16,16 @@ const ENTRIES_MAX: u32 = 64;
 const BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 const IMAGE_BYTES_MAX: u64 = 16 << 20;
+
+/// The text of a request for a reset point. It is a comment, so every release executes it as
+/// nothing.
+const RESET_TEXT: &str = "--reset point";
+
+/// Returns a request that changes no data, and makes the leader flag its entry as a reset point.
+#[must_use]
+pub fn reset_request() -> Request {
+    Request::execute(RESET_TEXT)
+}
 
 /// Tracks the entries that the leader has sealed since the last reset point.
 #[derive(Debug)]
@@ -43,6 +54,13 @@ impl ResetTracker {
             bytes: 0,
             image_bytes,
             since: now,
+        }
+    }
+
+    /// Flags the next entry if `request`, which is part of that entry, asks for a reset point.
+    pub(crate) fn observe(&mut self, request: &Request) {
+        if matches!(&request.statements[..], [only] if only.sql == RESET_TEXT) {
+            self.entries = ENTRIES_MAX;
         }
     }
 
@@ -87,6 +105,17 @@ mod tests {
             [5, 5].map(|seconds| clock.count(1, 0, at(seconds))),
             [true, false]
         );
+    }
+
+    #[test]
+    fn a_reset_request_flags_only_its_own_entry() {
+        let mut tracker = ResetTracker::start(0, Moment::default());
+        let other = || Request::execute("SELECT 1");
+        let flagged = [other(), reset_request(), other()].map(|request| {
+            tracker.observe(&request);
+            tracker.count(1, 0, Moment::default())
+        });
+        assert_eq!(flagged, [false, true, false]);
     }
 
     /// Rule 11: page images that cannot be checkpointed yet do not accumulate without limit.

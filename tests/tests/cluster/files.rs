@@ -343,14 +343,8 @@ fn backup_is_consistent_and_truncation_is_an_error() {
 /// Scripts written for a single rqlite node work unchanged. They use curl to wait for the node,
 /// back it up and restore it.
 fn rqlite_backup_scripts_work() {
-    if std::process::Command::new("curl")
-        .arg("-V")
-        .output()
-        .is_err()
-    {
-        println!("skipped: curl is not installed");
-        return;
-    }
+    let curl = std::process::Command::new("curl").arg("-V").output();
+    curl.expect("this test needs curl");
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);
     cluster.start_all();

@@ -140,6 +140,38 @@ impl<M: StateMachine> Member<M> {
         self.inner.writes.reserve(options).await
     }
 
+    /// Waits for the writer like a transaction, and runs `work` once all earlier writes are
+    /// applied. Later writes stay queued until `work` has finished, or until this node loses its
+    /// leadership. `work` can therefore [load](Self::load_part) a state that it has derived from
+    /// the current state.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reserve`](Self::reserve). `work` hasn't started in that case.
+    pub async fn pause_writes<T>(
+        &self,
+        mut options: ReserveOptions,
+        work: impl Future<Output = T>,
+    ) -> Result<T, WriteError> {
+        let writes = &self.inner.writes;
+        // A pause aborts the transaction that holds the writer, so wait for the writer first.
+        options.interactive = false;
+        let reserved = writes.reserve(options).await?;
+        let leadership = self.leadership()?;
+        let pause = writes.queue.pause();
+        drop(reserved);
+        let mut work = std::pin::pin!(async {
+            writes.drained().await;
+            work.await
+        });
+        tokio::select! {
+            biased;
+            done = &mut work => return Ok(done),
+            () = leadership.lost() => drop(pause),
+        }
+        Ok(work.await)
+    }
+
     /// Returns the transaction that holds the writer. Only the leader has one.
     #[must_use]
     pub fn writer_holder(&self) -> Option<WriterHolder> {

@@ -5,6 +5,7 @@
 //! node's disk space limits its size.
 
 use crate::access::auth::Login;
+use crate::response::render::{self, Envelope, Format};
 use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
 use crate::router::{Call, Router, set_cluster_header, set_index_header};
 use async_trait::async_trait;
@@ -15,10 +16,11 @@ use hyper::StatusCode;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions};
+use sqlrep_sql::{Outcome, Reply, SqlError, Written};
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Adapts a request body to a stream of chunks.
 struct UploadStream<B> {
@@ -130,6 +132,7 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     router.redirect(call).await?;
+    let started = Instant::now();
     let file = Box::new(UploadStream {
         body: Box::pin(body),
         idle_max: router.api.options.body_timeout,
@@ -138,24 +141,38 @@ where
         only_file,
         ..LoadOptions::default()
     };
-    let (results, outcome, index) = match router.api.admin.load(file, options).await {
-        Ok(loaded) => {
-            let results = match loaded.statements {
-                None => serde_json::json!([]),
-                Some(_) => serde_json::json!([{}]),
-            };
-            (results, "committed", Some(loaded.index))
+    let loaded = router.api.admin.load_with_counters(file, options).await;
+    let (result, outcome, index) = match loaded {
+        Ok((loaded, counters)) => {
+            let written = Outcome::Written(Written {
+                last_insert_id: counters.last_insert_id,
+                rows_affected: counters.rows_affected,
+                took: started.elapsed(),
+            });
+            let result = loaded.statements.map(|_| written);
+            (result, "committed", Some(loaded.index))
         }
-        Err(FileError::Statement(error)) => {
-            (serde_json::json!([{ "error": error }]), "failed", None)
+        Err(FileError::Statement(message)) => {
+            // The code is never shown.
+            let error = SqlError { code: 1, message };
+            (Some(Outcome::Failed(error)), "failed", None)
         }
         Err(error) => return Err(error.into()),
     };
     let mut response = if only_file {
         empty(StatusCode::OK)
     } else {
-        let body = serde_json::json!({ "results": results });
-        json(body.to_string().into_bytes(), call.pretty())
+        let format = Format {
+            timings: call.params.has("timings"),
+            ..Format::default()
+        };
+        let envelope = Envelope {
+            took: format.timings.then(|| started.elapsed()),
+            ..Envelope::default()
+        };
+        let outcomes = result.into_iter().collect();
+        let body = render::reply(&Reply { outcomes }, format, envelope);
+        json(body, call.pretty())
     };
     let headers = response.headers_mut();
     headers.insert(OUTCOME, HeaderValue::from_static(outcome));

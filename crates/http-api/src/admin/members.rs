@@ -5,6 +5,7 @@ use crate::format::{duration, json as text};
 use crate::response::{ApiError, Response, empty, json, plain};
 use crate::router::{Call, Router, set_cluster_header, set_index_header};
 use hyper::StatusCode;
+use serde_json::Value;
 use sqlrep_core::NodeId;
 use sqlrep_service::{AdminError, Health, NodeStatus};
 use std::collections::BTreeMap;
@@ -91,12 +92,12 @@ pub(crate) async fn step_down(
     call: &Call<'_>,
     body: &[u8],
 ) -> Result<Response, ApiError> {
-    router.redirect(call).await?;
-    // As in rqlite, any other body lets the leader choose its successor.
+    // As in rqlite, the body is ignored unless it has exactly this type.
     let named = match call.content_type() {
-        b"application/json" => parse_node_id(body).ok(),
+        b"application/json" if !body.is_empty() => parse_successor(body)?,
         _ => None,
     };
+    router.redirect(call).await?;
     let to = named.map(|text| NodeId::from_name(&text).ok_or(text));
     let done = match to.transpose() {
         Ok(to) => {
@@ -113,6 +114,22 @@ pub(crate) async fn step_down(
         source,
     })?;
     Ok(success(router))
+}
+
+/// Parses the body of `POST /leader`. As in rqlite, other fields and any text after the object are
+/// ignored, and a missing or empty id lets the leader choose its successor.
+fn parse_successor(body: &[u8]) -> Result<Option<String>, ApiError> {
+    let invalid =
+        || ApiError::BadRequest(r#"invalid JSON body: expected {"id":"NODE"}"#.to_owned());
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter();
+    let fields: Option<BTreeMap<String, Value>> =
+        values.next().and_then(Result::ok).ok_or_else(invalid)?;
+    let mut fields = fields.into_iter().flatten();
+    match fields.find(|(name, _)| name.eq_ignore_ascii_case("id")) {
+        Some((_, Value::String(id))) => Ok(Some(id).filter(|id| !id.is_empty())),
+        Some((_, Value::Null)) | None => Ok(None),
+        Some(_) => Err(invalid()),
+    }
 }
 
 /// Removes a member. An invalid node id is treated like a node that is already absent.

@@ -12,6 +12,9 @@ use sqlrep_core::EntryId;
 use sqlrep_service::{NodeStatus, Role, Status};
 use std::collections::BTreeMap;
 
+/// Go's zero time, which rqlite reports for an event that hasn't happened yet.
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+
 pub(crate) fn handle(router: &Router, call: &Call<'_>) -> Response {
     let status = router.api.admin.status();
     let whole = full_status(router, &status);
@@ -63,7 +66,17 @@ fn full_status(router: &Router, status: &Status) -> Value {
         "store": store(status),
         "sqlrep": sqlrep_section(status, options.tls.as_ref()),
     });
-    whole["sqlrep"]["auto_backup"] = json!(router.api.admin.auto_backup_status());
+    let uploads = router.api.admin.auto_backup_status();
+    if let Some(uploads) = &uploads {
+        whole["auto_backups"] = json!({
+            "upload_destination": uploads.destination,
+            "last_upload_time": uploads.stored_unix_ms.map_or(ZERO_TIME.to_owned(), date::rfc3339),
+        });
+    }
+    whole["sqlrep"]["auto_backup"] = json!(uploads);
+    let tasks = router.api.admin.tasks().into_iter();
+    let tasks = tasks.map(|(task, status)| (task.name(), json!(status)));
+    whole["sqlrep"]["tasks"] = tasks.collect();
     let writer = router.api.admin.writer_holder().map(|holder| {
         json!({
             "client": holder.client,

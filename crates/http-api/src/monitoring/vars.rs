@@ -5,7 +5,7 @@ use crate::response::{Response, json};
 use crate::router::{Call, Router};
 use serde_json::{Value, json};
 use sqlrep_env::memory;
-use sqlrep_service::Status;
+use sqlrep_service::{Status, Task};
 
 pub(crate) fn handle(router: &Router, call: &Call<'_>) -> Response {
     let mut all = all(router, &router.api.admin.status());
@@ -31,6 +31,9 @@ fn all(router: &Router, status: &Status) -> Value {
     let [waiting, failed] = router.queue.counts();
     let arguments = std::env::args_os().map(|word| hide_secret(&word.to_string_lossy()));
     let arguments: Vec<String> = arguments.collect();
+    let tasks = router.api.admin.tasks();
+    let [uploads, downloads] =
+        [Task::Backup, Task::Restore].map(|task| tasks.get(&task).cloned().unwrap_or_default());
     json!({
         "cmdline": arguments,
         "memstats": { "Sys": memory::resident_of(std::process::id()) },
@@ -46,6 +49,15 @@ fn all(router: &Router, status: &Status) -> Value {
             "execute_transactions": counted("proposed_requests_total"),
         },
         "queue": { "waiting": waiting, "failed": failed },
+        "uploader": {
+            "num_uploads_ok": uploads.successes,
+            "num_uploads_fail": uploads.failures,
+            "num_uploads_skipped": uploads.skipped,
+        },
+        "downloader": {
+            "num_downloads_ok": downloads.successes,
+            "num_downloads_fail": downloads.failures,
+        },
     })
 }
 

@@ -19,6 +19,9 @@ use std::collections::BTreeMap;
 /// Maximum nesting depth of arrays and objects, the same as in Go's decoder.
 const DEPTH_MAX: usize = 10_000;
 
+/// The error for an empty array.
+pub(crate) const NO_STATEMENTS: &str = "no statements";
+
 /// The reason why parsing failed.
 enum ParseError {
     /// The body is not valid JSON.
@@ -40,7 +43,7 @@ pub(crate) fn statements(body: &[u8], items_max: usize) -> Result<Vec<Statement>
     let mut reader = Reader::new(body, items_max);
     match reader.statements() {
         Ok(statements) if statements.is_empty() => {
-            Err(ApiError::BadRequest("no statements".to_owned()))
+            Err(ApiError::BadRequest(NO_STATEMENTS.to_owned()))
         }
         Ok(statements) => Ok(statements),
         Err(ParseError::Syntax) => Err(invalid()),

@@ -248,8 +248,26 @@ async fn members_are_named_in_the_body() {
         matches!(calls[..], [Call::Remove(a), Call::Remove(named), Call::StepDown(Some(b)), Call::StepDown(None), Call::StepDown(None), Call::StepDown(None)]
             if a == two && b == two && Some(named) == NodeId::from_name("nobody"))
     );
-    let response = api.post("/leader", r#"{"id":""}"#).await;
-    assert_eq!(response.status, 500);
+}
+
+#[tokio::test]
+async fn a_malformed_successor_is_rejected_and_the_leader_stays() {
+    for body in [r#"{"id": "2""#, r#"{"id":2}"#, r#"["2"]"#, "2", " "] {
+        let api = Mock::new().serve();
+        assert_eq!(api.post("/leader", body).await.status, 400, "{body}");
+        assert!(api.calls().is_empty(), "{body}");
+    }
+    for (body, expected) in [
+        (r#"{"ID":"2","reason":1}"#, NodeId::from_name("2")),
+        (r#"{"id":""}"#, None),
+        ("null", None),
+        ("", None),
+    ] {
+        let api = Mock::new().serve();
+        assert_eq!(api.post("/leader", body).await.status, 200, "{body}");
+        let calls = api.calls();
+        assert!(matches!(calls[..], [Call::StepDown(to)] if to == expected));
+    }
 }
 
 #[tokio::test]

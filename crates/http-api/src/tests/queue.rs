@@ -53,6 +53,19 @@ async fn writes_are_batched_in_order_and_numbered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_empty_array_with_wait_flushes_the_queue() {
+    let api = Mock::new().serve();
+    api.post("/db/execute?queue", r#"["INSERT 1"]"#).await;
+    let response = api.post("/db/execute?queue&wait", " [ ] ").await;
+    assert!(
+        response.body.contains("sequence_number"),
+        "{}",
+        response.body
+    );
+    assert_eq!(statements(&api.calls()), [["INSERT 1"]]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn failures_are_counted_and_reported_to_a_waiting_client() {
     let mock = Mock {
         write: Ok(response_with(vec![

@@ -24,7 +24,7 @@ use sqlrep_replica::{DatabaseChunks, Replica};
 use sqlrep_service::{
     ByteStream, Database, FileError, LoadOptions, Loaded, Response, WriteOptions,
 };
-use sqlrep_sql::{Outcome, SqlSettings};
+use sqlrep_sql::{Counters, Outcome, SqlSettings};
 use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
 use tokio::sync::oneshot;
@@ -50,6 +50,8 @@ struct Replacement {
     /// SQLite file.
     base: Option<u64>,
     statements: Option<u64>,
+    /// The counters after the last statement.
+    counters: Counters,
 }
 
 impl NodeService {
@@ -57,7 +59,7 @@ impl NodeService {
         &self,
         mut pieces: Box<dyn ByteStream>,
         options: LoadOptions,
-    ) -> Result<Loaded, FileError> {
+    ) -> Result<(Loaded, Counters), FileError> {
         let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
         let scratch = self.info.scratch.clone();
         let upload = Upload {
@@ -99,19 +101,16 @@ impl NodeService {
             chunks,
             base,
             statements,
+            counters,
         } = ready.await?;
         let base = base.or(options.only_if_empty.then_some(EMPTY));
-        let at = Box::pin(self.replicate(chunks, base)).await?;
-        Ok(Loaded {
-            index: at.index,
-            statements,
-        })
+        let index = Box::pin(self.replicate(chunks, base)).await?.index;
+        Ok((Loaded { index, statements }, counters))
     }
 
     /// Replaces the database with a compacted copy of itself. Fails if the database is modified in
-    /// the meantime.
-    pub(super) async fn replace_with_compacted_copy(&self) -> Result<(), FileError> {
-        let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
+    /// the meantime. The caller holds the lock for loads.
+    pub(super) async fn replace_with_compacted_copy(&self) -> Result<EntryId, FileError> {
         let (scratch, replica) = (self.info.scratch.clone(), self.info.replica.clone());
         let upload = Upload {
             file: scratch.file()?,
@@ -126,7 +125,7 @@ impl NodeService {
             Replacement::of(compact, &scratch, Some(base), None)
         });
         let Replacement { chunks, base, .. } = ready.await?;
-        Box::pin(self.replicate(chunks, base)).await.map(drop)
+        Box::pin(self.replicate(chunks, base)).await
     }
 
     /// Waits until this node has applied all acknowledged writes, because a script runs on a copy
@@ -141,7 +140,7 @@ impl NodeService {
     }
 
     /// Loads text as one request. Returns `None` if the text has to be run on a copy instead.
-    async fn as_request(&self, worker: &Worker) -> Result<Option<Loaded>, FileError> {
+    async fn as_request(&self, worker: &Worker) -> Result<Option<(Loaded, Counters)>, FileError> {
         let settings = self.shared_settings.get();
         let bytes_max = settings.request_bytes_max.min(REQUEST_BYTES_MAX);
         let converted = worker.call(move |upload| {
@@ -151,12 +150,24 @@ impl NodeService {
         let Some((request, statements)) = converted.await? else {
             return Ok(None);
         };
-        let committed = committed_at(self.execute(request, WriteOptions::default()).await)?;
-        Ok(committed.map(|at| Loaded {
-            index: at.index,
-            statements: Some(statements),
-        }))
+        let result = self.execute(request, WriteOptions::default()).await;
+        let counters = result.as_ref().map(last_counters).unwrap_or_default();
+        let statements = Some(statements);
+        let loaded = |EntryId { index, .. }| (Loaded { index, statements }, counters);
+        Ok(committed_at(result)?.map(loaded))
     }
+}
+
+fn last_counters(response: &Response) -> Counters {
+    let mut outcomes = response.reply.outcomes.iter().rev();
+    let counters = outcomes.find_map(|outcome| match outcome {
+        Outcome::Written(written) => Some(Counters {
+            last_insert_id: written.last_insert_id,
+            rows_affected: written.rows_affected,
+        }),
+        _ => None,
+    });
+    counters.unwrap_or_default()
 }
 
 /// Returns the entry that committed the script's request, or `None` if the request certainly
@@ -267,9 +278,17 @@ impl Upload {
         validate::fix_format(&sqlite, &self.scratch)?;
         let limit = replica.sql_memory().write_limit();
         let statements = within_memory(limit, || validate::run(&mut sqlite, &self.file, settings))?;
+        let counters = Counters {
+            last_insert_id: sqlite.last_insert_rowid(),
+            rows_affected: sqlite.changes(),
+        };
         validate::check_rowids(&sqlite, mode)?;
         drop(sqlite);
-        Replacement::of(copy, &self.scratch, Some(base), Some(statements))
+        let replacement = Replacement::of(copy, &self.scratch, Some(base), Some(statements))?;
+        Ok(Replacement {
+            counters,
+            ..replacement
+        })
     }
 }
 
@@ -286,6 +305,7 @@ impl Replacement {
             chunks: chunks.map_err(replica_error)?,
             base,
             statements,
+            counters: Counters::default(),
         })
     }
 }

@@ -10,7 +10,7 @@
 //! | `backup` | streaming one committed state as a file |
 //! | `load` | receiving one upload at a time, and running SQL scripts |
 //! | `request` | converting SQL text into one request |
-//! | `vacuum` | VACUUM that preserves rowids |
+//! | `vacuum` | VACUUM of a database of any size |
 //! | `validate` | validating and converting uploaded files with SQLite |
 //! | `scratch` | temporary files |
 //! | `replicate` | sending a file through the leader's log |
@@ -30,22 +30,27 @@ mod validate;
 
 pub(crate) use replicate::{LoadStep, StepResult};
 pub(crate) use scratch::ScratchSpace;
+pub(crate) use vacuum::is_vacuum;
 
+use crate::service::NodeService;
 use sqlrep_replica::ReplicaError;
 use sqlrep_script::ScriptError;
 use sqlrep_service::FileError;
 use sqlrep_store::StoreError;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Timeout for replicating a load through the log, including retries.
+/// Timeout for the retries of one step of a load, and for restarts of the whole load.
 const REPLICATE_MAX: Duration = Duration::from_secs(600);
 
 /// Serializes the loads through this node, and tracks the current load's progress in pages.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     lock: Mutex<()>,
+    /// The owner of this value, for work that outlives its caller.
+    pub(crate) service: OnceLock<Weak<NodeService>>,
     pub(crate) pages: AtomicU64,
     pub(crate) replicated: AtomicU64,
 }

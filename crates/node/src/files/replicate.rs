@@ -102,7 +102,7 @@ impl Attempts {
 }
 
 /// Translates the response of another node. A missing response is an unknown outcome.
-fn step_result(response: Result<PeerResponse, PeerError>, is_last: bool) -> StepResult {
+pub(super) fn step_result(response: Result<PeerResponse, PeerError>, is_last: bool) -> StepResult {
     let unknown = |cause: String| Err(WriteError::Unknown { cause });
     match response {
         // Unlike a shutdown of this node, a shutdown of the leader doesn't end the load.
@@ -164,7 +164,8 @@ impl NodeService {
     }
 
     /// Retries a step until it succeeds. Returns `None` if the load has to start over.
-    async fn step(&self, step: &LoadStep, until: Instant) -> Result<Option<Done>, FileError> {
+    async fn step(&self, step: &LoadStep) -> Result<Option<Done>, FileError> {
+        let until = Instant::now() + REPLICATE_MAX;
         let mut attempts = Attempts {
             is_last: step.is_last(),
             ..Attempts::default()
@@ -198,7 +199,7 @@ impl NodeService {
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
             let load = self.env.entropy.next();
-            let attempt = self.attempt(&reader, load, base, until).await;
+            let attempt = self.attempt(&reader, load, base).await;
             self.loading.set_progress(0, 0);
             match attempt? {
                 Some(at) => return Ok(at),
@@ -217,7 +218,6 @@ impl NodeService {
         reader: &Actor<DatabaseChunks>,
         load: u64,
         base: Option<u64>,
-        until: Instant,
     ) -> Result<Option<EntryId>, FileError> {
         on(reader, |chunks| {
             chunks.rewind();
@@ -236,13 +236,13 @@ impl NodeService {
                 base,
             };
             // Read the next part while this part is being replicated.
-            let (stepped, next) = tokio::join!(self.step(&step, until), on(reader, Part::next));
+            let (stepped, next) = tokio::join!(self.step(&step), on(reader, Part::next));
             if stepped?.is_none() {
                 return Ok(None);
             }
             part = next?;
         }
-        let Some(Done(at)) = self.step(&LoadStep::End { load, parts }, until).await? else {
+        let Some(Done(at)) = self.step(&LoadStep::End { load, parts }).await? else {
             return Ok(None);
         };
         let missing = || FileError::Unknown("the response contains no log index".to_owned());

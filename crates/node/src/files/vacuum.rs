@@ -1,15 +1,45 @@
-//! VACUUM initiated by the server, which must not change anything that a client can see.
+//! VACUUM of a database of any size.
 //!
-//! SQLite's VACUUM renumbers the rows of a table that has neither a primary key nor an index. A
-//! database with such a table is compacted on a copy instead. A concurrent write causes that copy
-//! to be discarded.
+//! As a statement, VACUUM is one transaction that changes every page, so the limits of a
+//! transaction apply to it. A larger database is *compacted* instead:
+//!
+//! ```text
+//!   pause writes ─► copy ─► VACUUM INTO a second copy ─► load that copy ─► resume writes
+//! ```
+//!
+//! The leader does this work. Every step streams, so memory use doesn't depend on the size of the
+//! database, and the log contains only the entries of an ordinary load.
+//!
+//! The statement also renumbers the rows of a table that has neither a primary key nor an index.
+//! [`Node::vacuum`] must not change anything that a client can see, so it compacts a database with
+//! such a table regardless of its size.
 
-use super::failed;
-use crate::Node;
+use super::replicate::step_result;
+use super::{StepResult, failed};
+use crate::peer::{self, PeerRequest};
 use crate::service::NodeService;
-use sqlrep_core::Retry;
-use sqlrep_service::{Database, FileError, QueryOptions, WriteOptions};
-use sqlrep_sql::{Outcome, Request};
+use crate::{Node, WRITE_WAIT_MAX};
+use sqlrep_core::{ReserveOptions, WriteError};
+use sqlrep_lexer::{StatementKind, classify, unquote};
+use sqlrep_service::{Database, FileError, QueryOptions, Response, WriteOptions};
+use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
+use sqlrep_vfs::rusqlite::ffi;
+use std::sync::Weak;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Size of the largest database on which VACUUM runs as a statement, even if the cluster allows
+/// larger transactions. A larger statement could exceed the request's timeout or the spill limit.
+const STATEMENT_BYTES_MAX: u64 = 256 << 20;
+
+/// Timeout for a VACUUM statement that no client is waiting for.
+const STATEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// Maximum time that a follower waits for a compaction. The wait ends earlier if the connection
+/// fails or another leader is elected.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Finds a table whose rows VACUUM would renumber.
 const RENUMBERED_TABLE: &str = r"
@@ -20,14 +50,51 @@ const RENUMBERED_TABLE: &str = r"
     LIMIT 1";
 
 impl Node {
-    /// Compacts the cluster's database like `VACUUM`, but preserves the rowids of all tables.
+    /// Compacts the cluster's database like `VACUUM`, but preserves the rowids of all tables. Other
+    /// writes wait in the meantime.
     ///
     /// # Errors
     ///
-    /// Nothing has changed unless the error is [`FileError::Unknown`]. If a table has neither a
-    /// primary key nor an index, a concurrent write makes the call fail.
+    /// Nothing has changed unless the error is [`FileError::Unknown`].
     pub async fn vacuum(&self) -> Result<(), FileError> {
         Box::pin(self.service.vacuum()).await
+    }
+}
+
+/// Returns whether `request` is a valid VACUUM of the main database, and nothing else.
+pub(crate) fn is_vacuum(request: &Request) -> bool {
+    let [statement] = &request.statements[..] else {
+        return false;
+    };
+    let (StatementKind::Vacuum, rest) = classify(&statement.sql) else {
+        return false;
+    };
+    let mut rest = rest.peekable();
+    rest.next_if(|schema| unquote(schema).eq_ignore_ascii_case("main"));
+    rest.all(|token| token == ";")
+        && !request.transaction
+        && request.replay.is_none()
+        && request.shape != Shape::Query
+}
+
+/// Returns whether the statement failed because of the limit on pages or steps.
+fn exceeded_limit(reply: &Reply) -> bool {
+    let [Outcome::Failed(error)] = &reply.outcomes[..] else {
+        return false;
+    };
+    error.code == ffi::SQLITE_FULL || error.message.contains("(steps_max)")
+}
+
+fn write_error(error: FileError) -> WriteError {
+    match error {
+        FileError::NoLeader => WriteError::NotLeader { leader: None },
+        FileError::Busy => WriteError::Overloaded,
+        // Only another leader or a load can write during the pause.
+        FileError::Conflict => WriteError::NotDone,
+        FileError::Unknown(cause) => WriteError::Unknown { cause },
+        error => WriteError::Failed {
+            what: error.to_string(),
+        },
     }
 }
 
@@ -35,28 +102,151 @@ impl NodeService {
     async fn vacuum(&self) -> Result<(), FileError> {
         let query = Request::query(RENUMBERED_TABLE);
         let found = self.query(query, QueryOptions::linearizable()).await;
-        match found.map_err(failed)?.reply.outcomes.pop() {
-            Some(Outcome::Rows(rows)) if rows.values.is_empty() => self.vacuum_in_place().await,
-            Some(Outcome::Failed(error)) => Err(failed(error)),
-            _ => match self.replace_with_compacted_copy().await {
-                Err(FileError::Conflict) => Err(failed(
-                    "the database was modified during the VACUUM; give every table a primary key \
-                     or an index so that VACUUM can run between writes without changing rowids",
-                )),
-                result => result,
-            },
+        let result = match found.map_err(failed)?.reply.outcomes.pop() {
+            Some(Outcome::Rows(rows)) if rows.values.is_empty() => {
+                let options = WriteOptions {
+                    wait_max: Some(STATEMENT_WAIT_MAX),
+                    key: None,
+                };
+                self.execute(Request::execute("VACUUM"), options).await
+            }
+            Some(Outcome::Failed(error)) => return Err(failed(error.client_message())),
+            _ => self.compact(STATEMENT_WAIT_MAX).await,
+        };
+        match result.map(|mut response| response.reply.outcomes.pop()) {
+            Ok(Some(Outcome::Failed(error))) => Err(failed(error.client_message())),
+            Ok(_) => Ok(()),
+            Err(error) if error.is_rejection() => Err(failed(error)),
+            Err(error) => Err(FileError::Unknown(error.to_string())),
         }
     }
 
-    async fn vacuum_in_place(&self) -> Result<(), FileError> {
-        let request = Request::execute("VACUUM");
-        match self.execute(request, WriteOptions::default()).await {
-            Ok(mut response) => match response.reply.outcomes.pop() {
-                Some(Outcome::Failed(error)) => Err(failed(error)),
-                _ => Ok(()),
-            },
-            Err(error) if error.retry() == Retry::Safe => Err(failed(error)),
-            Err(error) => Err(FileError::Unknown(error.to_string())),
+    /// Executes a request for which [`is_vacuum`] holds. A compaction doesn't record the request's
+    /// idempotency key, which is harmless because it changes no data.
+    pub(crate) async fn write_vacuum(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
+        let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
+        if self.is_too_large_for_statement() {
+            return match self.compact(wait_max).await {
+                // A member runs an earlier release.
+                Err(WriteError::Unsupported { .. }) => self.write_sql(request, options).await,
+                compacted => compacted,
+            };
+        }
+        let response = self.write_sql(request, options).await?;
+        if !exceeded_limit(&response.reply) {
+            return Ok(response);
+        }
+        match self.compact(wait_max).await {
+            Err(WriteError::Unsupported { .. }) => Ok(response),
+            compacted => compacted,
+        }
+    }
+
+    fn is_too_large_for_statement(&self) -> bool {
+        let store = &self.info.store;
+        let pages = store.committed().pages.0;
+        pages > self.shared_settings.get().sql.transaction_pages_max
+            || u64::from(pages) * u64::from(store.page_size().bytes()) > STATEMENT_BYTES_MAX
+    }
+
+    /// Has the leader compact the database. `wait_max` limits only the wait for the compaction to
+    /// begin.
+    async fn compact(&self, wait_max: Duration) -> Result<Response, WriteError> {
+        let since = Instant::now();
+        loop {
+            let wait_max = wait_max.saturating_sub(since.elapsed());
+            let leader = self.member.leader(wait_max).await?;
+            let result = if leader == self.info.node {
+                self.compact_as_leader(wait_max).await
+            } else {
+                let request = PeerRequest::Compact { wait_max };
+                let call = peer::call_leader(&self.member, leader, &request, COMPACTION_WAIT_MAX);
+                step_result(call.await, true)
+            };
+            match result {
+                Err(WriteError::NotLeader { .. } | WriteError::NotDone)
+                    if wait_max > RETRY_INTERVAL =>
+                {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                result => {
+                    let written = Written {
+                        took: since.elapsed(),
+                        ..Written::default()
+                    };
+                    let outcomes = vec![Outcome::Written(written)];
+                    return Ok(Response {
+                        reply: Reply { outcomes },
+                        entry: result?,
+                        served_by: self.address(leader),
+                        replayed: false,
+                    });
+                }
+            }
+        }
+    }
+
+    /// Compacts the database on this node, and returns the entry that replaced it. The work
+    /// continues if the caller is cancelled, because it may take longer than any client waits.
+    pub(crate) async fn compact_as_leader(&self, wait_max: Duration) -> StepResult {
+        let unsupported = |what| WriteError::Unsupported { what };
+        self.check_members_support("a database")
+            .map_err(unsupported)?;
+        if self.info.scratch.directory.is_none() {
+            let what = "a database on a simulated disk can't be compacted";
+            return Err(unsupported(what.to_owned()));
+        }
+        let service = self.loading.service.get().and_then(Weak::upgrade);
+        let service = service.ok_or(WriteError::Stopped)?;
+        let task = tokio::spawn(async move {
+            let busy = |_| WriteError::Overloaded;
+            let _guard = service.loading.lock.try_lock().map_err(busy)?;
+            let mut options = ReserveOptions::new(wait_max);
+            options.client = "VACUUM".to_owned();
+            let replace = Box::pin(service.replace_with_compacted_copy());
+            let replaced = service.member.pause_writes(options, replace).await?;
+            replaced.map(Some).map_err(write_error)
+        });
+        task.await.unwrap_or_else(|error| {
+            let cause = error.to_string();
+            Err(WriteError::Unknown { cause })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_vacuum_of_the_main_database_is_recognized() {
+        for sql in [
+            "VACUUM",
+            " /* all */ vacuum main ; -- done",
+            "VACUUM \"Main\";;",
+        ] {
+            assert!(is_vacuum(&Request::execute(sql)), "{sql}");
+            assert!(!is_vacuum(&Request::query(sql)), "{sql}");
+            let transaction = Request {
+                transaction: true,
+                ..Request::execute(sql)
+            };
+            assert!(!is_vacuum(&transaction), "{sql}");
+        }
+        for sql in [
+            "VACUUM temp",
+            "VACUUM INTO 'x'",
+            "VACUUM main INTO 'x'",
+            "VACUUM; SELECT 1",
+            "VACUUM; main",
+            "EXPLAIN VACUUM",
+            "-- VACUUM",
+        ] {
+            assert!(!is_vacuum(&Request::execute(sql)), "{sql}");
         }
     }
 }

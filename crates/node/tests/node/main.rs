@@ -8,6 +8,7 @@ mod examples;
 mod files;
 mod functions;
 mod keys;
+mod maintenance;
 mod mixed_releases;
 mod restart;
 mod simulated;

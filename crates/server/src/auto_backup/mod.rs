@@ -13,6 +13,8 @@ use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, Destination, FullBackup, Owner};
 use sqlrep_env::expand_variables;
 use sqlrep_http_api::duration;
+use sqlrep_node::Node;
+use sqlrep_service::{Task, TaskOutcome};
 use std::path::Path;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -26,10 +28,11 @@ const DEFAULT_RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BackupFile {
+    #[serde(default)]
     version: u32,
     #[serde(rename = "type")]
     kind: String,
-    interval: String,
+    interval: Value,
     #[serde(default)]
     no_compress: bool,
     #[serde(default)]
@@ -42,10 +45,11 @@ struct BackupFile {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RestoreFile {
+    #[serde(default)]
     version: u32,
     #[serde(rename = "type")]
     kind: String,
-    timeout: Option<String>,
+    timeout: Option<Value>,
     #[serde(default)]
     continue_on_failure: bool,
     sub: Map<String, Value>,
@@ -79,10 +83,14 @@ fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Parses a positive duration in Go's syntax.
-fn parse_time(name: &str, text: &str) -> Result<Duration, String> {
-    let time = duration(text).filter(|time| !time.is_zero());
-    time.ok_or_else(|| format!("invalid {name} {text:?}: expected a positive duration such as 5m"))
+/// Parses a positive duration, which is text in Go's syntax or a number of nanoseconds.
+fn parse_time(name: &str, value: &Value) -> Result<Duration, String> {
+    let time = match value {
+        Value::String(text) => duration(text),
+        number => number.as_u64().map(Duration::from_nanos),
+    };
+    let time = time.filter(|time| !time.is_zero());
+    time.ok_or_else(|| format!("invalid {name} {value}: expected a positive duration such as 5m"))
 }
 
 /// Converts rqlite's `sub` object to the location of the backup file. For S3 and GCS, the file name
@@ -195,8 +203,8 @@ impl AutoRestore {
         let invalid = |cause| ServerError::Options(format!("{}: {cause}", path.display()));
         let timeout = file
             .timeout
-            .as_deref()
-            .map(|text| parse_time("timeout", text));
+            .as_ref()
+            .map(|value| parse_time("timeout", value));
         Ok(Self {
             timeout: timeout
                 .transpose()
@@ -208,12 +216,17 @@ impl AutoRestore {
     }
 
     /// Downloads the backup. Returns `None` if that fails and `continue_on_failure` is set.
-    pub(crate) async fn fetch(&self) -> Result<Option<NamedTempFile>, String> {
+    pub(crate) async fn fetch(&self, node: &Node) -> Result<Option<NamedTempFile>, String> {
         let fetched = tokio::time::timeout(self.timeout, self.source.fetch()).await;
         let late = |_| format!("the download timed out after {:?}", self.timeout);
         let fetched = fetched
             .map_err(late)
             .and_then(|file| file.map_err(|error: BackupError| error.to_string()));
+        let outcome = match &fetched {
+            Ok(_) => TaskOutcome::Succeeded,
+            Err(why) => TaskOutcome::Failed(why.clone()),
+        };
+        node.report_task(Task::Restore, outcome);
         match fetched {
             Ok(file) => Ok(Some(file)),
             Err(why) if self.continue_on_failure => {
@@ -245,6 +258,11 @@ mod tests {
         let backup = read(s3, AutoBackup::read).unwrap();
         assert_eq!(backup.interval, Duration::from_secs(300));
         assert!(backup.timestamp && backup.vacuum && !backup.compress);
+        let terse = s3
+            .replace("\"version\": 1,", "")
+            .replace("\"5m\"", "2000000000");
+        let interval = read(&terse, AutoBackup::read).unwrap().interval;
+        assert_eq!(interval, Duration::from_secs(2));
         let shown = format!("{backup:?}");
         assert!(
             shown.contains("s3://b/deep") && !shown.contains("s3cret"),

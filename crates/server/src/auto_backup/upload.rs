@@ -10,7 +10,9 @@ use sqlrep_backup::{BackupError, Content, Marker, Owner};
 use sqlrep_core::{ClusterId, Term};
 use sqlrep_env::Env;
 use sqlrep_node::{Lineage, Node};
-use sqlrep_service::{AutoBackupStatus, Backup, BackupFormat, BackupOptions, Role};
+use sqlrep_service::{
+    AutoBackupStatus, Backup, BackupFormat, BackupOptions, Role, Task, TaskOutcome,
+};
 use std::io::Write;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -93,23 +95,27 @@ impl AutoBackup {
         loop {
             node.report_auto_backup(status.clone());
             sleep(self.interval).await;
-            if node.admin().role() != Role::Leader {
-                status.failing = None;
-                continue;
-            }
-            match self.upload_if_changed(node, uploaded).await {
-                Ok(None) => status.failing = None,
-                Ok(newer) => {
+            let result = match node.admin().role() {
+                Role::Leader => Some(self.upload_if_changed(node, uploaded).await),
+                _ => None,
+            };
+            status.failing = None;
+            let outcome = match result {
+                None => TaskOutcome::Idle,
+                Some(Ok(None)) => TaskOutcome::Skipped,
+                Some(Ok(newer)) => {
                     tracing::info!("the database was uploaded");
                     uploaded = newer;
-                    status.failing = None;
                     status.stored_unix_ms = Some(Env::real().clock.wall().0);
+                    TaskOutcome::Succeeded
                 }
-                Err(error) => {
+                Some(Err(error)) => {
                     tracing::warn!(%error, "failed to upload the database");
                     status.failing = Some(error.to_string());
+                    TaskOutcome::Failed(error.to_string())
                 }
-            }
+            };
+            node.report_task(Task::Backup, outcome);
         }
     }
 

@@ -190,8 +190,12 @@ pub(crate) async fn accept(
     durable::is_requested(router, call)?;
     let waits = call.params.has("wait");
     let statements = match parse::statements(body, router.api.options.items_max) {
-        // An empty body with `wait` waits for the requests that are already queued.
-        Err(ApiError::BadRequest(_)) if waits && body.trim_ascii().is_empty() => Vec::new(),
+        // With `wait`, a body without statements waits for the requests that are already queued.
+        Err(ApiError::BadRequest(why))
+            if waits && (why == parse::NO_STATEMENTS || body.trim_ascii().is_empty()) =>
+        {
+            Vec::new()
+        }
         parsed => parsed?,
     };
     let queue = &router.queue;
