@@ -5,6 +5,7 @@
 //! the offset for every index.
 
 use crate::error::BackupError;
+use crate::owner::Owner;
 use crate::plan::{Goal, listed_header};
 use crate::stamp::{Stamp, newest_stamp};
 use crate::store::{Level, Store};
@@ -16,7 +17,8 @@ impl Goal {
     ///
     /// # Errors
     ///
-    /// Fails if the backup wasn't written by a cluster, doesn't reach `index`, or can't be read.
+    /// Fails if the backup wasn't written by a cluster, has no state of that cluster at or before
+    /// `index`, or can't be read.
     pub async fn at_log_index(store: &dyn Store, index: u64) -> Result<Self, BackupError> {
         let unknown = |why: &str| BackupError::Unknown {
             what: format!("{}: {why}", store.name()),
@@ -29,29 +31,41 @@ impl Goal {
         if index == 0 {
             return Err(unknown("invalid log index 0: the first log entry is 1"));
         }
-        if index > last.index {
-            return Err(unknown(&format!(
-                "the backup doesn't reach that log index; the newest log entry is {}",
-                last.index
-            )));
-        }
-        let (mut offset, mut limit) = (newest.0.saturating_sub(last.index), newest.0);
+        // `index` may be higher than the newest file's, because entries that change no pages are
+        // backed up without a file.
+        let (mut limit, mut earliest, mut damage) = (newest.0, None, None);
         for snapshot in store.list(Level::SNAPSHOTS).await?.iter().rev() {
             let stamp = match listed_header(store, snapshot).await {
                 Ok(header) => Stamp::of(&header),
                 // If the restore needs this snapshot, it reports the damage.
-                Err(BackupError::Damaged { .. }) => continue,
+                Err(error @ BackupError::Damaged { .. }) => {
+                    damage = Some(error);
+                    continue;
+                }
                 Err(error) => return Err(error),
             };
+            // Earlier files belong to a previous owner, whose log indexes are unrelated.
             let Some(stamp) = stamp.filter(|stamp| stamp.cluster == last.cluster) else {
                 break;
             };
-            offset = snapshot.id.max.0.saturating_sub(stamp.index);
             if stamp.index <= index {
-                break;
+                let txid = snapshot.id.max.0.saturating_add(index - stamp.index);
+                return Ok(Self::Until(Txid(txid.min(limit))));
             }
-            limit = snapshot.id.max.0.saturating_sub(1);
+            (limit, earliest) = (snapshot.id.max.0.saturating_sub(1), Some(stamp.index));
         }
-        Ok(Self::Until(Txid(offset.saturating_add(index).min(limit))))
+        let owner = Owner::Cluster(last.cluster).describe();
+        Err(match (damage, earliest) {
+            (Some(damage), _) => damage,
+            (None, Some(earliest)) => unknown(&format!(
+                "the backup contains nothing of {owner} from before log entry {earliest}; for a \
+                 state that a previous owner stored, use --txid or --timestamp"
+            )),
+            (None, None) => BackupError::Missing {
+                place: store.name(),
+                from: Txid(1),
+                to: newest,
+            },
+        })
     }
 }

@@ -274,10 +274,41 @@ fn a_log_index_is_found_before_and_after_the_numbering_changes() {
                 writer.put_to(txid, pages, 0, origin).await.unwrap();
             }
         }
-        for (index, txid) in [(2, 2), (3, 2), (4, 4), (7, 6), (8, 14), (9, 14), (10, 16)] {
+        // The entries after 10 changed no page.
+        let later = [(10, 16), (11, 16), (u64::MAX, 16)];
+        let earlier = [(2, 2), (3, 2), (4, 4), (7, 6), (8, 14), (9, 14)];
+        for (index, txid) in earlier.into_iter().chain(later) {
             let goal = Goal::at_log_index(&*backup.store, index).await.unwrap();
             let plan = Plan::find(&backup.store, goal).await.unwrap();
             assert_eq!(plan.txid, Txid(txid), "entry {index}");
+        }
+    });
+}
+
+#[test]
+fn a_log_index_never_selects_a_state_of_a_previous_owner() {
+    run(async {
+        for previous in [None, Some(7)] {
+            let mut backup = backup_of(3).await;
+            // Cluster 8 takes over at its entry 5.
+            let previous = previous.map(|cluster| (4, cluster, 4));
+            for (txid, cluster, index) in previous.into_iter().chain([(9, 8, 5)]) {
+                let checksum = 0;
+                let stamp = Stamp {
+                    cluster,
+                    index,
+                    checksum,
+                };
+                let pages = source(4, &backup.database);
+                let put = backup
+                    .writer
+                    .put_whole(Txid(txid), pages, 0, stamp.origin());
+                put.await.unwrap();
+            }
+            let goal = Goal::at_log_index(&*backup.store, 5).await.unwrap();
+            assert_eq!(goal, Goal::Until(Txid(9)));
+            let error = Goal::at_log_index(&*backup.store, 4).await.unwrap_err();
+            assert!(error.to_string().contains("before log entry 5"), "{error}");
         }
     });
 }
