@@ -4,7 +4,7 @@
 use crate::error::BackupError;
 use crate::levels::{Levels, compact, expire, is_due};
 use crate::monitor::{Damage, Monitor};
-use crate::store::{Level, Store};
+use crate::store::{Level, Store, StoredFile};
 use futures_util::FutureExt;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
@@ -20,6 +20,21 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Time between two checks for damage, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 15_000;
 
+/// Initial and maximum delay between the end of a failed snapshot and the next attempt, in
+/// milliseconds. Compaction and retention run in the meantime.
+const SNAPSHOT_RETRY_MIN_MS: u64 = 5_000;
+const SNAPSHOT_RETRY_MAX_MS: u64 = 300_000;
+
+/// A snapshot that was requested from the caller, but hasn't been seen at the destination.
+#[derive(Clone, Copy, Debug)]
+struct PendingSnapshot {
+    /// The newest transaction when the snapshot became due.
+    txid: Txid,
+    /// Time at which the latest attempt was seen to have ended, in milliseconds since 1970.
+    ended_ms: Option<i64>,
+    delay_ms: u64,
+}
+
 /// A check for damage, which returns its monitor for the next check.
 type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 
@@ -32,6 +47,7 @@ pub struct Compactor {
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
     job: Option<JoinHandle<()>>,
+    pending_snapshot: Option<PendingSnapshot>,
     /// `None` before the first check and during a check.
     monitor: Option<Monitor>,
     /// The check in progress. It is not a job, so a long upload doesn't delay it.
@@ -60,6 +76,7 @@ impl Compactor {
             levels,
             tick_ms: 0,
             job: None,
+            pending_snapshot: None,
             monitor: None,
             check: None,
             checked_ms: None,
@@ -141,7 +158,7 @@ impl Compactor {
     /// Starts compaction and retention if they are due. `newest` is the last stored transaction.
     ///
     /// Returns true if a snapshot is due instead. Only the caller can read the database, so it must
-    /// [start](Self::begin) that job.
+    /// [start](Self::begin) that job. If the job stores no snapshot, another one is soon due.
     pub async fn is_time_for_snapshot(&mut self, newest: Txid, now_ms: i64) -> bool {
         let last = self.tick_ms;
         if self.is_busy() || !is_due(TICK, last, now_ms) {
@@ -151,6 +168,14 @@ impl Compactor {
         if is_due(self.levels.snapshot, last, now_ms)
             && self.needs_snapshot(newest, last, now_ms).await
         {
+            self.pending_snapshot = Some(PendingSnapshot {
+                txid: newest,
+                ended_ms: None,
+                delay_ms: SNAPSHOT_RETRY_MIN_MS,
+            });
+            return true;
+        }
+        if self.needs_snapshot_retry(now_ms).await {
             return true;
         }
         let due: Vec<Level> = (1..)
@@ -173,19 +198,74 @@ impl Compactor {
             self.tick_ms = last_ms;
             return false;
         };
-        let Some(snapshot) = snapshots.last() else {
-            return true;
+        match snapshots.last() {
+            Some(snapshot) if last_ms > 0 => newest > snapshot.id.max,
+            last => is_snapshot_overdue(last, newest, &self.levels, now_ms),
+        }
+    }
+
+    /// Returns whether the requested snapshot is still missing, and the delay after the latest
+    /// attempt is over.
+    async fn needs_snapshot_retry(&mut self, now_ms: i64) -> bool {
+        let Some(pending) = &mut self.pending_snapshot else {
+            return false;
         };
-        let is_old = last_ms > 0 || is_due(self.levels.snapshot, snapshot.unix_ms, now_ms);
-        is_old && newest > snapshot.id.max
+        if pending.ended_ms.get_or_insert(now_ms).abs_diff(now_ms) < pending.delay_ms {
+            return false;
+        }
+        pending.ended_ms = None;
+        let Ok(snapshots) = self.store.list(Level::SNAPSHOTS).await else {
+            return false;
+        };
+        if snapshots.iter().any(|file| file.id.max >= pending.txid) {
+            self.pending_snapshot = None;
+            return false;
+        }
+        pending.delay_ms = (pending.delay_ms * 2).min(SNAPSHOT_RETRY_MAX_MS);
+        true
+    }
+}
+
+/// Returns whether `last`, the newest snapshot, predates both transaction `newest` and the current
+/// snapshot interval.
+pub(crate) fn is_snapshot_overdue(
+    last: Option<&StoredFile>,
+    newest: Txid,
+    levels: &Levels,
+    now_ms: i64,
+) -> bool {
+    last.is_none_or(|last| newest > last.id.max && is_due(levels.snapshot, last.unix_ms, now_ms))
+}
+
+/// Compacts each level that has no file from its current interval, or every level if `all` is true.
+pub(crate) async fn compact_overdue(
+    store: &Arc<dyn Store>,
+    levels: &Levels,
+    now_ms: i64,
+    all: bool,
+) {
+    for (level, every) in (1..).map(Level).zip(&levels.merge) {
+        // If the listing fails, the compaction fails too and reports the cause.
+        let last = store
+            .list(level)
+            .await
+            .ok()
+            .and_then(|mut files| files.pop());
+        if all || last.is_none_or(|last| is_due(*every, last.unix_ms, now_ms)) {
+            compact_or_warn(store, level).await;
+        }
+    }
+}
+
+async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) {
+    if let Err(error) = compact(store, level).await {
+        tracing::warn!(level = level.0, %error, "failed to compact backup files");
     }
 }
 
 async fn compact_and_expire(store: Arc<dyn Store>, levels: Levels, due: Vec<Level>, now_ms: i64) {
     for level in due {
-        if let Err(error) = compact(&store, level).await {
-            tracing::warn!(level = level.0, %error, "failed to compact backup files");
-        }
+        compact_or_warn(&store, level).await;
     }
     if let Err(error) = expire(&*store, &levels, now_ms).await {
         tracing::warn!(%error, "failed to delete expired backup files");

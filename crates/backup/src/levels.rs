@@ -139,7 +139,9 @@ async fn merge(
     let from = store.clone();
     let merge = move |to| writer::merge(to, &from, &files);
     // If the file already exists, it contains the same transactions.
-    writer::put(&**store, id, unix_ms, merge).await.map(drop)
+    writer::put(&**store, id, unix_ms, false, merge)
+        .await
+        .map(drop)
 }
 
 /// Deletes the files that no restore inside the retention window needs, and returns their number.

@@ -3,9 +3,12 @@
 //! The pages of each file are written in order to a temporary file, overwriting older images, while
 //! the next files are prefetched. The temporary file gets its final name only after every checksum
 //! has been verified.
+//!
+//! The backup's writer may compact and delete files while a long restore is in progress. The restore
+//! then makes a new plan, and continues from the transaction that it has reached.
 
 use crate::error::{BackupError, local};
-use crate::plan::Plan;
+use crate::plan::{Goal, Plan};
 use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
 use crate::store::{FileId, Store, StoredFile};
 use sqlrep_ltx::{Decoder, Header, LtxError, PageSize, Txid, is_lock_page};
@@ -18,6 +21,9 @@ use tempfile::NamedTempFile;
 
 /// Maximum number of files that are downloaded concurrently.
 const PREFETCH_FILES: usize = 8;
+
+/// Maximum number of times that a restore makes a new plan.
+const REPLANS_MAX: u32 = 16;
 
 /// Maximum number of bytes of consecutive pages that are combined into one write.
 const WRITE_BYTES: usize = 1 << 20;
@@ -74,7 +80,8 @@ impl Restored {
     }
 }
 
-fn parent_directory(file: &Path) -> &Path {
+/// Returns the directory that contains `file`.
+pub(crate) fn parent_directory(file: &Path) -> &Path {
     let directory = file
         .parent()
         .filter(|directory| *directory != Path::new(""));
@@ -103,7 +110,8 @@ fn check_target_absent(to: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// Restores `plan` into a temporary file in the directory of `to`.
+/// Restores `plan` into a temporary file in the directory of `to`. The database always ends with the
+/// last transaction of `plan`.
 ///
 /// # Errors
 ///
@@ -114,6 +122,23 @@ pub async fn restore(
     plan: Plan,
     to: PathBuf,
 ) -> Result<Restored, BackupError> {
+    let goal = Goal::Txid(plan.txid);
+    restore_goal(store, plan, goal, to).await
+}
+
+/// Like [`restore`], for a `plan` that was made for `goal`. If files of the plan are deleted during
+/// the restore, the result is the state that `goal` selects by then.
+///
+/// # Errors
+///
+/// See [`restore`].
+pub async fn restore_goal(
+    store: Arc<dyn Store>,
+    plan: Plan,
+    goal: Goal,
+    to: PathBuf,
+) -> Result<Restored, BackupError> {
+    let runtime = tokio::runtime::Handle::current();
     let blocking = move || {
         let name = to
             .file_name()
@@ -123,25 +148,23 @@ pub async fn restore(
         let file =
             crate::store::create_temp_file(parent_directory(&to), &name).map_err(local(&to))?;
         let mut database = OutputFile::new(file.as_file().try_clone().map_err(local(&to))?);
-        let mut last = None;
-        let (mut waiting, mut fetched) = (plan.files.into_iter(), VecDeque::new());
-        loop {
-            while fetched.len() < PREFETCH_FILES
-                && let Some(file) = waiting.next()
-            {
-                fetched.push_back((file, Reader::start(store.clone(), file, SEQUENTIAL)));
+        let (mut plan, mut last, mut replans) = (plan, None, 0);
+        while let Err((failed, error)) = apply_plan(&store, &plan, &mut database, &mut last, &to) {
+            if !matches!(error, BackupError::Store { .. }) || replans == REPLANS_MAX {
+                return Err(error);
             }
-            let Some((file, reader)) = fetched.pop_front() else {
-                break;
-            };
-            last = Some(apply(
-                &*store,
-                file,
-                reader,
-                &mut database,
-                last.as_ref(),
-                &to,
-            )?);
+            replans += 1;
+            let next = runtime.block_on(Plan::find(&store, goal))?;
+            if next.files.contains(&failed) {
+                return Err(error);
+            }
+            // With another base, the plan may belong to another history. A plan that ends before
+            // the failed file wouldn't overwrite the pages that were read from that file.
+            if next.files.first() != plan.files.first() || next.txid < failed.id.max {
+                database.clear().map_err(local(&to))?;
+                last = None;
+            }
+            plan = next;
         }
         let Some(last) = last else {
             return Err(BackupError::Empty {
@@ -163,6 +186,32 @@ pub async fn restore(
         Err(error) => Err(BackupError::Source {
             source: error.into(),
         }),
+    }
+}
+
+/// Applies the files of `plan` that end after `last`, the header of the latest applied file, and
+/// updates `last`. An error is returned with the file that caused it.
+fn apply_plan(
+    store: &Arc<dyn Store>,
+    plan: &Plan,
+    database: &mut OutputFile,
+    last: &mut Option<Header>,
+    to: &Path,
+) -> Result<(), (StoredFile, BackupError)> {
+    let applied = last.map(|last| last.max);
+    let mut waiting = plan.files.iter().filter(|file| Some(file.id.max) > applied);
+    let mut fetched = VecDeque::new();
+    loop {
+        while fetched.len() < PREFETCH_FILES
+            && let Some(file) = waiting.next()
+        {
+            fetched.push_back((*file, Reader::start(store.clone(), *file, SEQUENTIAL)));
+        }
+        let Some((file, reader)) = fetched.pop_front() else {
+            return Ok(());
+        };
+        let header = apply(&**store, file, reader, database, last.as_ref(), to);
+        *last = Some(header.map_err(|error| (file, error))?);
     }
 }
 
@@ -305,6 +354,12 @@ impl OutputFile {
         self.file.write_all(&self.waiting)?;
         self.waiting.clear();
         Ok(())
+    }
+
+    /// Discards everything that was written.
+    fn clear(&mut self) -> io::Result<()> {
+        self.waiting.clear();
+        self.file.set_len(0)
     }
 
     /// Truncates the file to its final size, since a transaction may have shrunk the database, and

@@ -17,6 +17,7 @@ use std::cmp::Reverse;
 use std::error::Error;
 use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// A sequence of database pages to upload.
 pub trait PageSource: Send {
@@ -302,7 +303,7 @@ impl Writer {
             max: header.max,
         };
         let encode = move |to| encode(to, &header, before, source);
-        let (is_new, end) = put(&*self.store, id, header.unix_ms, encode).await?;
+        let (is_new, end) = put(&*self.store, id, header.unix_ms, true, encode).await?;
         if is_new || self.is_ours(id, end).await? {
             return Ok(());
         }
@@ -313,16 +314,27 @@ impl Writer {
     }
 
     /// Returns whether the existing file is identical to the one being uploaded, which means that
-    /// an earlier attempt succeeded.
+    /// an earlier attempt succeeded. Fails if the file can't be compared, because only a file that
+    /// is known to differ proves that there is another writer.
     async fn is_ours(&self, id: FileId, end: Option<Trailer>) -> Result<bool, BackupError> {
-        let Some(Trailer { bytes, trailer }) = end else {
-            return Ok(false);
+        let conflict = || BackupError::Store {
+            place: self.store.name(),
+            source: format!("the upload of {id} conflicted with another request").into(),
         };
+        let Trailer { bytes, trailer } = end.ok_or_else(conflict)?;
         let range = bytes - trailer.len() as u64..bytes;
-        // Some stores reject a range beyond the end of a shorter file, so an error counts as a
-        // mismatch.
-        let stored = self.store.read(id, range).await;
-        Ok(stored.is_ok_and(|stored| stored[..] == trailer))
+        let error = match self.store.read(id, range).await {
+            Ok(stored) => return Ok(stored[..] == trailer),
+            Err(error) => error,
+        };
+        // Some stores reject a range beyond the end of a shorter file.
+        let files = self.store.list(id.level).await?;
+        match files.iter().find(|file| file.id == id) {
+            Some(file) if file.bytes == bytes => Err(error),
+            Some(_) => Ok(false),
+            // S3 reports a conflict while another request for the same name is in progress.
+            None => Err(conflict()),
+        }
     }
 }
 
@@ -343,13 +355,31 @@ pub(crate) struct Trailer {
 
 /// A writer that records the size and trailer of the file that passes through it.
 pub(crate) struct TrailerRecorder<W> {
-    to: W,
+    /// `None` once the rest of the file is needed only for its trailer.
+    to: Option<W>,
+    /// Tells whether to continue after the store has closed the pipe.
+    continues: Option<oneshot::Receiver<bool>>,
     end: Trailer,
+}
+
+impl<W> TrailerRecorder<W> {
+    /// Handles a write that failed because the store closed the pipe. A store does that if the file
+    /// exists, and the trailer is then needed to recognize the file.
+    fn detach(&mut self, error: io::Error) -> io::Result<()> {
+        self.to = None;
+        match self.continues.take().map(oneshot::Receiver::blocking_recv) {
+            Some(Ok(true)) => Ok(()),
+            _ => Err(error),
+        }
+    }
 }
 
 impl<W: Write> Write for TrailerRecorder<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.to.write(bytes)?;
+        if let Some(Err(error)) = self.to.as_mut().map(|to| to.write_all(bytes)) {
+            self.detach(error)?;
+        }
+        let written = bytes.len();
         let fresh = &bytes[written.saturating_sub(TRAILER_BYTES)..written];
         let trailer = &mut self.end.trailer;
         trailer.rotate_left(fresh.len());
@@ -359,16 +389,17 @@ impl<W: Write> Write for TrailerRecorder<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        self.to.as_mut().map_or(Ok(()), Write::flush)
     }
 }
 
 /// Uploads the bytes that `produce` writes. Returns whether the file is new, and its size and
-/// trailer if `produce` ran to completion.
+/// trailer if `produce` ran to completion. With `needs_trailer`, it does so even if the file exists.
 pub(crate) async fn put(
     store: &dyn Store,
     id: FileId,
     unix_ms: i64,
+    needs_trailer: bool,
     produce: impl FnOnce(
         TrailerRecorder<ContentWriter>,
     ) -> Result<TrailerRecorder<ContentWriter>, BackupError>
@@ -384,12 +415,27 @@ pub(crate) async fn put(
         bytes: 0,
         trailer: [0; TRAILER_BYTES],
     };
+    let (decision, continues) = oneshot::channel();
+    let recorder = TrailerRecorder {
+        to: Some(to),
+        continues: Some(continues),
+        end,
+    };
     let encoded = crate::blocking::spawn(store.is_inline(), move || {
-        let TrailerRecorder { to, end } = produce(TrailerRecorder { to, end })?;
-        to.finish().map_err(pipe_error)?;
-        Ok(end)
+        let mut recorder = produce(recorder)?;
+        if let Some(Err(error)) = recorder.to.take().map(ContentWriter::finish) {
+            recorder.detach(error).map_err(pipe_error)?;
+        }
+        Ok(recorder.end)
     });
-    let (encoded, stored) = tokio::join!(encoded, store.put(id, unix_ms, content));
+    let stored = async {
+        let stored = store.put(id, unix_ms, content).await;
+        let exists = matches!(stored, Ok(false));
+        // The receiver is gone if `produce` has already ended.
+        decision.send(needs_trailer && exists).ok();
+        stored
+    };
+    let (encoded, stored) = tokio::join!(encoded, stored);
     let encoded = encoded.unwrap_or_else(|error| {
         Err(BackupError::Source {
             source: error.into(),

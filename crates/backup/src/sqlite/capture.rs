@@ -64,6 +64,11 @@ pub(super) struct Capture {
     begun: bool,
     /// WAL position after the last captured commit, or `None` if the WAL was empty at that time.
     position: Option<Position>,
+    /// The position up to which the WAL was last checkpointed completely. The next commit after
+    /// that position can restart the WAL.
+    checkpointed: Option<Position>,
+    /// Whether the latest checkpoint failed.
+    is_checkpoint_failing: bool,
     /// Number of pages in the captured state.
     pages: u32,
     /// Page hashes of the captured state.
@@ -137,9 +142,13 @@ fn unpin(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("ROLLBACK")
 }
 
-/// Checkpoints as many frames as possible without waiting for other connections.
-fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
-    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
+/// Checkpoints as many frames as possible without waiting for other connections. Returns whether no
+/// frame is left.
+fn checkpoint(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| {
+        let (is_busy, frames, done): (bool, i64, i64) = row.try_into()?;
+        Ok(!is_busy && done == frames)
+    })
 }
 
 impl Capture {
@@ -184,6 +193,8 @@ impl Capture {
             path,
             begun: false,
             position: None,
+            checkpointed: None,
+            is_checkpoint_failing: false,
             pages: 0,
         })
     }
@@ -296,14 +307,23 @@ impl Capture {
     }
 
     /// Runs a checkpoint, and ensures that its own writes to the database file don't trigger an
-    /// audit.
-    fn checkpoint(&mut self, connection: fn(&Self) -> &Connection) -> rusqlite::Result<()> {
+    /// audit. Returns whether the checkpoint was complete, or `None` if it failed.
+    ///
+    /// A failure, such as a full disk, leaves the frames in the WAL, so replication continues.
+    fn checkpoint(&mut self, connection: fn(&Self) -> &Connection) -> Option<bool> {
         let needs_audit = self.needs_audit();
         let done = checkpoint(connection(self));
         if !needs_audit {
             self.audited = Version::of(&self.path);
         }
-        done
+        if let Err(error) = &done
+            && !self.is_checkpoint_failing
+        {
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "failed to checkpoint the database; retrying later");
+        }
+        self.is_checkpoint_failing = done.is_err();
+        done.ok()
     }
 
     /// Returns whether the next upload must be the whole database.
@@ -466,10 +486,13 @@ impl Capture {
         self.hashes = hashes;
     }
 
-    /// Returns whether the WAL is long enough that it should be restarted.
-    pub(super) fn is_wal_long(&self) -> bool {
-        self.position
-            .is_some_and(|position| position.at > WAL_RESTART_BYTES)
+    /// Returns whether the WAL should be restarted, and isn't ready for that yet.
+    pub(super) fn needs_wal_restart(&self) -> bool {
+        let is_long = self
+            .position
+            .is_some_and(|position| position.at > WAL_RESTART_BYTES);
+        // Commits in a removed WAL are lost to the next application unless they are checkpointed.
+        (is_long || self.is_removed_log_in_use) && self.position != self.checkpointed
     }
 
     /// Opens an additional read transaction on the newest state, for a long-running copy.
@@ -494,10 +517,13 @@ impl Capture {
         Ok(())
     }
 
-    /// Checkpoints the captured frames without blocking writers. Returns whether the remaining
-    /// frames are few enough to checkpoint while writers are blocked.
-    pub(super) fn checkpoint_captured(&mut self) -> Result<bool, BackupError> {
-        self.checkpoint(|this| &this.spare).map_err(source_error)?;
+    /// Checkpoints the captured frames without blocking writers. Returns false if that failed.
+    pub(super) fn checkpoint_captured(&mut self) -> bool {
+        self.checkpoint(|this| &this.spare).is_some()
+    }
+
+    /// Returns whether the uncaptured frames are few enough to checkpoint while writers are blocked.
+    pub(super) fn is_remainder_small(&mut self) -> Result<bool, BackupError> {
         let left = self.scan_changes().map_err(source_error)?;
         Ok(left.is_none_or(|left| left.end.at - left.from.at < BLOCKING_CHECKPOINT_BYTES))
     }
@@ -529,7 +555,9 @@ impl Capture {
             last.load_into_memory()?;
         }
         unpin(&self.reader)?;
-        self.checkpoint(|this| &this.reader)?;
+        if self.checkpoint(|this| &this.reader) == Some(true) {
+            self.checkpointed = last.as_ref().map(|last| last.end).or(self.position);
+        }
         pin(&self.reader)?;
         Ok(last)
     }
@@ -551,3 +579,6 @@ pub(super) fn origin(from: Option<u64>, end: Option<Position>, checksum: u64) ->
     }
     origin
 }
+
+#[cfg(test)]
+mod tests;

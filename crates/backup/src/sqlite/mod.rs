@@ -9,24 +9,30 @@
 //! Changes are appended only to a history whose checksum matches the database (`checksum`). When
 //! the database's files are replaced or overwritten (`files`, `audit`), the database is reopened
 //! and its checksum is compared again. If the checksum differs, the whole database is uploaded.
+//! A failure to read the database is handled in the same way, after a delay (`retry`).
 
 mod audit;
 mod capture;
 mod checksum;
+mod control;
 mod files;
 mod pages;
 mod replicator;
+mod retry;
 mod wal;
 mod watcher;
 
+pub use control::{ReplicateControl, ReplicateStatus};
+
 use crate::error::BackupError;
-use crate::lease::Lease;
+use crate::lease::{Lease, LeaseGuard};
 use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
 use capture::{Capture, is_open_elsewhere, source_error};
 use files::Version;
 use replicator::{Interrupt, Replicator};
+use retry::{Backoff, RETRY_DELAY_MIN, is_unusable_database};
 use sqlrep_env::{Env, Retry};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,20 +40,16 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Initial and maximum delay between retries of a failed request to the destination.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum time spent retrying a failing destination after shutdown was requested.
-const SHUTDOWN_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// A replaced database may still be in the middle of being copied. It is reopened once it has been
 /// unchanged for one polling interval, or after the maximum number of polls.
 const SETTLE_POLL: Duration = Duration::from_millis(100);
 const SETTLE_POLLS_MAX: u32 = 20;
 
-/// Maximum number of attempts to open a replaced database, and to upload it during shutdown.
+/// Maximum number of times that the database is reopened in a single run or during shutdown.
 const REOPENS_MAX: u32 = 10;
+
+/// After the database has been open for this long, a failure starts with the shortest delay again.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Options for [`replicate`].
 #[derive(Clone, Debug)]
@@ -56,44 +58,12 @@ pub struct ReplicateOptions {
     pub interval: Duration,
     /// The compaction schedule and retention policy.
     pub levels: Levels,
-    /// Whether to stop as soon as everything has been uploaded.
+    /// Whether to stop as soon as everything has been uploaded. Such a run ends with the snapshot,
+    /// compaction and retention that have become due since the previous run.
     pub once: bool,
     /// Maximum size of the WAL while the destination is unavailable. Beyond this size the WAL is
     /// released, and the whole database is uploaded later.
     pub log_bytes_max: u64,
-}
-
-/// Exponential backoff for a failing destination.
-struct Backoff {
-    pause: Duration,
-    /// Remaining retry time, which counts down only during shutdown.
-    left: Duration,
-}
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self {
-            pause: RETRY_DELAY_MIN,
-            left: SHUTDOWN_RETRY_TIMEOUT,
-        }
-    }
-}
-
-impl Backoff {
-    /// Sleeps until the next retry. Returns `error` if it is permanent or the retry time is used
-    /// up.
-    async fn wait(&mut self, error: BackupError, is_stopping: bool) -> Result<(), BackupError> {
-        if error.retry() == Retry::Useless || self.left.is_zero() {
-            return Err(error);
-        }
-        tracing::warn!(%error, "backup failed; retrying");
-        sleep(self.pause).await;
-        if is_stopping {
-            self.left = self.left.saturating_sub(self.pause);
-        }
-        self.pause = (self.pause * 2).min(RETRY_DELAY_MAX);
-        Ok(())
-    }
 }
 
 /// The state of one call of [`replicate`] that is kept when the database is reopened.
@@ -101,10 +71,19 @@ struct Run {
     path: PathBuf,
     env: Env,
     settings: ReplicateOptions,
+    control: ReplicateControl,
     stop: watch::Receiver<bool>,
     store: Arc<dyn Store>,
     /// See `LeaseGuard::tenure`.
     tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+}
+
+/// A writer and a database that were opened again.
+struct Resumed {
+    /// The lease's tenure number from just before the writer read the backup.
+    tenure: Option<u64>,
+    writer: Writer,
+    capture: Capture,
 }
 
 /// Replicates the database at `path`, waiting for it to be created if necessary. Returns once
@@ -112,8 +91,9 @@ struct Run {
 ///
 /// # Errors
 ///
-/// Returns [`BackupError::Taken`] if another writer uses the destination. Also fails if the
-/// database can't be read or the destination fails permanently.
+/// Returns [`BackupError::Taken`] if another writer uses the destination. Also fails if `path` isn't
+/// a usable database at the start, or if the destination fails permanently. Other failures are
+/// retried, and are returned only by a single run or after `stop` has become true.
 pub async fn replicate(
     path: &Path,
     store: Arc<dyn Store>,
@@ -121,28 +101,34 @@ pub async fn replicate(
     env: Env,
     stop: watch::Receiver<bool>,
 ) -> Result<(), BackupError> {
-    if !settings.once && !wait_for_database(path, stop.clone()).await {
-        return Ok(());
-    }
-    let capture = Capture::open(path)?;
-    let (process, random) = (std::process::id(), env.entropy.next());
-    let owner = format!("process {process} for {} ({random:016x})", path.display());
-    let lease = Lease::take(store.clone(), env.clock.clone(), owner).await?;
-    let mut lease = lease.keep_alive();
-    let run = Run {
+    let control = ReplicateControl::default();
+    replicate_with(path, store, settings, control, env, stop).await
+}
+
+/// Like [`replicate`], with the optional behavior in `control`.
+///
+/// # Errors
+///
+/// See [`replicate`].
+pub async fn replicate_with(
+    path: &Path,
+    store: Arc<dyn Store>,
+    settings: ReplicateOptions,
+    control: ReplicateControl,
+    env: Env,
+    stop: watch::Receiver<bool>,
+) -> Result<(), BackupError> {
+    let mut run = Run {
         path: path.to_owned(),
         env,
         settings,
+        control,
         stop,
         store,
-        tenure: Box::new(lease.tenure()),
+        tenure: Box::new(|| None),
     };
-    let done = tokio::select! {
-        done = run.replicate(capture) => done,
-        error = lease.lost() => Err(error),
-    };
-    let ended = lease.end().await;
-    done.and(ended)
+    let done = Box::pin(run.start_and_replicate()).await;
+    done.inspect_err(|error| run.control.report_error(error))
 }
 
 /// Waits for the application to create its database. Returns false if shutdown is requested first.
@@ -174,28 +160,99 @@ async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
 }
 
 impl Run {
-    fn is_stopping(&self) -> bool {
-        *self.stop.borrow()
+    /// Returns whether the run ends as soon as everything has been uploaded.
+    fn is_ending(&self) -> bool {
+        self.settings.once || *self.stop.borrow()
+    }
+
+    async fn start_and_replicate(&mut self) -> Result<(), BackupError> {
+        let Some((capture, mut lease)) = self.start().await? else {
+            return Ok(());
+        };
+        self.tenure = Box::new(lease.tenure());
+        let done = tokio::select! {
+            done = self.replicate(capture) => done,
+            error = lease.lost() => Err(error),
+        };
+        match lease.end().await {
+            Err(error) if error.retry() == Retry::Safe => {
+                tracing::warn!(%error, "failed to release the backup lease; it will expire");
+                done
+            }
+            ended => done.and(ended),
+        }
+    }
+
+    /// Opens the database and takes the lease. Returns `None` if shutdown is requested before a
+    /// database exists.
+    async fn start(&self) -> Result<Option<(Capture, LeaseGuard)>, BackupError> {
+        let (process, random) = (std::process::id(), self.env.entropy.next());
+        let path = self.path.display();
+        let owner = format!("process {process} for {path} ({random:016x})");
+        let mut backoff = Backoff::new(self);
+        loop {
+            if !self.settings.once && !wait_for_database(&self.path, self.stop.clone()).await {
+                return Ok(None);
+            }
+            // The database is closed between attempts, so that its WAL can restart.
+            let (error, can_pass) = match Capture::open(&self.path) {
+                Ok(capture) => {
+                    let (store, clock) = (self.store.clone(), self.env.clock.clone());
+                    match Lease::take(store, clock, owner.clone()).await {
+                        Ok(lease) => return Ok(Some((capture, lease.keep_alive()))),
+                        Err(error) => {
+                            let can_pass = error.retry() == Retry::Safe;
+                            (error, can_pass)
+                        }
+                    }
+                }
+                Err(error) => {
+                    let can_pass = !is_unusable_database(&error);
+                    (error, can_pass)
+                }
+            };
+            let keeps_trying = self.control.keep_trying && !self.is_ending();
+            if self.settings.once || !(can_pass || keeps_trying) {
+                return Err(error);
+            }
+            backoff.wait_after_any(error).await?;
+        }
     }
 
     async fn replicate(&self, mut capture: Capture) -> Result<(), BackupError> {
         let mut tenure = (self.tenure)();
-        let mut writer = Writer::resume(self.store.clone()).await?;
-        let mut reopens_left = REOPENS_MAX;
+        let mut writer = match Writer::resume(self.store.clone()).await {
+            Ok(writer) => writer,
+            Err(error) => {
+                drop(capture);
+                Backoff::new(self).wait(error).await?;
+                let Some(resumed) = self.resume().await? else {
+                    return Ok(());
+                };
+                (tenure, capture) = (resumed.tenure, resumed.capture);
+                resumed.writer
+            }
+        };
+        let (mut reopens_left, mut backoff) = (REOPENS_MAX, Backoff::new(self));
         loop {
+            let opened = self.env.clock.now();
             let replicator = Replicator::new(self, &mut capture, writer, tenure);
             let ended = replicator.run().await;
             let is_complete = matches!(ended, Err(Interrupt::StoppedWithoutLog));
-            let reason = match ended {
-                Err(Interrupt::StoppedWithoutLog) => "the WAL was removed",
+            let (reason, failure) = match ended {
                 Ok(()) => return Ok(()),
+                Err(Interrupt::StoppedWithoutLog) => ("the WAL was removed", None),
+                Err(Interrupt::Reopen(reason)) => (reason, None),
+                Err(Interrupt::Failed(
+                    error @ (BackupError::Source { .. } | BackupError::Local { .. }),
+                )) => ("the database could not be read", Some(error)),
                 Err(Interrupt::Failed(error)) => return Err(error),
-                Err(Interrupt::Reopen(reason)) => reason,
             };
-            if self.is_stopping() || self.settings.once {
-                reopens_left = reopens_left
-                    .checked_sub(1)
-                    .ok_or_else(|| source_error(reason))?;
+            if self.is_ending() {
+                if reopens_left == 0 {
+                    return Err(failure.unwrap_or_else(|| source_error(reason)));
+                }
+                reopens_left -= 1;
             }
             let files = capture.files().clone();
             let is_same_database = !files.are_replaced();
@@ -204,48 +261,59 @@ impl Run {
             while handle.strong_count() > 0 {
                 sleep(RETRY_DELAY_MIN).await;
             }
+            if let Some(error) = failure {
+                if self.env.clock.now().since(opened) >= STABLE_AFTER {
+                    backoff = Backoff::new(self);
+                }
+                backoff.wait_after_any(error).await?;
+            }
             // A new connection wouldn't see the commits of an application that uses a removed WAL.
             // The WAL is checked again because an application may have started during the probe.
-            if is_same_database
+            while is_same_database
                 && files.is_log_removed()
                 && is_open_elsewhere(&self.path)
                 && files.is_log_removed()
             {
+                if is_complete {
+                    return Ok(());
+                }
                 let what = "another process uses a WAL that was removed; restart that process";
-                return if is_complete {
-                    Ok(())
-                } else {
-                    Err(source_error(what))
-                };
+                if self.is_ending() {
+                    return Err(source_error(what));
+                }
+                backoff.wait_after_any(source_error(what)).await?;
             }
             tracing::warn!(path = %self.path.display(), "{reason}; reopening the database");
-            // The database stays closed until the destination is reachable, so that its WAL can
-            // restart.
-            (tenure, writer) = self.resume_writer().await?;
-            capture = match self.reopen().await? {
-                Some(capture) => capture,
-                None => return Ok(()),
+            let Some(resumed) = self.resume().await? else {
+                return Ok(());
             };
+            (tenure, writer, capture) = (resumed.tenure, resumed.writer, resumed.capture);
         }
     }
 
-    /// Opens a writer. Also returns the lease's tenure number from just before the writer read the
-    /// backup.
-    async fn resume_writer(&self) -> Result<(Option<u64>, Writer), BackupError> {
-        let mut backoff = Backoff::default();
-        loop {
+    /// Opens a writer, and then the database. The database stays closed until the destination is
+    /// reachable, so that its WAL can restart. Returns `None` if shutdown is requested before a
+    /// database exists.
+    async fn resume(&self) -> Result<Option<Resumed>, BackupError> {
+        let mut backoff = Backoff::new(self);
+        let (tenure, writer) = loop {
             let tenure = (self.tenure)();
             match Writer::resume(self.store.clone()).await {
-                Ok(writer) => return Ok((tenure, writer)),
-                Err(error) => backoff.wait(error, self.is_stopping()).await?,
+                Ok(writer) => break (tenure, writer),
+                Err(error) => backoff.wait(error).await?,
             }
-        }
+        };
+        Ok(self.reopen().await?.map(|capture| Resumed {
+            tenure,
+            writer,
+            capture,
+        }))
     }
 
     /// Opens the database that is currently at the path. Returns `None` if shutdown is requested
     /// before a database exists.
     async fn reopen(&self) -> Result<Option<Capture>, BackupError> {
-        let mut attempts = 0;
+        let mut backoff = Backoff::new(self);
         loop {
             if !self.settings.once && !wait_for_database(&self.path, self.stop.clone()).await {
                 return Ok(None);
@@ -257,13 +325,9 @@ impl Run {
                     break;
                 }
             }
-            attempts += 1;
             match Capture::open(&self.path) {
-                Err(error) if attempts < REOPENS_MAX => {
-                    tracing::warn!(%error, "failed to reopen the database; retrying");
-                    sleep(RETRY_DELAY_MIN * attempts).await;
-                }
-                opened => return opened.map(Some),
+                Ok(capture) => return Ok(Some(capture)),
+                Err(error) => backoff.wait_after_any(error).await?,
             }
         }
     }

@@ -7,10 +7,12 @@ use super::audit::Auditor;
 use super::capture::{self, Capture, origin, source_error};
 use super::checksum::Verified;
 use super::pages::{Changes, FirstPage};
+use super::retry::Backoff;
 use super::watcher::ChangeWatcher;
-use super::{Backoff, Run, wait_for_shutdown};
-use crate::compactor::Compactor;
+use super::{Run, wait_for_shutdown};
+use crate::compactor::{Compactor, compact_overdue, is_snapshot_overdue};
 use crate::error::BackupError;
+use crate::levels::expire;
 use crate::monitor::Damage;
 use crate::plan::list_files;
 use crate::store::{FileId, Level};
@@ -68,6 +70,8 @@ pub(super) struct Replicator<'a> {
     confirmed: Option<u64>,
     /// Whether the removal of the WAL was detected and the earlier commits have been uploaded.
     is_log_removed: bool,
+    /// Whether a snapshot has taken the place of a level 0 file.
+    has_skipped_change: bool,
     stored: Moment,
     last_wal_restart: Moment,
     compactor: Compactor,
@@ -88,6 +92,7 @@ impl<'a> Replicator<'a> {
             writer,
             confirmed: tenure,
             is_log_removed: false,
+            has_skipped_change: false,
             stored: Moment::default(),
             last_wal_restart: Moment::default(),
             compactor: Compactor::new(run.store.clone(), run.settings.levels.clone()),
@@ -115,7 +120,9 @@ impl<'a> Replicator<'a> {
     }
 
     async fn follow(&mut self) -> Result<(), Interrupt> {
-        let (watcher, mut stop) = (ChangeWatcher::new(&self.run.path), self.run.stop.clone());
+        // If the path is a symbolic link, SQLite writes next to the link's target.
+        let paths = [&self.run.path, self.capture.files().wal_path()];
+        let (watcher, mut stop) = (ChangeWatcher::new(&paths), self.run.stop.clone());
         match (self.writer.damage(), self.writer.last()) {
             (Some(damage), _) => self.start_repair(damage.clone()),
             (None, Some(last)) => self.capture.resume(last).await?,
@@ -123,7 +130,7 @@ impl<'a> Replicator<'a> {
         }
         let (mut poll_interval, mut is_due) = (POLL_MIN, true);
         loop {
-            if *stop.borrow() || self.run.settings.once {
+            if self.run.is_ending() {
                 return self.finish().await;
             }
             self.check_source().await?;
@@ -145,7 +152,7 @@ impl<'a> Replicator<'a> {
             let since_stored = self.run.env.clock.now().since(self.stored);
             let early = self.run.settings.interval.saturating_sub(since_stored);
             is_due = early <= SLEEP_MAX;
-            let is_quiet = is_due && poll_interval == POLL_MAX && !self.capture.is_wal_long();
+            let is_quiet = is_due && poll_interval == POLL_MAX;
             let next = async {
                 let least = if is_quiet {
                     Duration::ZERO
@@ -174,11 +181,11 @@ impl<'a> Replicator<'a> {
         self.sync().await?;
         self.wait_for_audit(Duration::MAX).await?;
         self.audit(Duration::MAX).await?;
-        let mut backoff = Backoff::default();
+        let mut backoff = Backoff::new(self.run);
         let damage = loop {
             match self.compactor.check(self.writer.newest()).await {
                 Ok(damage) => break damage,
-                Err(error) => backoff.wait(error, true).await?,
+                Err(error) => backoff.wait(error).await?,
             }
         };
         if let Some(damage) = damage {
@@ -191,6 +198,41 @@ impl<'a> Replicator<'a> {
         }
         if self.capture.is_log_discarded() {
             return Err(Interrupt::StoppedWithoutLog);
+        }
+        if self.run.settings.once && self.writer.last().is_some() {
+            self.catch_up_on_maintenance().await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the maintenance that a continuous replication would have done since the previous run.
+    async fn catch_up_on_maintenance(&mut self) -> Result<(), Interrupt> {
+        let Run { store, control, .. } = self.run;
+        let (levels, now_ms) = (&self.run.settings.levels, self.now_ms());
+        let mut backoff = Backoff::new(self.run);
+        while let Err(error) = self.snapshot_if_overdue(now_ms).await {
+            backoff.wait(error).await?;
+        }
+        // Litestream can't merge across a gap, so leave it no level in which it would have to.
+        compact_overdue(store, levels, now_ms, self.has_skipped_change).await;
+        match expire(&**store, levels, now_ms).await {
+            Err(error) if control.enforce_retention => return Err(error.into()),
+            Err(error) => tracing::warn!(%error, "failed to delete expired backup files"),
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
+    async fn snapshot_if_overdue(&mut self, now_ms: i64) -> Result<(), BackupError> {
+        let snapshots = self.run.store.list(Level::SNAPSHOTS).await?;
+        let (last, newest) = (snapshots.last(), self.writer.newest());
+        let is_forced =
+            self.run.control.force_snapshot && last.is_none_or(|last| last.id.max < newest);
+        if is_forced || is_snapshot_overdue(last, newest, &self.run.settings.levels, now_ms) {
+            // The capture's own read transaction stays open until the run ends.
+            let whole = self.capture.verified(None);
+            let whole = whole.ok_or_else(|| source_error("the database was overwritten"))?;
+            self.writer.snapshot(whole).await?;
         }
         Ok(())
     }
@@ -278,6 +320,8 @@ impl<'a> Replicator<'a> {
             }
         }
         self.check_diverged()?;
+        let (newest, now) = (self.writer.newest(), self.run.env.clock.wall());
+        self.run.control.report_sync(newest, now.0);
         Ok(any)
     }
 
@@ -308,11 +352,14 @@ impl<'a> Replicator<'a> {
             .writer
             .last()
             .filter(|_| self.writer.damage().is_none());
-        if last.is_some_and(|last| last.page_size == whole.page_size) {
+        // A single run may need the whole database every time. As changes, all those copies would
+        // be compacted into every level and read by a restore.
+        if !self.run.settings.once && last.is_some_and(|last| last.page_size == whole.page_size) {
             // This keeps level 0 free of gaps, which Litestream needs in order to follow or compact
             // the backup.
             self.put(Level::CHANGES, all, from).await?;
         } else {
+            self.has_skipped_change |= self.writer.newest() > Txid(0);
             let first = FirstPage::read(whole.rewind()).map_err(source_error)?;
             self.put(Level::SNAPSHOTS, all, from).await?;
             // Litestream can resume only from a level 0 file, so upload one as well.
@@ -337,7 +384,7 @@ impl<'a> Replicator<'a> {
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
         let log_bytes_max = self.capture.log_bytes()?;
         let log_bytes_max = log_bytes_max.max(self.run.settings.log_bytes_max);
-        let mut backoff = Backoff::default();
+        let mut backoff = Backoff::new(self.run);
         loop {
             let put = match self.confirm_sole_writer(FileId { level, min, max }).await {
                 Ok(()) if is_snapshot => self.writer.put_whole(max, source(), unix_ms, from).await,
@@ -350,7 +397,7 @@ impl<'a> Replicator<'a> {
                     self.stored = self.run.env.clock.now();
                     return Ok(());
                 }
-                Err(error) => backoff.wait(error, self.run.is_stopping()).await?,
+                Err(error) => backoff.wait(error).await?,
             }
             if self.capture.log_bytes()? > log_bytes_max {
                 return Err(Interrupt::Reopen(
@@ -386,10 +433,8 @@ impl<'a> Replicator<'a> {
     /// Lets a long WAL restart.
     async fn restart_wal(&mut self) -> Result<(), Interrupt> {
         let now = self.run.env.clock.now();
-        // Commits in a removed WAL are lost to the next application unless they are checkpointed.
-        let is_needed = self.capture.is_wal_long() || self.capture.is_removed_log_in_use;
         // A snapshot or an audit in progress needs the WAL to stay unchanged.
-        if !is_needed
+        if !self.capture.needs_wal_restart()
             || self.capture.is_log_discarded()
             || self.compactor.is_busy()
             || self.auditor.is_running()
@@ -410,7 +455,10 @@ impl<'a> Replicator<'a> {
             if self.capture.is_log_discarded() {
                 return Ok(());
             }
-            if self.capture.checkpoint_captured()? {
+            if !self.capture.checkpoint_captured() {
+                return Ok(());
+            }
+            if self.capture.is_remainder_small()? {
                 break;
             }
         }

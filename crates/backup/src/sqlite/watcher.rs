@@ -1,5 +1,6 @@
 //! Waits for writes to an idle database, using file system notifications for its directory.
 
+use crate::restore::parent_directory;
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ pub(super) struct ChangeWatcher {
 }
 
 impl ChangeWatcher {
-    /// Starts watching the directory that contains the database at `path`.
-    pub(super) fn new(path: &Path) -> Self {
+    /// Starts watching the directories that contain `files`.
+    pub(super) fn new(files: &[&Path]) -> Self {
         let changed = Arc::new(Notify::new());
         let notifier = changed.clone();
         let on_event = move |event: notify::Result<Event>| {
@@ -37,14 +38,10 @@ impl ChangeWatcher {
                 notifier.notify_one();
             }
         };
-        let directory = path
-            .parent()
-            .filter(|directory| *directory != Path::new(""));
         let watcher = notify::recommended_watcher(on_event).and_then(|mut watcher| {
-            watcher.watch(
-                directory.unwrap_or(Path::new(".")),
-                RecursiveMode::NonRecursive,
-            )?;
+            for file in files {
+                watcher.watch(parent_directory(file), RecursiveMode::NonRecursive)?;
+            }
             Ok(watcher)
         });
         if let Err(error) = &watcher {

@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
+mod faulty_store;
 mod restore;
 mod sqlite;

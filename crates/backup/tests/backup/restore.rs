@@ -1,6 +1,7 @@
 //! Tests a backup in a directory against a model that records the database's pages after each
 //! transaction.
 
+mod concurrent;
 mod damage;
 
 use proptest::prelude::*;

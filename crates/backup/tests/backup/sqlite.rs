@@ -1,5 +1,6 @@
 //! Tests the replication of a database while an application writes to it through SQLite.
 
+mod faults;
 mod history;
 
 use rusqlite::Connection;

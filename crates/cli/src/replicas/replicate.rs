@@ -8,10 +8,12 @@ use crate::logging::{self, LogFormat};
 use crate::signals::Signals;
 use crate::terminal;
 use sqlrep_backup::{
-    BackupError, Config, Database, Destination, Levels, ReplicateOptions, replicate,
+    BackupError, Config, Database, Destination, Levels, ReplicateControl, ReplicateOptions,
+    replicate_with,
 };
 use sqlrep_env::Env;
 use std::io;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 use tokio::process::{Child, Command};
@@ -22,6 +24,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum size to which a database's WAL may grow while the destination is unreachable.
 const LOG_BYTES_MAX: u64 = 1 << 30;
+
+/// Interval at which the end of a database's backup is logged again while the command is running.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The databases to back up, and the command to run meanwhile.
 struct Job {
@@ -77,23 +82,39 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
     };
     let mut signals = Signals::listen().map_err(os_error)?;
     let (stop, stops) = watch::channel(false);
-    let all = job.databases.iter().map(|database| async {
-        let settings = ReplicateOptions {
-            interval: arguments
-                .sync_interval
-                .map(|delay| delay.0)
-                .or(database.sync_interval)
-                .unwrap_or(INTERVAL),
-            levels: database.levels.clone(),
-            once: arguments.once,
-            log_bytes_max: LOG_BYTES_MAX,
-        };
-        let store = database.place.open()?;
-        let done = replicate(&database.path, store, settings, Env::real(), stops.clone()).await;
-        // A failure for one database stops all of them, so that the supervisor notices it.
-        stop.send_replace(true);
-        done
-    });
+    // Invalid settings are reported before the command starts.
+    let stores = job.databases.iter().map(|database| database.place.open());
+    let stores = stores.collect::<Result<Vec<_>, _>>()?;
+    let all = job
+        .databases
+        .iter()
+        .zip(stores)
+        .map(|(database, store)| async {
+            let settings = ReplicateOptions {
+                interval: arguments
+                    .sync_interval
+                    .map(|delay| delay.0)
+                    .or(database.sync_interval)
+                    .unwrap_or(INTERVAL),
+                levels: database.levels.clone(),
+                once: arguments.once,
+                log_bytes_max: LOG_BYTES_MAX,
+            };
+            let mut control = ReplicateControl::default();
+            control.keep_trying = job.exec.is_some();
+            let (path, env) = (&database.path, Env::real());
+            let done = replicate_with(path, store, settings, control, env, stops.clone()).await;
+            match &done {
+                Ok(()) => {}
+                // The application matters more than its backup, so it keeps running.
+                Err(error) if job.exec.is_some() => remind(path, error, stops.clone()).await,
+                // A failure for one database stops all of them, so that the supervisor notices it.
+                Err(_) => {
+                    stop.send_replace(true);
+                }
+            }
+            done
+        });
     let mut child = job
         .exec
         .as_deref()
@@ -116,7 +137,12 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
         stop.send_replace(true);
         exited
     };
-    let (done, exited) = tokio::join!(futures_util::future::join_all(all), supervise);
+    let all = async {
+        let done = futures_util::future::join_all(all).await;
+        stop.send_replace(true);
+        done
+    };
+    let (done, exited) = tokio::join!(all, supervise);
     done.into_iter().collect::<Result<(), BackupError>>()?;
     match exited.transpose().map_err(os_error)? {
         Some(status) if !status.success() => {
@@ -124,6 +150,17 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
             Ok(Exit::Failed)
         }
         _ => Ok(Exit::Ok),
+    }
+}
+
+/// Logs the error that ended the backup of the database at `path` until shutdown is requested.
+async fn remind(path: &Path, error: &BackupError, stops: watch::Receiver<bool>) {
+    while !*stops.borrow() {
+        let path = path.display();
+        tracing::error!(%path, %error, "the database is no longer backed up; restart to resume");
+        let stopped = wait_for_stop(stops.clone());
+        // The loop's condition distinguishes a timeout from a shutdown.
+        tokio::time::timeout(REMINDER_INTERVAL, stopped).await.ok();
     }
 }
 

@@ -2,11 +2,8 @@
 //! without the replicator's knowledge.
 
 use super::*;
-use async_trait::async_trait;
-use bytes::Bytes;
-use sqlrep_backup::{BackupError, Content, FileId, Origin, StoredFile, list_files};
-use std::ops::Range;
-use std::sync::Mutex;
+use crate::faulty_store::{Call, Fault, faulty};
+use sqlrep_backup::{BackupError, FileId, Origin};
 
 const FILES: [&str; 3] = ["app.db", "app.db-wal", "app.db-shm"];
 
@@ -39,9 +36,8 @@ impl Fixture {
     }
 
     async fn newest(&self) -> FileId {
-        let files = list_files(&*self.store).await.unwrap();
-        let ids = files.iter().map(|file| file.id);
-        ids.max_by_key(|id| id.max).unwrap()
+        let changes = self.store.list(Level::CHANGES).await.unwrap();
+        changes.last().unwrap().id
     }
 
     async fn assert_restores(&self) {
@@ -155,55 +151,9 @@ async fn a_history_without_a_checksum_gets_the_whole_database() {
     encoder.page(1, &page).unwrap();
     fs::write(path, encoder.finish().unwrap()).unwrap();
     fixture.replicate_once().await;
-    let changes = fixture.store.list(Level::CHANGES).await.unwrap();
-    assert!(changes[1].bytes > 90_000, "{changes:?}");
+    let snapshots = fixture.store.list(Level::SNAPSHOTS).await.unwrap();
+    assert!(snapshots[1].bytes > 90_000, "{snapshots:?}");
     fixture.assert_restores().await;
-}
-
-/// A store that lets the application overwrite its WAL before the first upload.
-#[derive(Debug)]
-struct Overwriting {
-    store: Arc<dyn Store>,
-    application: Mutex<Option<Connection>>,
-}
-
-#[async_trait]
-impl Store for Overwriting {
-    fn name(&self) -> String {
-        self.store.name()
-    }
-
-    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        self.store.list(level).await
-    }
-
-    async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        self.store.read(file, range).await
-    }
-
-    async fn put(&self, file: FileId, unix_ms: i64, content: Content) -> Result<bool, BackupError> {
-        let application = self.application.lock().unwrap().take();
-        let Some(application) = application else {
-            return self.store.put(file, unix_ms, content).await;
-        };
-        insert(&application, "u", 80);
-        Err(BackupError::Store {
-            place: self.name(),
-            source: "a transient failure".into(),
-        })
-    }
-
-    async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        self.store.delete(file).await
-    }
-
-    async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        self.store.note(name).await
-    }
-
-    async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        self.store.set_note(name, text).await
-    }
 }
 
 #[tokio::test]
@@ -216,9 +166,12 @@ async fn wal_that_restarts_before_the_replicator_has_caught_up_is_not_read() {
     fixture.insert("t", 2);
     let checkpoint = "PRAGMA wal_checkpoint(PASSIVE)";
     fixture.application.execute_batch(checkpoint).unwrap();
-    fixture.store = Arc::new(Overwriting {
-        store: fixture.store.clone(),
-        application: Mutex::new(Some(Connection::open(fixture.database()).unwrap())),
+    // The application overwrites its WAL before the first upload.
+    let mut application = Some(Connection::open(fixture.database()).unwrap());
+    fixture.store = faulty(&fixture.store, move |call| {
+        let application = application.take_if(|_| matches!(call, Call::Put(_)))?;
+        insert(&application, "u", 80);
+        Some(Fault::Outage)
     });
     fixture.replicate_once().await;
     fixture.assert_restores().await;

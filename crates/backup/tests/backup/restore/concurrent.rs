@@ -1,0 +1,74 @@
+//! Restores and snapshots while the backup is maintained or its destination fails.
+
+use super::*;
+use crate::faulty_store::{Call, Fault, faulty};
+use sqlrep_backup::{Compactor, restore_goal};
+
+/// Plans a restore of `goal` at transaction 4. Then the writer continues to transaction 6, and
+/// compacts and deletes level 0, optionally after a new snapshot.
+async fn restore_late(goal: Goal, has_new_snapshot: bool) -> Result<Txid, BackupError> {
+    let mut backup = TestBackup::new().await;
+    backup.change(4, &[(1, 1)]).await;
+    backup.snapshot().await;
+    for seed in 2..=4 {
+        backup.change(4, &[(u32::from(seed), seed)]).await;
+    }
+    let plan = Plan::find(&backup.store, goal).await.unwrap();
+    backup.change(3, &[(2, 5)]).await;
+    if has_new_snapshot {
+        backup.snapshot().await;
+    }
+    backup.change(5, &[(5, 6)]).await;
+    compact(&backup.store, Level(1)).await.unwrap();
+    for file in &plan.files[2..] {
+        backup.store.delete(file.id).await.unwrap();
+    }
+    let (base, mut base_reads) = (plan.files[0].id, 0);
+    let store = faulty(&backup.store, move |call| {
+        base_reads += usize::from(call == Call::Read(base));
+        (base_reads > 1).then_some(Fault::Outage)
+    });
+    let to = backup.directory.path().join("restored.db");
+    let restored = restore_goal(store, plan, goal, to).await?;
+    let expected = &backup.states[usize::try_from(restored.txid.0).unwrap()];
+    assert_eq!(&fs::read(restored.path()).unwrap(), expected);
+    Ok(restored.txid)
+}
+
+#[tokio::test]
+async fn a_restore_continues_after_its_files_were_compacted() {
+    for has_new_snapshot in [false, true] {
+        let restored = restore_late(Goal::Newest, has_new_snapshot).await;
+        assert_eq!(restored.unwrap(), Txid(6));
+    }
+}
+
+#[tokio::test]
+async fn a_late_restore_never_passes_the_requested_transaction() {
+    let error = restore_late(Goal::Txid(Txid(4)), false).await.unwrap_err();
+    assert!(error.to_string().contains("transaction"), "{error}");
+}
+
+#[tokio::test]
+async fn a_failed_snapshot_is_due_again_until_one_is_stored() {
+    let mut backup = TestBackup::new().await;
+    backup.change(2, &[]).await;
+    let levels = Levels {
+        merge: Vec::new(),
+        ..Levels::default()
+    };
+    let mut compactor = Compactor::new(backup.store.clone(), levels);
+    let mut due = Vec::new();
+    for second in 100_000..100_100 {
+        while compactor.is_busy() {
+            tokio::task::yield_now().await;
+        }
+        if compactor.is_time_for_snapshot(Txid(1), second * 1000).await {
+            due.push(second);
+            if due.len() == 3 {
+                backup.snapshot().await;
+            }
+        }
+    }
+    assert_eq!(due, [100_000, 100_006, 100_017]);
+}
