@@ -1,3 +1,5 @@
+//! Tests of the translation of whole command lines.
+
 use super::flags::Type;
 use super::*;
 use crate::arguments::{Command, Program};
