@@ -10,9 +10,11 @@
 //! 1. Nothing waits for the mirror. Its pin is revoked like any reader's when memory runs out, and
 //!    the next update then compares the whole file.
 //! 2. While this node is quarantined, the mirror is not updated.
+//! 3. The mirror never returns to an earlier state. After a start or a repair, the file may be
+//!    ahead of this node, so it is not updated until the node has applied every committed entry.
 
 use crate::machine::Member;
-use sqlrep_core::ClusterId;
+use sqlrep_core::{ClusterId, ReadBound, ReadLevel};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
 use sqlrep_store::{PageNumber, Pin, PinKind, Store, page_hash};
@@ -27,6 +29,9 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between attempts to update a failing mirror.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// Interval between attempts to confirm that this node has caught up.
+const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
 
 /// The status of the mirror, for metrics.
 #[derive(Default)]
@@ -144,6 +149,7 @@ pub(crate) async fn follow(
     status: Arc<MirrorStatus>,
     executor: Arc<dyn Executor>,
 ) {
+    let mut may_be_ahead = path.metadata().is_ok_and(|file| file.len() > 0);
     let worker = MirrorWorker {
         path,
         store,
@@ -158,7 +164,12 @@ pub(crate) async fn follow(
         let cluster = member.cluster();
         if cluster != ClusterId(0) {
             let is_trusted = member.status().out_of_service.is_none();
-            if !(is_trusted && run_update(&worker, cluster).await) {
+            may_be_ahead = !is_trusted || may_be_ahead && !has_caught_up(&member).await;
+            if may_be_ahead {
+                tokio::time::sleep(CATCH_UP_RETRY).await;
+                continue;
+            }
+            if !run_update(&worker, cluster).await {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -168,6 +179,13 @@ pub(crate) async fn follow(
             return;
         }
     }
+}
+
+/// Waits until this node has applied every entry that was committed before the call. Returns false
+/// if that can't be confirmed in time, for example because there is no leader.
+async fn has_caught_up(member: &Member) -> bool {
+    let permit = member.permit(ReadLevel::Linearizable, ReadBound::default());
+    Box::pin(permit).await.is_ok()
 }
 
 async fn run_update(worker: &Actor<MirrorWorker>, cluster: ClusterId) -> bool {

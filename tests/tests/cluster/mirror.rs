@@ -255,7 +255,40 @@ fn unwritable_mirror_is_reported_and_catches_up_later() {
     assert_eq!(found, 1);
 }
 
+fn mirror_stays_as_it_is_while_a_wiped_node_catches_up() {
+    const ROWS: i64 = 100;
+    let mut cluster = Cluster::new(3);
+    let bootstrap_flags = cluster.bootstrap_flags();
+    for node in &mut cluster.nodes {
+        node.spawn(&flags(node, bootstrap_flags.clone()));
+    }
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (a)");
+    let insert = "INSERT INTO t VALUES (randomblob(30000))";
+    for _ in 0..ROWS {
+        cluster.nodes[0].execute_ok(insert);
+    }
+    let mirror = Connection::open(mirror_of(&cluster.nodes[2])).unwrap();
+    let rows = || mirror.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, i64>(0));
+    until("the mirror has every row", || {
+        (rows() == Ok(ROWS)).then_some(())
+    });
+
+    cluster.nodes[2].kill();
+    std::fs::remove_dir_all(&cluster.nodes[2].directory).unwrap();
+    let leader = cluster.leader();
+    cluster.nodes[leader].execute_ok(insert);
+    let again = flags(&cluster.nodes[2], bootstrap_flags);
+    cluster.nodes[2].spawn(&again);
+    until("the mirror has the new row", || {
+        let rows = rows().unwrap();
+        assert!(rows >= ROWS, "the mirror went back to {rows} rows");
+        (rows > ROWS).then_some(())
+    });
+}
+
 test_in_both_modes!(
+    mirror_stays_as_it_is_while_a_wiped_node_catches_up,
     mirror_is_consistent_through_schema_changes_loads_and_kills,
     unwritable_mirror_is_reported_and_catches_up_later,
 );
