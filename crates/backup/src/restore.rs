@@ -4,8 +4,8 @@
 //! the next files are prefetched. The temporary file gets its final name only after every checksum
 //! has been verified.
 //!
-//! The backup's writer may compact and delete files while a long restore is in progress. The restore
-//! then makes a new plan, and continues from the transaction that it has reached.
+//! The backup's writer may compact and delete files while a long restore is in progress. The
+//! restore then makes a new plan, and continues from the transaction that it has reached.
 
 use crate::error::{BackupError, local};
 use crate::plan::{Goal, Plan};
@@ -110,8 +110,8 @@ fn check_target_absent(to: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// Restores `plan` into a temporary file in the directory of `to`. The database always ends with the
-/// last transaction of `plan`.
+/// Restores `plan` into a temporary file in the directory of `to`. The database always ends with
+/// the last transaction of `plan`.
 ///
 /// # Errors
 ///

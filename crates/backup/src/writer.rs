@@ -394,7 +394,8 @@ impl<W: Write> Write for TrailerRecorder<W> {
 }
 
 /// Uploads the bytes that `produce` writes. Returns whether the file is new, and its size and
-/// trailer if `produce` ran to completion. With `needs_trailer`, it does so even if the file exists.
+/// trailer if `produce` ran to completion. With `needs_trailer`, it does so even if the file
+/// exists.
 pub(crate) async fn put(
     store: &dyn Store,
     id: FileId,

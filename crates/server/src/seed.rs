@@ -9,7 +9,7 @@ use crate::options::{Seed, ServerOptions};
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_backup::{BackupError, Destination, Goal, Plan, Restored, restore};
+use sqlrep_backup::{BackupError, Destination, Goal, Plan, Restored, restore_goal};
 use sqlrep_core::Retry;
 use sqlrep_node::Node;
 use sqlrep_service::{ByteStream, LoadOptions};
@@ -131,7 +131,8 @@ async fn restore_newest(
         plan => plan?,
     };
     let backup = RestoredBackup::read(store.clone()).await?;
-    let restored = restore(store, plan, directory.join("restored.db")).await?;
+    let to = directory.join("restored.db");
+    let restored = restore_goal(store, plan, Goal::Newest, to).await?;
     Ok(Some(Fetched::Backup(restored, backup)))
 }
 

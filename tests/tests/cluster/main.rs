@@ -44,6 +44,7 @@ mod queued;
 mod reads;
 mod recover;
 mod released;
+mod replicate_exec;
 mod requests;
 mod rqlited;
 mod schemas;

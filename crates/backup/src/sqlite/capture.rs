@@ -522,7 +522,8 @@ impl Capture {
         self.checkpoint(|this| &this.spare).is_some()
     }
 
-    /// Returns whether the uncaptured frames are few enough to checkpoint while writers are blocked.
+    /// Returns whether the uncaptured frames are few enough to checkpoint while writers are
+    /// blocked.
     pub(super) fn is_remainder_small(&mut self) -> Result<bool, BackupError> {
         let left = self.scan_changes().map_err(source_error)?;
         Ok(left.is_none_or(|left| left.end.at - left.from.at < BLOCKING_CHECKPOINT_BYTES))

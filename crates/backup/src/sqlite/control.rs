@@ -25,7 +25,8 @@ pub struct ReplicateControl {
 pub struct ReplicateStatus {
     /// The newest transaction in the backup, or 0 before the first sync.
     pub txid: Txid,
-    /// Number of times that the backup was found to contain every commit, or was brought up to date.
+    /// Number of times that the backup was found to contain every commit, or was brought up to
+    /// date.
     pub syncs: u64,
     /// Number of failed attempts to read the database or to upload its changes.
     pub errors: u64,

@@ -91,9 +91,9 @@ struct Resumed {
 ///
 /// # Errors
 ///
-/// Returns [`BackupError::Taken`] if another writer uses the destination. Also fails if `path` isn't
-/// a usable database at the start, or if the destination fails permanently. Other failures are
-/// retried, and are returned only by a single run or after `stop` has become true.
+/// Returns [`BackupError::Taken`] if another writer uses the destination. Also fails if `path`
+/// isn't a usable database at the start, or if the destination fails permanently. Other failures
+/// are retried, and are returned only by a single run or after `stop` has become true.
 pub async fn replicate(
     path: &Path,
     store: Arc<dyn Store>,

@@ -5,7 +5,7 @@ use super::{block_on, list, report_error, resolve};
 use crate::exit::Exit;
 use crate::terminal::{self, escape_control};
 use rusqlite::{Connection, OpenFlags};
-use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore};
+use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore_goal};
 use std::path::{Path, PathBuf};
 
 /// Runs `sqlrep restore`, and prints which state was restored.
@@ -54,7 +54,8 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
         if arguments.dry_run {
             return Ok(list::table(&plan.files));
         }
-        finish(restore(store, plan, to.clone()).await?, arguments, to)
+        let restored = restore_goal(store, plan, goal, to.clone()).await?;
+        finish(restored, arguments, to)
     })
 }
 
