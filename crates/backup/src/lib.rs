@@ -23,10 +23,14 @@
 
 mod blocking;
 mod compactor;
+#[cfg(feature = "places")]
+mod credentials;
 mod deprecated;
 #[cfg(feature = "places")]
 mod destination;
 mod error;
+#[cfg(all(test, feature = "places"))]
+mod fake_cloud;
 #[cfg(feature = "places")]
 mod full_backup;
 mod lease;

@@ -8,10 +8,11 @@ const REDACTED: &str = "***";
 
 /// Query parameters whose values are shown, in lower case and without dashes. The value of any
 /// other parameter may be a secret under a misspelled name.
-const PUBLIC_PARAMETERS: [&str; 15] = [
+const PUBLIC_PARAMETERS: [&str; 19] = [
     "accountname",
     "bucket",
     "concurrency",
+    "concurrentwrites",
     "endpoint",
     "forcepathstyle",
     "host",
@@ -22,6 +23,9 @@ const PUBLIC_PARAMETERS: [&str; 15] = [
     "requirecontentmd5",
     "signpayload",
     "skipverify",
+    "ssecustomeralgorithm",
+    "ssecustomerkeypath",
+    "ssekmskeyid",
     "storageclass",
     "user",
 ];

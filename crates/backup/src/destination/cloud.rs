@@ -1,17 +1,18 @@
 //! Settings and clients for Amazon S3, S3-compatible stores, Google Cloud Storage and Azure Blob
 //! Storage.
 
+use super::amazon::Amazon;
 use super::settings::Settings;
 use super::url::endpoint;
-use super::{Secret, Variables, expand_home};
+use super::{Secret, Variables};
+use crate::credentials::{self, AzureSource, Clients, GoogleAccess, GoogleSource, cloud_variables};
 use crate::error::{BackupError, settings};
-use crate::store::{Bucket, Https, KeyLayout, ObjectStorage};
-use object_store::aws::AmazonS3Builder;
+use crate::store::{Bucket, KeyLayout, ObjectStorage, SharedClient};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::{BackoffConfig, RetryConfig, StaticCredentialProvider};
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::error::Error;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// A bucket, with the credentials and settings needed to access it.
@@ -21,23 +22,15 @@ pub(super) struct Cloud {
     /// The path as Litestream derives it from the same settings; see [`Cloud::key_prefix`].
     path: String,
     provider: Provider,
+    clients: Clients,
+    /// The bucket's client, once it has been created. Clones share it, and with it the credentials.
+    opened: Arc<OnceLock<Arc<Bucket>>>,
 }
 
 #[derive(Clone)]
 enum Provider {
-    Amazon {
-        key_id: String,
-        key: Secret,
-        token: Option<Secret>,
-        region: String,
-        /// Endpoint of an S3-compatible service, or `None` for Amazon S3.
-        endpoint: Option<String>,
-        path_style: Option<bool>,
-        sign_payload: bool,
-    },
-    Google {
-        credentials: PathBuf,
-    },
+    Amazon(Box<Amazon>),
+    Google(GoogleAccess),
     /// A Google Cloud Storage emulator, which requires no credentials.
     GoogleEmulator {
         endpoint: String,
@@ -53,93 +46,21 @@ enum Provider {
 enum Access {
     Key(Secret),
     Token(Secret),
+    /// An error is reported only when the destination is opened.
+    Identity(Result<AzureSource, String>),
 }
 
-fn bucket(given: &mut Settings, kind: &str) -> Result<(String, String), BackupError> {
-    let path = given.take("path").unwrap_or_default();
-    Ok((given.require(kind, "bucket")?, path))
-}
-
-pub(super) fn s3(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
-    // These settings have no effect: multipart uploads use a fixed part size, and files are deleted
-    // one at a time, which requires no MD5 header.
-    given.ignore(&["part-size", "concurrency", "require-content-md5"]);
-    let (bucket, path) = bucket(given, "s3")?;
-    let mut token = None;
-    let mut key = |name: &str, variable: &str| {
-        given.take(name).or_else(|| {
-            let found = variables(&format!("AWS_{variable}"));
-            if found.is_some() {
-                token = variables("AWS_SESSION_TOKEN").map(Secret::new);
-            }
-            found.or_else(|| variables(&format!("LITESTREAM_{variable}")))
-        })
-    };
-    let keys = (
-        key("access-key-id", "ACCESS_KEY_ID"),
-        key("secret-access-key", "SECRET_ACCESS_KEY"),
-    );
-    let (Some(key_id), Some(key)) = keys else {
-        return Err(settings(
-            "missing S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (instance \
-             roles are not supported)",
-        ));
-    };
-    let region = given.take("region").or_else(|| variables("AWS_REGION"));
-    let server = given
-        .take("endpoint")
-        .or_else(|| variables("LITESTREAM_S3_ENDPOINT"));
-    let provider = Provider::Amazon {
-        key_id,
-        key: Secret::new(key),
-        token,
-        region: region.unwrap_or_else(|| "us-east-1".to_owned()),
-        endpoint: server.map(|server| endpoint(&server)).transpose()?,
-        path_style: given.flag("force-path-style")?,
-        sign_payload: given.flag("sign-payload")?.unwrap_or(true),
-    };
-    Ok(Cloud {
-        bucket,
-        path,
-        provider,
-    })
-}
-
-pub(super) fn google(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
-    let (bucket, path) = bucket(given, "gs")?;
+fn google(variables: Variables<'_>) -> Result<Provider, BackupError> {
     // Google's client libraries and Litestream honor the same variable.
-    if let Some(server) = variables("STORAGE_EMULATOR_HOST") {
-        let provider = Provider::GoogleEmulator {
+    Ok(match variables("STORAGE_EMULATOR_HOST") {
+        Some(server) => Provider::GoogleEmulator {
             endpoint: endpoint(&server)?,
-        };
-        return Ok(Cloud {
-            bucket,
-            path,
-            provider,
-        });
-    }
-    let credentials = variables("GOOGLE_APPLICATION_CREDENTIALS").ok_or_else(|| {
-        settings(
-            "missing Google Cloud Storage credentials: set GOOGLE_APPLICATION_CREDENTIALS to the \
-             path of a key file (attached service accounts are not supported)",
-        )
-    })?;
-    if credentials.trim_start().starts_with('{') {
-        return Err(settings(
-            "GOOGLE_APPLICATION_CREDENTIALS must be the path of a key file, not its contents",
-        ));
-    }
-    let credentials = expand_home(&credentials, variables);
-    let provider = Provider::Google { credentials };
-    Ok(Cloud {
-        bucket,
-        path,
-        provider,
+        },
+        None => Provider::Google(GoogleAccess::find(variables).map_err(settings)?),
     })
 }
 
-pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cloud, BackupError> {
-    let (bucket, path) = bucket(given, "abs")?;
+fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Provider, BackupError> {
     let account = given
         .take("account-name")
         .or_else(|| variables("LITESTREAM_AZURE_ACCOUNT_NAME"));
@@ -152,14 +73,9 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
     let access = match (token, key) {
         (Some(token), _) => Access::Token(Secret::new(token)),
         (None, Some(key)) => Access::Key(Secret::new(key)),
-        (None, None) => {
-            return Err(settings(
-                "missing Azure credentials: set LITESTREAM_AZURE_ACCOUNT_KEY or \
-                 LITESTREAM_AZURE_SAS_TOKEN (managed identities are not supported)",
-            ));
-        }
+        (None, None) => Access::Identity(AzureSource::find(variables)),
     };
-    let provider = Provider::Azure {
+    Ok(Provider::Azure {
         account: account.ok_or_else(|| {
             settings("missing setting account-name for a destination of type abs")
         })?,
@@ -168,11 +84,6 @@ pub(super) fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Cl
             .take("endpoint")
             .map(|server| endpoint(&server))
             .transpose()?,
-    };
-    Ok(Cloud {
-        bucket,
-        path,
-        provider,
     })
 }
 
@@ -187,31 +98,51 @@ fn retry_policy() -> RetryConfig {
 }
 
 impl Cloud {
-    /// Returns the prefix of sqlrep's object keys. It has no slash at either end, and is empty for
-    /// the root of the bucket.
-    fn key_prefix(&self) -> &str {
-        match self.path.trim_matches('/') {
-            "." => "",
-            path => path,
-        }
+    /// Consumes the settings of a destination of type `s3`, `abs` or `gs`.
+    pub(super) fn parse(
+        kind: &str,
+        given: &mut Settings,
+        variables: Variables<'_>,
+    ) -> Result<Self, BackupError> {
+        let variables = &cloud_variables(variables);
+        let bucket = given.require(kind, "bucket")?;
+        Ok(Self {
+            path: given.take("path").unwrap_or_default(),
+            provider: match kind {
+                "s3" => Provider::Amazon(Box::new(Amazon::parse(&bucket, given, variables)?)),
+                "abs" => azure(given, variables)?,
+                _ => google(variables)?,
+            },
+            bucket,
+            clients: Clients::new(variables),
+            opened: Arc::default(),
+        })
     }
 
+    /// Returns the prefix of sqlrep's object keys. It has no empty or `.` segments, and is empty
+    /// for the root of the bucket.
+    fn key_prefix(&self) -> String {
+        let segments = self.path.split('/');
+        let segments: Vec<&str> = segments.filter(|part| !["", "."].contains(part)).collect();
+        segments.join("/")
+    }
+
+    /// Returns the secrets to remove from errors. The S3 client removes its own.
     fn secrets(&self) -> Vec<Secret> {
         match &self.provider {
-            Provider::Amazon { key, token, .. } => token.iter().chain([key]).cloned().collect(),
             Provider::Azure {
                 access: Access::Key(secret) | Access::Token(secret),
                 ..
             } => vec![secret.clone()],
-            Provider::Google { .. } | Provider::GoogleEmulator { .. } => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
     pub(super) fn name(&self) -> String {
         let (bucket, path) = (&self.bucket, self.key_prefix());
         match &self.provider {
-            Provider::Amazon { .. } => format!("s3://{bucket}/{path}"),
-            Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
+            Provider::Amazon(_) => format!("s3://{bucket}/{path}"),
+            Provider::Google(_) | Provider::GoogleEmulator { .. } => {
                 format!("gs://{bucket}/{path}")
             }
             Provider::Azure { account, .. } => format!("abs://{account}@{bucket}/{path}"),
@@ -219,71 +150,88 @@ impl Cloud {
     }
 
     pub(super) fn open(&self) -> Result<ObjectStorage, BackupError> {
-        let https =
-            Https::new().map_err(|error| settings(format!("failed to set up TLS: {error}")))?;
-        let failed = |error: object_store::Error| {
-            let error = Secret::scrub(&self.secrets(), Box::new(error));
-            settings(format!("{}: {error}", self.name()))
+        let bucket = match self.opened.get() {
+            Some(bucket) => bucket,
+            None => {
+                let bucket = self.connect().map_err(|error| {
+                    let error = Secret::scrub(&self.secrets(), error);
+                    settings(format!("{}: {error}", self.name()))
+                })?;
+                self.opened.get_or_init(|| Arc::new(bucket))
+            }
         };
-        let (names, time) = match self.provider {
-            Provider::Amazon { .. } => (KeyLayout::Hexadecimal, "litestream-timestamp"),
-            Provider::Google { .. } | Provider::GoogleEmulator { .. } => {
-                (KeyLayout::Decimal, "litestream-timestamp")
+        let (names, time, storage_class) = match &self.provider {
+            Provider::Amazon(amazon) => (
+                KeyLayout::Hexadecimal,
+                "litestream-timestamp",
+                amazon.storage_class.clone(),
+            ),
+            Provider::Google(_) | Provider::GoogleEmulator { .. } => {
+                (KeyLayout::Decimal, "litestream-timestamp", None)
             }
             // Azure doesn't allow dashes in metadata names.
-            Provider::Azure { .. } => (KeyLayout::Decimal, "litestreamtimestamp"),
+            Provider::Azure { .. } => (KeyLayout::Decimal, "litestreamtimestamp", None),
         };
         Ok(ObjectStorage {
-            store: self.store(https).map_err(failed)?,
+            bucket: bucket.clone(),
             name: self.name(),
-            path: self.key_prefix().to_owned(),
+            path: self.key_prefix(),
             spelling: self.path.clone(),
             secrets: self.secrets(),
             names,
             time,
+            storage_class,
         })
     }
 
-    fn store(&self, https: Https) -> object_store::Result<Arc<dyn Bucket>> {
-        Ok(match &self.provider {
-            Provider::Amazon { .. } => Arc::new(self.amazon().with_http_connector(https).build()?),
-            Provider::Google { credentials } => {
-                let google = self
-                    .google()
-                    .with_application_credentials(credentials.to_string_lossy());
-                Arc::new(google.with_http_connector(https).build()?)
-            }
-            Provider::GoogleEmulator { endpoint } => {
-                let placeholder = StaticCredentialProvider::new(GcpCredential {
-                    bearer: "nobody".to_owned(),
-                });
-                let google = self
-                    .google()
-                    .with_base_url(endpoint)
-                    .with_credentials(Arc::new(placeholder));
-                Arc::new(google.with_http_connector(https).build()?)
-            }
+    fn connect(&self) -> Result<Bucket, Box<dyn Error + Send + Sync>> {
+        let google = match &self.provider {
+            Provider::Amazon(amazon) => return amazon.connect(&self.clients, retry_policy()),
             Provider::Azure {
                 account,
                 access,
                 endpoint,
             } => {
-                let azure = MicrosoftAzureBuilder::new()
-                    .with_account(account)
-                    .with_container_name(&self.bucket)
-                    .with_allow_http(true)
-                    .with_retry(retry_policy());
-                let azure = match access {
-                    Access::Key(key) => azure.with_access_key(key.reveal()),
-                    Access::Token(token) => {
-                        azure.with_config(AzureConfigKey::SasKey, token.reveal())
-                    }
-                };
+                let azure = self.azure(account, access)?;
                 let azure = match endpoint {
                     Some(endpoint) => azure.with_endpoint(endpoint.clone()),
                     None => azure,
                 };
-                Arc::new(azure.with_http_connector(https).build()?)
+                return Ok(Bucket::new(azure.build()?));
+            }
+            Provider::Google(GoogleAccess::File(path)) => match GoogleSource::read(path)? {
+                Some(source) => self.google_with(source),
+                None => self
+                    .google()
+                    .with_application_credentials(path.to_string_lossy()),
+            },
+            Provider::Google(GoogleAccess::Metadata(host)) => {
+                self.google_with(GoogleSource::Metadata(host.clone()))
+            }
+            Provider::GoogleEmulator { endpoint } => {
+                let placeholder = StaticCredentialProvider::new(GcpCredential {
+                    bearer: "nobody".to_owned(),
+                });
+                let google = self.google().with_base_url(endpoint);
+                google.with_credentials(Arc::new(placeholder))
+            }
+        };
+        Ok(Bucket::new(google.build()?))
+    }
+
+    fn azure(&self, account: &str, access: &Access) -> Result<MicrosoftAzureBuilder, String> {
+        let azure = MicrosoftAzureBuilder::new()
+            .with_account(account)
+            .with_container_name(&self.bucket)
+            .with_allow_http(true)
+            .with_retry(retry_policy())
+            .with_http_connector(SharedClient(self.clients.remote.clone()));
+        Ok(match access {
+            Access::Key(key) => azure.with_access_key(key.reveal()),
+            Access::Token(token) => azure.with_config(AzureConfigKey::SasKey, token.reveal()),
+            Access::Identity(source) => {
+                let provider = credentials::Provider::new(source.clone()?, &self.clients);
+                azure.with_credentials(Arc::new(provider))
             }
         })
     }
@@ -292,43 +240,23 @@ impl Cloud {
         GoogleCloudStorageBuilder::new()
             .with_bucket_name(&self.bucket)
             .with_retry(retry_policy())
+            .with_http_connector(SharedClient(self.clients.remote.clone()))
     }
 
-    /// Configures the S3 client. By default, the bucket name is part of the host name for Amazon
-    /// S3, and part of the path for other endpoints.
-    fn amazon(&self) -> AmazonS3Builder {
-        let builder = AmazonS3Builder::new()
-            .with_bucket_name(&self.bucket)
-            .with_retry(retry_policy());
-        let Provider::Amazon {
-            key_id,
-            key,
-            token,
-            region,
-            endpoint,
-            path_style,
-            sign_payload,
-        } = &self.provider
-        else {
-            return builder;
+    fn google_with(&self, source: GoogleSource) -> GoogleCloudStorageBuilder {
+        let provider = credentials::Provider::new(source, &self.clients);
+        self.google().with_credentials(Arc::new(provider))
+    }
+}
+
+#[cfg(test)]
+impl super::Destination {
+    /// Replaces the HTTP clients of a cloud destination, so that no request leaves the process.
+    pub(crate) fn with_clients(mut self, clients: Clients) -> Self {
+        let super::Kind::Cloud(cloud) = &mut self.0 else {
+            panic!("{self} is not a cloud destination");
         };
-        let virtual_hosted = !path_style.unwrap_or(endpoint.is_some() || self.bucket.contains('.'));
-        let mut builder = builder
-            .with_access_key_id(key_id)
-            .with_secret_access_key(key.reveal())
-            .with_region(region)
-            .with_unsigned_payload(!sign_payload)
-            .with_virtual_hosted_style_request(virtual_hosted)
-            .with_allow_http(true);
-        if let Some(token) = token {
-            builder = builder.with_token(token.reveal());
-        }
-        match endpoint {
-            Some(endpoint) if virtual_hosted => {
-                builder.with_endpoint(endpoint.replacen("://", &format!("://{}.", self.bucket), 1))
-            }
-            Some(endpoint) => builder.with_endpoint(endpoint),
-            None => builder,
-        }
+        cloud.clients = clients;
+        self
     }
 }

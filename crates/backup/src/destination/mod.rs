@@ -1,22 +1,23 @@
 //! Backup destinations. Parses Litestream's URLs, settings and environment variables, and validates
 //! them before any request is sent.
 //!
-//! | type | URL | default source of credentials |
-//! | --- | --- | --- |
-//! | directory | `/path`, `file:///path` | |
-//! | S3 | `s3://BUCKET/PATH?endpoint=…&region=…` | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` |
-//! | Google | `gs://BUCKET/PATH` | the file named by `GOOGLE_APPLICATION_CREDENTIALS` |
-//! | Azure | `abs://ACCOUNT@CONTAINER/PATH` | `LITESTREAM_AZURE_ACCOUNT_KEY` or `…_SAS_TOKEN` |
-//! | SFTP | `sftp://USER@HOST:PORT/PATH?key-path=…&host-key=…` | the user's `.ssh` directory |
+//! | type | URL |
+//! | --- | --- |
+//! | directory | `/path`, `file:///path` |
+//! | S3 | `s3://BUCKET/PATH?endpoint=…&region=…` |
+//! | Google | `gs://BUCKET/PATH` |
+//! | Azure | `abs://ACCOUNT@CONTAINER/PATH` |
+//! | SFTP | `sftp://USER@HOST:PORT/PATH?key-path=…&host-key=…` |
 //!
-//! The S3 variables may also have the prefix `LITESTREAM_` instead of `AWS_`. An unsupported
-//! setting is rejected with an error that names it. Credentials are never requested from a cloud's
-//! instance metadata service.
+//! An unsupported setting is rejected with an error that names it. The module `credentials` finds
+//! the cloud credentials that the settings don't contain.
 
+mod amazon;
 mod cloud;
 mod config;
 mod secret;
 mod settings;
+mod sftp;
 mod url;
 mod yaml;
 
@@ -40,8 +41,8 @@ pub struct Destination(Kind);
 #[derive(Clone)]
 enum Kind {
     Directory(PathBuf),
-    Cloud(cloud::Cloud),
-    Sftp(Login, String),
+    Cloud(Box<cloud::Cloud>),
+    Sftp(Box<Login>, String),
 }
 
 impl fmt::Debug for Destination {
@@ -56,11 +57,7 @@ impl fmt::Display for Destination {
         match &self.0 {
             Kind::Directory(path) => write!(f, "{}", path.display()),
             Kind::Cloud(cloud) => f.write_str(&cloud.name()),
-            Kind::Sftp(login, path) => write!(
-                f,
-                "sftp://{}@{}:{}{path}",
-                login.user, login.host, login.port
-            ),
+            Kind::Sftp(login, path) => f.write_str(&login.url(path)),
         }
     }
 }
@@ -81,7 +78,7 @@ impl Destination {
     ///
     /// # Errors
     ///
-    /// Fails if `text` is malformed, credentials are missing, or a setting isn't supported.
+    /// Fails if `text` is malformed or a setting isn't supported.
     pub fn parse(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
         Self::of(url::parse_settings(text)?, variables)
     }
@@ -109,10 +106,12 @@ impl Destination {
         let kind = settings.take("type").unwrap_or_else(|| "file".to_owned());
         let destination = match kind.as_str() {
             "file" => Kind::Directory(directory_path(&mut settings, variables)?),
-            "s3" => Kind::Cloud(cloud::s3(&mut settings, variables)?),
-            "gs" | "gcs" => Kind::Cloud(cloud::google(&mut settings, variables)?),
-            "abs" => Kind::Cloud(cloud::azure(&mut settings, variables)?),
-            "sftp" => sftp(&mut settings, variables)?,
+            "s3" | "gs" | "gcs" | "abs" => Kind::Cloud(Box::new(cloud::Cloud::parse(
+                &kind,
+                &mut settings,
+                variables,
+            )?)),
+            "sftp" => sftp::parse(&mut settings, variables)?,
             other => {
                 return Err(crate::error::settings(format!(
                     "unsupported destination type {other}"
@@ -127,12 +126,12 @@ impl Destination {
     ///
     /// # Errors
     ///
-    /// Fails if a credential or a setting is invalid.
+    /// Fails if credentials are missing or invalid.
     pub fn open(&self) -> Result<Arc<dyn Store>, BackupError> {
         Ok(match &self.0 {
             Kind::Directory(path) => Arc::new(DirectoryStore::new(path.clone())),
             Kind::Cloud(cloud) => Arc::new(cloud.open()?),
-            Kind::Sftp(login, path) => Arc::new(Sftp::new(login.clone(), path.clone())),
+            Kind::Sftp(login, path) => Arc::new(Sftp::new((**login).clone(), path.clone())),
         })
     }
 
@@ -155,56 +154,11 @@ fn directory_path(
 }
 
 /// Expands a leading `~/` to the user's home directory.
-fn expand_home(path: &str, variables: Variables<'_>) -> PathBuf {
+pub(crate) fn expand_home(path: &str, variables: Variables<'_>) -> PathBuf {
     match (path.strip_prefix("~/"), variables("HOME")) {
         (Some(rest), Some(home)) => PathBuf::from(home).join(rest),
         _ => path.into(),
     }
-}
-
-fn sftp(given: &mut Settings, variables: Variables<'_>) -> Result<Kind, BackupError> {
-    given.ignore(&["concurrent-writes"]);
-    let host = given.require("sftp", "host")?;
-    let (host, port) = match host.rsplit_once(':') {
-        Some((name, port)) if !name.ends_with(':') && !port.ends_with(']') => {
-            let port = port.parse();
-            (
-                name.to_owned(),
-                port.map_err(|_| settings("invalid SFTP port: expected a number up to 65535"))?,
-            )
-        }
-        _ => (host, 22),
-    };
-    let host_key = match given.take("host-key") {
-        Some(key) => {
-            let key = russh::keys::PublicKey::from_openssh(&key);
-            Some(key.map_err(|error| {
-                settings(format!(
-                    "invalid host-key: expected a key such as `ssh-ed25519 AAAA…`: {error}"
-                ))
-            })?)
-        }
-        None => None,
-    };
-    let key = given.take("key-path");
-    if key.as_ref().is_some_and(|key| key.contains("PRIVATE KEY")) {
-        return Err(settings(
-            "key-path must be the path of a key file, not its contents",
-        ));
-    }
-    let login = Login {
-        host: host.trim_matches(['[', ']']).to_owned(),
-        port,
-        user: given.require("sftp", "user")?,
-        password: given.take("password").map(Secret::new),
-        key: key.map(|path| expand_home(&path, variables)),
-        host_key,
-        home: variables("HOME").map(PathBuf::from),
-    };
-    let path = given.take("path").unwrap_or_default();
-    // Paths are relative to the server's root, both in URLs and in configuration files.
-    let path = format!("/{}", path.trim_matches('/'));
-    Ok(Kind::Sftp(login, path))
 }
 
 #[cfg(test)]

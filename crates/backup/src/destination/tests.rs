@@ -38,6 +38,7 @@ fn litestream_urls_are_parsed() {
             "s3://bucket/app",
         ),
         ("gs://bucket/app", "gs://bucket/app"),
+        ("sftp://ann@host/~/app/", "sftp://ann@host:22/~/app"),
         ("abs://account@container/app", "abs://account@container/app"),
         (
             "sftp://ann:hush@host/srv/a%20b",
@@ -71,10 +72,13 @@ fn unsupported_urls_are_rejected_with_a_specific_error() {
             "s3://bucket/app?skip-verify=true",
             "skip-verify isn't supported",
         ),
-        (
-            "s3://bucket/app?sseKmsKeyId=1",
-            "sse-kms-key-id isn't supported",
-        ),
+        ("s3://bucket/app?sseCustomerKey=aHVzaA==", "32 bytes"),
+        ("s3://bucket/app?sse-customer-algorithm=AES256", "missing"),
+        ("s3://bucket/app?storage-class=GLACIER", "GLACIER_IR"),
+        ("s3://bucket/app?part-size=6GiB", "part-size"),
+        ("s3://bucket/app?concurrency=0", "concurrency"),
+        ("s3://bucket/app?region=a/b", "invalid region"),
+        ("s3://a%20b/app", "invalid bucket name"),
         ("s3://bucket/app?colour=blue", "unknown setting colour"),
         ("s3://bucket/app?endpoint=ftp://x", "http://"),
         ("sftp://host/srv", "missing setting user"),
@@ -83,9 +87,9 @@ fn unsupported_urls_are_rejected_with_a_specific_error() {
         let error = destination(url).unwrap_err();
         assert!(error.contains(expected), "{url}: {error}");
     }
-    let without = Destination::parse("s3://bucket/app", &|_| None)
-        .unwrap_err()
-        .to_string();
+    let no_role = |name: &str| (name == "AWS_EC2_METADATA_DISABLED").then(|| "true".to_owned());
+    let without = Destination::parse("s3://bucket/app", &no_role).unwrap();
+    let without = without.open().unwrap_err().to_string();
     assert!(without.contains("AWS_ACCESS_KEY_ID"), "{without}");
 }
 
@@ -138,7 +142,7 @@ fn configuration_maps_databases_to_destinations() {
     assert_eq!(app.levels.merge, [10, 90].map(Duration::from_secs));
     assert_eq!(app.levels.keep, Duration::from_secs(48 * 3600));
     let other = config.database("/srv/other.db".as_ref()).unwrap();
-    assert_eq!(other.place.to_string(), "sftp://ann@host:2222/srv/backup");
+    assert_eq!(other.place.to_string(), "sftp://ann@host:2222/~/srv/backup");
     let Kind::Sftp(login, _) = &other.place.0 else {
         panic!("{other:?}");
     };

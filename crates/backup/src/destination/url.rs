@@ -39,9 +39,10 @@ pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     found.put("type", url.scheme().to_owned());
     check_unambiguous(&url)?;
     // Litestream turns an empty path into `.`, and trims leading and trailing slashes from any
-    // other path.
+    // other path. An SFTP path stays absolute.
     let path = match url.path() {
         "" if url.scheme() != "sftp" => ".",
+        path if url.scheme() == "sftp" => path,
         path => path.trim_matches('/'),
     };
     found.put("path", plain(path)?);

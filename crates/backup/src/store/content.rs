@@ -24,6 +24,7 @@ enum Chunk {
 /// The receiving end of a pipe that streams a file.
 pub struct Content {
     chunks: mpsc::Receiver<Chunk>,
+    expected_bytes: u64,
 }
 
 impl Content {
@@ -44,7 +45,26 @@ impl Content {
             to,
             chunk: Vec::new(),
         };
-        (writer, Self { chunks })
+        let content = Self {
+            chunks,
+            expected_bytes: 0,
+        };
+        (writer, content)
+    }
+
+    /// Declares the approximate maximum size of the file. An object store needs it for a file of
+    /// more than 160 GB, which it must divide into larger parts.
+    #[must_use]
+    pub fn with_expected_bytes(self, expected_bytes: u64) -> Self {
+        Self {
+            expected_bytes,
+            ..self
+        }
+    }
+
+    #[cfg(feature = "places")]
+    pub(super) fn expected_bytes(&self) -> u64 {
+        self.expected_bytes
     }
 
     /// Returns the next chunk, or `None` at the end of the file.

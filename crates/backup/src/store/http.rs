@@ -1,93 +1,171 @@
-//! The HTTP client for object stores. It uses the system's root certificates, applies timeouts, and
-//! blocks access to cloud metadata services.
-//!
-//! A metadata service hands out the host's own credentials, and sqlrep must use only credentials
-//! that were configured explicitly. The client therefore never connects to link-local addresses,
-//! where those services run.
+//! The HTTP client for object stores and token services. It cuts off a request only if the transfer
+//! stands still, however long the whole transfer takes.
 
+use super::connect::Connector;
+use super::proxy::Proxies;
+use crate::destination::Variables;
 use async_trait::async_trait;
-use bytes::Bytes;
-use hyper::Uri;
-use hyper::body::{Body, Frame, Incoming};
-use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::client::legacy::connect::{Connected, Connection};
+use bytes::{Bytes, BytesMut};
+use futures_util::TryStreamExt;
+use hyper::Request;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::header::PROXY_AUTHORIZATION;
 use hyper_util::client::legacy::{Client, Error as ClientError};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
 };
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use std::error::Error;
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, Sleep, sleep, timeout};
-use tokio_rustls::TlsConnector;
+use tokio::sync::Notify;
+use tokio::time::{Instant, Sleep, sleep};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Timeout for receiving the response headers, including the time to upload the request body.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout between two frames of a request body, and between the last frame and the response
+/// headers. It includes the time that the socket's buffer takes to drain.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout between two chunks of a response body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Creates HTTP clients for [`object_store`].
+/// Maximum size of a frame of a request body, which is the unit in which progress is observed.
+const FRAME_BYTES: usize = 64 << 10;
+
+/// Maximum size of a response that [`read_small_body`] accepts.
+const SMALL_BODY_BYTES_MAX: usize = 4 << 20;
+
+/// Creates HTTP clients that trust the system's root certificates.
 #[derive(Clone, Debug)]
-pub(crate) struct Https {
-    tls: Arc<ClientConfig>,
-}
+pub(crate) struct Https(Connector);
 
 impl Https {
-    /// Creates a connector that trusts the system's root certificates.
-    #[expect(
-        deprecated,
-        reason = "ring builds in seconds, and is what the rest of sqlrep uses"
-    )]
-    pub(crate) fn new() -> Result<Self, rustls::Error> {
-        let mut roots = RootCertStore::empty();
-        // Unreadable system certificates are skipped. If the server's certificate depends on one,
-        // the handshake reports the failure.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let tls = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
-        Ok(Self { tls })
+    /// Uses the proxies that `variables` name, and never connects to a metadata service.
+    pub(crate) fn new(variables: Variables<'_>) -> Self {
+        Self(Connector {
+            proxies: Arc::new(Proxies::read(variables)),
+            allows_link_local: false,
+        })
+    }
+
+    /// Uses no proxy, and may connect to a metadata service.
+    pub(crate) fn for_metadata() -> Self {
+        Self(Connector {
+            proxies: Arc::default(),
+            allows_link_local: true,
+        })
+    }
+
+    /// Creates a client with a connection pool of its own.
+    pub(crate) fn client(&self) -> HttpClient {
+        HttpClient::new(Service {
+            client: Client::builder(TokioExecutor::new()).build(self.0.clone()),
+            proxies: self.0.proxies.clone(),
+        })
     }
 }
 
-impl HttpConnector for Https {
+/// Makes [`object_store`] use an existing client.
+#[derive(Debug)]
+pub(crate) struct SharedClient(pub(crate) HttpClient);
+
+impl HttpConnector for SharedClient {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = Client::builder(TokioExecutor::new()).build(self.clone());
-        Ok(HttpClient::new(Service(client)))
+        Ok(self.0.clone())
     }
 }
 
 #[derive(Debug)]
-struct Service(Client<Https, HttpRequestBody>);
+struct Service {
+    client: Client<Connector, MeteredBody>,
+    proxies: Arc<Proxies>,
+}
 
 #[async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
-        let response =
-            response.map_err(|elapsed| HttpError::new(HttpErrorKind::Timeout, elapsed))?;
-        let (parts, body) = response.map_err(to_http_error)?.into_parts();
-        let body = HttpResponseBody::new(TimedBody {
-            body,
-            is_waiting: false,
-            stall: Box::pin(sleep(STALL_TIMEOUT)),
-        });
-        Ok(HttpResponse::from_parts(parts, body))
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let proxy = self.proxies.select(request.uri());
+        let proxy = proxy.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+        // An encrypted request goes through a tunnel, which was authorized when it was opened.
+        if let Some(authorization) = proxy.and_then(|proxy| proxy.authorization.clone())
+            && request.uri().scheme_str() == Some("http")
+        {
+            let headers = request.headers_mut();
+            headers.insert(PROXY_AUTHORIZATION, authorization);
+        }
+        let response = send_while_moving(request, |request| self.client.request(request)).await?;
+        Ok(response.map_err(to_http_error)?.map(|body| {
+            HttpResponseBody::new(TimedBody {
+                body,
+                is_waiting: false,
+                stall: Box::pin(sleep(STALL_TIMEOUT)),
+            })
+        }))
+    }
+}
+
+/// Runs `send`, and fails if it neither takes a frame of the body nor completes in time.
+async fn send_while_moving<F: Future>(
+    request: HttpRequest,
+    send: impl FnOnce(Request<MeteredBody>) -> F,
+) -> Result<F::Output, HttpError> {
+    let progress = Arc::new(Notify::new());
+    let mut response = pin!(send(request.map(|body| MeteredBody {
+        body,
+        rest: Bytes::new(),
+        progress: progress.clone(),
+    })));
+    loop {
+        tokio::select! {
+            response = &mut response => return Ok(response),
+            () = progress.notified() => {}
+            () = sleep(REQUEST_TIMEOUT) => {
+                let why = format!("the request made no progress for {REQUEST_TIMEOUT:?}");
+                return Err(HttpError::new_boxed(HttpErrorKind::Timeout, why.into()));
+            }
+        }
+    }
+}
+
+/// A request body that reports each frame that the connection takes.
+#[derive(Debug)]
+struct MeteredBody {
+    body: HttpRequestBody,
+    /// The unsent part of the frame that was last taken from `body`.
+    rest: Bytes,
+    progress: Arc<Notify>,
+}
+
+impl Body for MeteredBody {
+    type Data = Bytes;
+    type Error = HttpError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
+        while self.rest.is_empty() {
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
+                return Poll::Ready(None);
+            };
+            self.rest = frame?.into_data().unwrap_or_default();
+        }
+        self.progress.notify_one();
+        let length = self.rest.len().min(FRAME_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.body.size_hint().lower() + self.rest.len() as u64)
     }
 }
 
@@ -129,128 +207,99 @@ fn to_http_error(error: ClientError) -> HttpError {
     } else {
         HttpErrorKind::Interrupted
     };
-    HttpError::new(kind, error)
+    // The client's own message names only the phase that failed.
+    HttpError::new_boxed(kind, with_causes(error.source().unwrap_or(&error)).into())
 }
 
-impl tower_service::Service<Uri> for Https {
-    type Response = HttpStream;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<HttpStream>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, to: Uri) -> Self::Future {
-        let tls = self.tls.clone();
-        Box::pin(async move {
-            let connected = timeout(CONNECT_TIMEOUT, connect(to, tls)).await;
-            connected.unwrap_or_else(|_| {
-                Err(io::Error::new(ErrorKind::TimedOut, "connection timed out"))
-            })
-        })
+/// Returns the messages of `error` and of its causes.
+pub(super) fn with_causes(error: &dyn Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", with_causes(cause)),
+        None => error.to_string(),
     }
 }
 
-async fn connect(to: Uri, tls: Arc<ClientConfig>) -> io::Result<HttpStream> {
-    let host = to
-        .host()
-        .unwrap_or_default()
-        .trim_matches(['[', ']'])
-        .to_owned();
-    let encrypted = to.scheme_str() == Some("https");
-    let port = to.port_u16().unwrap_or(if encrypted { 443 } else { 80 });
-    let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host.as_str(), port))
-        .await?
-        .collect();
-    if addresses.iter().any(|address| is_link_local(address.ip())) {
-        let why = format!(
-            "connecting to {host} is not allowed: link-local addresses are blocked because \
-                 cloud metadata services use them"
-        );
-        return Err(io::Error::new(ErrorKind::PermissionDenied, why));
-    }
-    let stream = TcpStream::connect(&addresses[..]).await?;
-    stream.set_nodelay(true)?;
-    if !encrypted {
-        return Ok(HttpStream(TokioIo::new(Box::pin(stream))));
-    }
-    let name = ServerName::try_from(host).map_err(io::Error::other)?;
-    let stream = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok(HttpStream(TokioIo::new(Box::pin(stream))))
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        // `fd00:ec2::/32` contains the IPv6 address of Amazon's metadata service.
-        IpAddr::V6(address) => {
-            let mapped = address
-                .to_ipv4_mapped()
-                .is_some_and(|address| address.is_link_local());
-            mapped || address.is_unicast_link_local() || address.segments()[..2] == [0xfd00, 0x0ec2]
+/// Reads a response that is expected to be short, such as an error or a token.
+pub(crate) async fn read_small_body(body: HttpResponseBody) -> Result<String, HttpError> {
+    let (mut chunks, mut bytes) = (body.bytes_stream(), BytesMut::new());
+    while let Some(chunk) = chunks.try_next().await? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > SMALL_BODY_BYTES_MAX {
+            let why = "the response is unexpectedly large";
+            return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
         }
     }
-}
-
-trait Stream: AsyncRead + AsyncWrite + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
-
-/// A TCP or TLS connection.
-pub(crate) struct HttpStream(TokioIo<Pin<Box<dyn Stream>>>);
-
-impl Connection for HttpStream {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl Read for HttpStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: ReadBufCursor<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, into)
-    }
-}
-
-impl Write for HttpStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
-    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake_cloud::lookup;
+    use http_body_util::BodyExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
 
-    #[test]
-    fn metadata_service_addresses_are_recognized() {
-        for address in [
-            "169.254.169.254",
-            "169.254.170.2",
-            "fd00:ec2::254",
-            "fe80::1",
-            "::ffff:169.254.169.254",
-        ] {
-            assert!(is_link_local(address.parse().unwrap()), "{address}");
-        }
-        for address in ["127.0.0.1", "10.0.0.1", "::1", "fd00::1"] {
-            assert!(!is_link_local(address.parse().unwrap()), "{address}");
-        }
+    #[tokio::test(start_paused = true)]
+    async fn only_an_upload_that_stands_still_times_out() {
+        let upload = |pause: Duration| {
+            let request = Request::new(vec![7; 4 << 20].into());
+            send_while_moving(request, move |request| async move {
+                let (mut body, mut received) = (request.into_body(), 0);
+                while let Some(frame) = body.frame().await {
+                    let length = frame.unwrap().into_data().unwrap().len();
+                    received += length;
+                    assert_eq!(body.size_hint().exact(), Some((4 << 20) - received as u64));
+                    sleep(pause * u32::try_from(length >> 10).unwrap()).await;
+                }
+                received
+            })
+        };
+        // At 1 KiB per second, the upload takes more than an hour.
+        assert_eq!(upload(Duration::from_secs(1)).await.unwrap(), 4 << 20);
+        let stalled = upload(REQUEST_TIMEOUT).await.unwrap_err();
+        assert_eq!(stalled.kind(), HttpErrorKind::Timeout);
+    }
+
+    /// Requests `url` through a proxy that responds with `status`. Returns the header that the
+    /// proxy received, and the result.
+    async fn through_proxy(url: &str, status: &str) -> (String, Result<HttpResponse, HttpError>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = format!("http://ann:p%40ss@{}", listener.local_addr().unwrap());
+        let variables = [("HTTPS_PROXY", &*proxy), ("http_proxy", &*proxy)];
+        let client = Https::new(&lookup(&variables)).client();
+        let serve = async {
+            let (mut stream, mut header) = (listener.accept().await.unwrap().0, String::new());
+            while !header.ends_with("\r\n\r\n") {
+                header.push(stream.read_u8().await.unwrap().into());
+            }
+            let response = format!("HTTP/1.1 {status}\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+            if status == "200 OK" {
+                // The tunnel is open, and carries a TLS handshake.
+                assert_eq!(stream.read_u8().await.unwrap(), 0x16);
+            }
+            header.to_lowercase()
+        };
+        let request = Request::get(url).body(HttpRequestBody::empty()).unwrap();
+        tokio::join!(serve, client.execute(request))
+    }
+
+    #[tokio::test]
+    async fn requests_go_through_the_proxy_with_its_credentials() {
+        let authorization = "proxy-authorization: basic yw5uonbac3m=";
+        let (header, result) = through_proxy("http://store.test/a", "204 No Content").await;
+        assert!(header.starts_with("get http://store.test/a "), "{header}");
+        assert!(header.contains(authorization), "{header}");
+        assert_eq!(result.unwrap().status(), 204);
+
+        let (header, _) = through_proxy("https://store.test/a", "200 OK").await;
+        assert!(header.starts_with("connect store.test:443 "), "{header}");
+        assert!(header.contains(authorization), "{header}");
+
+        let (_, result) = through_proxy("https://store.test/a", "407 Denied").await;
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("proxy http://127.0.0.1"), "{error}");
+        assert!(!error.contains("ann"), "{error}");
     }
 }

@@ -1,5 +1,9 @@
 //! The [`Store`] trait, which abstracts the storage of a backup's files, and its implementations.
 
+#[cfg(feature = "places")]
+mod bucket;
+#[cfg(feature = "places")]
+mod connect;
 mod content;
 #[cfg(feature = "places")]
 mod directory;
@@ -10,20 +14,32 @@ mod http;
 #[cfg(feature = "places")]
 mod object;
 #[cfg(feature = "places")]
-mod ranges;
+mod proxy;
+#[cfg(feature = "places")]
+mod s3;
 #[cfg(feature = "places")]
 mod sftp;
+#[cfg(feature = "places")]
+mod sftp_session;
+#[cfg(feature = "places")]
+mod ssh;
 mod temp_file;
 
+#[cfg(feature = "places")]
+pub(crate) use bucket::{Bucket, Conditions, Parts};
 pub use content::{Content, ContentWriter};
 #[cfg(feature = "places")]
 pub(crate) use directory::DirectoryStore;
 #[cfg(feature = "places")]
-pub(crate) use http::Https;
+pub(crate) use http::{Https, SharedClient, read_small_body};
 #[cfg(feature = "places")]
-pub(crate) use object::{Bucket, KeyLayout, ObjectStorage};
+pub(crate) use object::{KeyLayout, ObjectStorage};
 #[cfg(feature = "places")]
-pub(crate) use sftp::{Login, Sftp};
+pub(crate) use s3::{S3Client, S3Options};
+#[cfg(feature = "places")]
+pub(crate) use sftp::Sftp;
+#[cfg(feature = "places")]
+pub(crate) use ssh::Login;
 pub(crate) use temp_file::{create_temp_file, sync_directory};
 
 use crate::error::BackupError;
@@ -32,6 +48,11 @@ use bytes::Bytes;
 use sqlrep_ltx::Txid;
 use std::fmt;
 use std::ops::Range;
+
+/// Age at which an incomplete upload counts as abandoned. A younger one may belong to a writer that
+/// is still running.
+#[cfg(feature = "places")]
+const ABANDONED_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_hours(24);
 
 /// A compaction level. Level 0 contains individual transactions, higher levels contain merged
 /// ranges, and level 9 contains snapshots of the whole database.

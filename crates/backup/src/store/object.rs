@@ -1,33 +1,21 @@
 //! A backup store on S3, S3-compatible services, Google Cloud Storage or Azure Blob Storage.
-//!
-//! A small file is uploaded with one conditional request that fails if the name exists. A large
-//! file needs a multipart upload, which can't be made conditional, so its name is checked
-//! beforehand.
 
+use super::bucket::{Bucket, Failure, PartReader};
 use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
 use super::{Content, FileId, Level, NamedFiles, Store, StoredFile};
 use crate::destination::Secret;
 use crate::error::{BackupError, settings};
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{
-    Attribute, Attributes, Error, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions,
-    PutOptions, PutPayload, WriteMultipart,
-};
+use object_store::{Attribute, Attributes, Error, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use sqlrep_ltx::{HEADER_BYTES, Header};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// Size of one part of a multipart upload. Object stores allow 10,000 parts, which limits a file to
-/// 160 GB.
-const PART_BYTES: usize = 16 << 20;
-
-/// Maximum number of parts in flight.
-const PARTS_IN_FLIGHT: usize = 3;
 
 /// The naming scheme of object keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,14 +26,9 @@ pub(crate) enum KeyLayout {
     Decimal,
 }
 
-/// An object store client that can also list keys by an arbitrary prefix.
-pub(crate) trait Bucket: ObjectStore + PaginatedListStore {}
-
-impl<T: ObjectStore + PaginatedListStore> Bucket for T {}
-
 /// A store that keeps its files below a path in a bucket.
 pub(crate) struct ObjectStorage {
-    pub(crate) store: Arc<dyn Bucket>,
+    pub(crate) bucket: Arc<Bucket>,
     /// Name of the destination for display.
     pub(crate) name: String,
     pub(crate) path: String,
@@ -56,6 +39,8 @@ pub(crate) struct ObjectStorage {
     pub(crate) names: KeyLayout,
     /// Name of the object metadata field that holds the file's timestamp.
     pub(crate) time: &'static str,
+    /// The storage class of backup files. The lease and the markers keep the default class.
+    pub(crate) storage_class: Option<String>,
 }
 
 /// Prints only the name, because the client's own `Debug` output might contain credentials.
@@ -82,10 +67,10 @@ impl ObjectStorage {
         self.path(&format!("{}/{}", self.level(file.level), file.name()))
     }
 
-    fn store_error(&self, error: Error) -> BackupError {
+    fn store_error(&self, error: impl Into<Failure>) -> BackupError {
         BackupError::Store {
             place: self.name.clone(),
-            source: Secret::scrub(&self.secrets, Box::new(error)),
+            source: Secret::scrub(&self.secrets, error.into()),
         }
     }
 
@@ -93,7 +78,12 @@ impl ObjectStorage {
     /// the client can't represent, such as those with `//`.
     async fn first_keys(&self, prefix: &str) -> Result<Option<Vec<Path>>, BackupError> {
         let options = PaginatedListOptions::default();
-        match self.store.list_paginated(Some(prefix), options).await {
+        match self
+            .bucket
+            .store
+            .list_paginated(Some(prefix), options)
+            .await
+        {
             Ok(page) => {
                 let objects = page.result.objects.into_iter();
                 Ok(Some(objects.map(|object| object.location).collect()))
@@ -106,104 +96,34 @@ impl ObjectStorage {
         }
     }
 
-    fn stream_error(&self, error: std::io::Error) -> BackupError {
-        BackupError::Store {
-            place: self.name.clone(),
-            source: Box::new(error),
-        }
-    }
-
-    async fn put_small(
-        &self,
-        path: &Path,
-        attributes: Attributes,
-        bytes: Bytes,
-    ) -> Result<bool, BackupError> {
-        let options = PutOptions {
-            mode: PutMode::Create,
-            attributes,
+    fn put_options(&self, mode: PutMode) -> PutOptions {
+        let class = self.storage_class.clone();
+        PutOptions {
+            mode,
+            attributes: Attributes::from_iter(class.map(|class| (Attribute::StorageClass, class))),
             ..PutOptions::default()
-        };
-        match self.store.put_opts(path, bytes.into(), options).await {
-            Ok(_) => Ok(true),
-            Err(Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(self.store_error(error)),
         }
     }
 
-    async fn put_large(
-        &self,
-        path: &Path,
-        attributes: Attributes,
-        first: Bytes,
-        content: &mut Content,
-    ) -> Result<bool, BackupError> {
-        match self.store.head(path).await {
-            Ok(_) => return Ok(false),
-            Err(Error::NotFound { .. }) => {}
-            Err(error) => return Err(self.store_error(error)),
-        }
-        self.put_parts(path, attributes, first, content).await?;
-        Ok(true)
+    /// Returns the key of `name`, which is relative to the store's path.
+    fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.path)
+            .trim_start_matches('/')
+            .to_owned()
     }
+}
 
-    /// Reads up to about one part from `content`. Also returns whether the end of the file was
-    /// reached.
-    async fn first(&self, content: &mut Content) -> Result<(Bytes, bool), BackupError> {
-        let mut first = BytesMut::new();
-        while first.len() < PART_BYTES {
-            match content
-                .next()
-                .await
-                .map_err(|error| self.stream_error(error))?
-            {
-                Some(chunk) => first.extend_from_slice(&chunk),
-                None => return Ok((first.freeze(), true)),
-            }
-        }
-        Ok((first.freeze(), false))
-    }
+/// Returns the size of the database that an LTX file describes, given the start of the file.
+fn database_bytes(start: &[u8]) -> Option<u64> {
+    let header = Header::decode(start.first_chunk::<HEADER_BYTES>()?).ok()?;
+    Some(u64::from(header.pages) * u64::from(header.page_size.bytes()))
+}
 
-    async fn put_parts(
-        &self,
-        path: &Path,
-        attributes: Attributes,
-        first: Bytes,
-        content: &mut Content,
-    ) -> Result<(), BackupError> {
-        let options = PutMultipartOptions {
-            attributes,
-            ..PutMultipartOptions::default()
-        };
-        let upload = self.store.put_multipart_opts(path, options).await;
-        let upload = upload.map_err(|error| self.store_error(error))?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
-        upload.put(first);
-        loop {
-            let sent = upload.wait_for_capacity(PARTS_IN_FLIGHT).await;
-            let next = sent
-                .map_err(|error| self.store_error(error))
-                .map(|()| content.next());
-            let chunk = match next {
-                Ok(next) => next.await.map_err(|error| self.stream_error(error)),
-                Err(error) => Err(error),
-            };
-            match chunk {
-                Ok(Some(chunk)) => upload.put(chunk),
-                Ok(None) => break,
-                Err(error) => {
-                    // If the abort fails, the uploaded parts remain invisible until the object
-                    // store expires them.
-                    if let Err(error) = upload.abort().await {
-                        let error = self.store_error(error);
-                        tracing::warn!(%error, "failed to abort a multipart upload");
-                    }
-                    return Err(error);
-                }
-            }
-        }
-        let finished = upload.finish().await;
-        finished.map(drop).map_err(|error| self.store_error(error))
+/// Removes the prefix that a scheduled full backup with `timestamp` gives to a file name.
+fn without_timestamp(name: &str) -> &str {
+    match name.split_once('_') {
+        Some((time, rest)) if time.len() == 14 && time.parse::<u64>().is_ok() => rest,
+        _ => name,
     }
 }
 
@@ -216,6 +136,7 @@ impl Store for ObjectStorage {
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         let directory = self.path(&self.level(level))?;
         let listed = self
+            .bucket
             .store
             .list(Some(&directory))
             .try_filter_map(|object| async move {
@@ -238,7 +159,7 @@ impl Store for ObjectStorage {
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        let read = self.store.get_range(&self.file(file)?, range).await;
+        let read = self.bucket.store.get_range(&self.file(file)?, range).await;
         read.map_err(|error| self.store_error(error))
     }
 
@@ -250,24 +171,45 @@ impl Store for ObjectStorage {
     ) -> Result<bool, BackupError> {
         let path = self.file(file)?;
         let time = Timestamp::from_millisecond(unix_ms).unwrap_or(Timestamp::UNIX_EPOCH);
+        let mut options = self.put_options(PutMode::Create);
         let key = Attribute::Metadata(self.time.into());
-        let attributes = Attributes::from_iter([(key, format!("{time:.3}"))]);
-        match self.first(&mut content).await? {
-            (all, true) => self.put_small(&path, attributes, all).await,
-            (first, false) => self.put_large(&path, attributes, first, &mut content).await,
-        }
+        options.attributes.insert(key, format!("{time:.3}").into());
+        let first = content.next().await;
+        let Some(first) = first.map_err(|error| self.store_error(error))? else {
+            return Err(self.store_error(format!("{file} is empty")));
+        };
+        let part_bytes = self
+            .bucket
+            .parts
+            .bytes_for(database_bytes(&first).unwrap_or_default());
+        let parts = PartReader::new(first, content, part_bytes);
+        // Only S3 is searched for abandoned uploads. Its keys have the form `000L/NAME`.
+        let prefix = self.key("000");
+        let is_own = |key: &str| {
+            let below = key
+                .strip_prefix(&prefix)
+                .and_then(|below| below.split_once('/'));
+            below.is_some_and(|(level, name)| {
+                level.len() == 1 && FileId::parse(file.level, name).is_some()
+            })
+        };
+        let stored = self
+            .bucket
+            .upload(&path, options, parts, (&prefix, is_own))
+            .await;
+        stored.map_err(|error| self.store_error(error))
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        match self.store.delete(&self.file(file)?).await {
+        match self.bucket.store.delete(&self.file(file)?).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.store_error(error)),
         }
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        let path = self.path(&format!("{}/{name}", self.path))?;
-        let read = match self.store.get(&path).await {
+        let path = self.path(&self.key(name))?;
+        let read = match self.bucket.store.get(&path).await {
             Ok(found) => found.bytes().await,
             Err(error) => Err(error),
         };
@@ -279,14 +221,15 @@ impl Store for ObjectStorage {
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        let path = self.path(&format!("{}/{name}", self.path))?;
+        let path = self.path(&self.key(name))?;
         let done = match text {
             Some(text) => self
+                .bucket
                 .store
                 .put(&path, PutPayload::from(text))
                 .await
                 .map(drop),
-            None => self.store.delete(&path).await,
+            None => self.bucket.store.delete(&path).await,
         };
         match done {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
@@ -321,23 +264,25 @@ impl Store for ObjectStorage {
 
 #[async_trait]
 impl NamedFiles for ObjectStorage {
-    async fn put_named(&self, name: &str, mut content: Content) -> Result<(), BackupError> {
-        let path = self.path(&format!("{}/{name}", self.path))?;
-        match self.first(&mut content).await? {
-            (all, true) => {
-                let stored = self.store.put(&path, all.into()).await;
-                stored.map(drop).map_err(|error| self.store_error(error))
-            }
-            (first, false) => {
-                self.put_parts(&path, Attributes::new(), first, &mut content)
-                    .await
-            }
-        }
+    async fn put_named(&self, name: &str, content: Content) -> Result<(), BackupError> {
+        let path = self.path(&self.key(name))?;
+        let part_bytes = self.bucket.parts.bytes_for(content.expected_bytes());
+        let parts = PartReader::new(Bytes::new(), content, part_bytes);
+        let prefix = self.key("");
+        let is_own = |key: &str| {
+            key.strip_prefix(&prefix).map(without_timestamp) == Some(without_timestamp(name))
+        };
+        let options = self.put_options(PutMode::Overwrite);
+        let stored = self
+            .bucket
+            .upload(&path, options, parts, (&prefix, is_own))
+            .await;
+        stored.map(drop).map_err(|error| self.store_error(error))
     }
 
     async fn size(&self, name: &str) -> Result<Option<u64>, BackupError> {
-        let path = self.path(&format!("{}/{name}", self.path))?;
-        match self.store.head(&path).await {
+        let path = self.path(&self.key(name))?;
+        match self.bucket.store.head(&path).await {
             Ok(metadata) => Ok(Some(metadata.size)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.store_error(error)),
@@ -345,8 +290,8 @@ impl NamedFiles for ObjectStorage {
     }
 
     async fn read_named(&self, name: &str) -> Result<Content, BackupError> {
-        let path = self.path(&format!("{}/{name}", self.path))?;
-        let found = self.store.get(&path).await;
+        let path = self.path(&self.key(name))?;
+        let found = self.bucket.store.get(&path).await;
         let mut chunks = found
             .map_err(|error| self.store_error(error))?
             .into_stream();

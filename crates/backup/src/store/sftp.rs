@@ -1,73 +1,45 @@
 //! A backup store on an SFTP server, such as OpenSSH's.
 //!
 //! A file is written under a temporary name, synced if the server supports that, given its
-//! modification time, and renamed. In version 3 of the protocol, a rename never replaces an
-//! existing file. After a connection fails, the next call reconnects.
+//! modification time, and renamed. After a connection fails, the next call reconnects.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
-use super::ranges::RangeReader;
-use super::temp_file::FILE_MODE;
-use super::{Content, FileId, Level, Store, StoredFile};
-use crate::destination::Secret;
+use super::sftp_session::{SftpSession, has_status};
+use super::ssh::{HostKey, Login, connect};
+use super::{ABANDONED_AFTER, Content, FileId, Level, Store, StoredFile};
+use crate::credentials::time_until;
 use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
-use russh::client::{self, AuthResult, Handle, Msg};
-use russh::keys::{
-    HashAlg, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate, known_hosts, load_secret_key,
-};
-use russh::{ChannelStream, Preferred, cipher};
-use russh_sftp::client::SftpSession;
+use jiff::Timestamp;
+use russh::client::Handle;
 use russh_sftp::client::error::Error as SftpError;
-use russh_sftp::client::fs::File;
-use russh_sftp::protocol::{FileAttributes, OpenFlags, StatusCode};
+use russh_sftp::protocol::{FileAttributes, StatusCode};
 use std::error::Error;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Keepalive interval. The connection is closed after three intervals without a response.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Ciphers in order of preference. AES comes first because CPUs accelerate it.
-const CIPHERS: [cipher::Name; 2] = [cipher::AES_256_GCM, cipher::CHACHA20_POLY1305];
-
-/// Key files in the user's `.ssh` directory that are tried if no key is configured.
-const KEYS: [&str; 3] = ["id_ed25519", "id_ecdsa", "id_rsa"];
-
-/// The address of an SFTP server and the credentials for it.
-#[derive(Clone, Debug)]
-pub(crate) struct Login {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) user: String,
-    pub(crate) password: Option<Secret>,
-    pub(crate) key: Option<PathBuf>,
-    /// The expected host key. If `None`, the key must be in the user's `known_hosts` file.
-    pub(crate) host_key: Option<PublicKey>,
-    /// The user's home directory, which contains the default keys and `known_hosts`.
-    pub(crate) home: Option<PathBuf>,
-}
+/// Maximum number of bytes that are read of a lease or a marker.
+const NOTE_BYTES_MAX: u64 = 32 << 10;
 
 /// A store that keeps its files below a directory on an SFTP server.
 pub(crate) struct Sftp {
     login: Login,
+    /// The configured directory. A relative path starts at the login directory.
     directory: String,
-    session: Mutex<Option<Session>>,
+    session: Mutex<Option<Arc<Session>>>,
 }
 
-#[derive(Clone)]
 struct Session {
-    sftp: Arc<SftpSession>,
-    ranges: Arc<RangeReader>,
-    /// Keeps the SSH connection open.
-    _connection: Arc<Handle<HostKey>>,
+    sftp: SftpSession,
+    /// The directory that contains the backup.
+    directory: String,
+    connection: Handle<HostKey>,
 }
 
 impl std::fmt::Debug for Sftp {
@@ -78,48 +50,96 @@ impl std::fmt::Debug for Sftp {
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// Verifies the server's host key.
-struct HostKey(Login);
-
-impl client::Handler for HostKey {
-    type Error = Failure;
-
-    async fn check_server_key(&mut self, key: &PublicKeyOrCertificate) -> Result<bool, Failure> {
-        let PublicKeyOrCertificate::PublicKey { key, .. } = key else {
-            return Err(
-                "the server presented a certificate; only plain host keys are supported".into(),
-            );
-        };
-        let Login {
-            host,
-            port,
-            home,
-            host_key,
-            ..
-        } = &self.0;
-        let fingerprint = key.fingerprint(HashAlg::Sha256);
-        if let Some(expected) = host_key {
-            if expected.key_data() == key.key_data() {
-                return Ok(true);
+impl Session {
+    async fn open(login: &Login, directory: &str) -> Result<Self, Failure> {
+        let (connection, sftp) = connect(login).await?;
+        let mut directory = directory.to_owned();
+        // Earlier releases resolved a relative path against the root. Such a backup is continued.
+        if !directory.starts_with('/') {
+            match sftp.raw.stat(format!("/{directory}/ltx")).await {
+                Ok(_) => directory.insert(0, '/'),
+                Err(SftpError::Status(_)) => {}
+                Err(error) => return Err(error.into()),
             }
-            return Err(format!(
-                "the server's host key {fingerprint} doesn't match the host-key setting"
-            )
-            .into());
         }
-        let Some(home) = home else {
-            return Err(format!("unknown host key {fingerprint}: set host-key").into());
+        Ok(Self {
+            sftp,
+            directory,
+            connection,
+        })
+    }
+
+    fn below(&self, name: &str) -> String {
+        format!("{}/{name}", self.directory.trim_end_matches('/'))
+    }
+
+    fn level(&self, level: Level) -> String {
+        self.below(&format!("ltx/{}", level.0))
+    }
+
+    fn path(&self, file: FileId) -> String {
+        format!("{}/{}", self.level(file.level), file.name())
+    }
+
+    /// Writes a file as `temp_path` and renames it to `path`. Returns false if `path` exists.
+    async fn store(
+        &self,
+        temp_path: &str,
+        path: &str,
+        unix_ms: i64,
+        content: &mut Content,
+    ) -> Result<bool, SftpError> {
+        let sftp = &self.sftp;
+        sftp.write(temp_path, content).await?;
+        // SFTP timestamps have a resolution of one second.
+        let seconds = u32::try_from(unix_ms / 1000).unwrap_or(0);
+        let times = FileAttributes {
+            atime: Some(seconds),
+            mtime: Some(seconds),
+            ..FileAttributes::empty()
         };
-        let file = home.join(".ssh/known_hosts");
-        if file.exists() && known_hosts::check_known_hosts_path(host, *port, key, &file)? {
-            return Ok(true);
+        match sftp.raw.setstat(temp_path, times).await {
+            // Gateways to object stores can't set times. The file's header has the time too.
+            Ok(_) | Err(SftpError::Status(_)) => {}
+            Err(error) => return Err(error),
         }
-        let file = file.display();
-        Err(format!(
-            "the server's host key {fingerprint} isn't in {file}: add it with ssh-keyscan, or set \
-                 host-key"
-        )
-        .into())
+        // The protocol says that a rename never replaces a file, but not every server complies.
+        if sftp.exists(path).await? {
+            return Ok(false);
+        }
+        match sftp.raw.rename(temp_path, path).await {
+            Ok(_) => Ok(true),
+            // The protocol has no specific status for an existing target.
+            Err(SftpError::Status(_)) if sftp.exists(path).await? => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the old temporary files that lost connections and killed processes have left.
+    async fn remove_abandoned(&self) -> Result<(), SftpError> {
+        for level in Level::all() {
+            let entries = match self.sftp.list(&self.level(level)).await {
+                Err(error) if is_missing(&error) => continue,
+                entries => entries?,
+            };
+            for entry in entries {
+                let name = entry
+                    .filename
+                    .strip_suffix(".tmp")
+                    .and_then(|name| name.rsplit_once('.'));
+                let is_own = name.is_some_and(|(name, _)| FileId::parse(level, name).is_some());
+                let seconds = entry
+                    .attrs
+                    .mtime
+                    .map(|time| i64::from(time) + ABANDONED_AFTER.as_secs());
+                let abandoned_at = seconds.and_then(|time| Timestamp::from_second(time).ok());
+                if is_own && abandoned_at.is_some_and(|time| time_until(time).is_zero()) {
+                    let path = format!("{}/{}", self.level(level), entry.filename);
+                    self.sftp.raw.remove(path).await?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -132,226 +152,93 @@ impl Sftp {
         }
     }
 
-    fn level(&self, level: Level) -> String {
-        format!("{}/ltx/{}", self.directory, level.0)
-    }
-
-    fn path(&self, file: FileId) -> String {
-        format!("{}/{}", self.level(file.level), file.name())
-    }
-
-    async fn session(&self) -> Result<Session, BackupError> {
+    async fn session(&self) -> Result<Arc<Session>, BackupError> {
         let mut cached = self.session.lock().await;
-        if let Some(session) = &*cached {
+        if let Some(session) = cached
+            .as_ref()
+            .filter(|session| !session.connection.is_closed())
+        {
             return Ok(session.clone());
         }
-        let connected = timeout(CONNECT_TIMEOUT, connect(&self.login)).await;
-        let session = connected.unwrap_or_else(|_| Err("connection timed out".into()));
-        let session = session.map_err(|source| self.store_error("", source))?;
-        *cached = Some(session.clone());
-        Ok(session)
+        let opened = timeout(CONNECT_TIMEOUT, Session::open(&self.login, &self.directory)).await;
+        let session = opened.unwrap_or_else(|_| Err("connection timed out".into()));
+        let session = session.map_err(|source| self.store_error(&self.directory, source))?;
+        Ok(cached.insert(Arc::new(session)).clone())
     }
 
-    fn store_error(&self, path: &str, source: impl Into<Failure>) -> BackupError {
-        let place = match path {
-            "" => self.name(),
-            path => format!(
-                "sftp://{}@{}:{}{path}",
-                self.login.user, self.login.host, self.login.port
-            ),
-        };
-        let source = source.into();
+    fn store_error(&self, path: &str, source: Failure) -> BackupError {
+        let place = self.login.url(path);
         BackupError::Store { place, source }
     }
 
     /// Converts an SFTP error, and drops the connection unless the error is a status response from
     /// the server.
-    async fn handle_error(&self, path: &str, error: SftpError) -> BackupError {
-        if !matches!(error, SftpError::Status(_)) {
+    async fn check<T>(&self, path: &str, result: Result<T, SftpError>) -> Result<T, BackupError> {
+        if result
+            .as_ref()
+            .is_err_and(|error| !matches!(error, SftpError::Status(_)))
+        {
             *self.session.lock().await = None;
         }
-        self.store_error(path, error)
+        result.map_err(|error| self.store_error(path, error.into()))
+    }
+
+    /// Like [`check`](Self::check), but returns `None` if `path` doesn't exist.
+    async fn check_found<T>(
+        &self,
+        path: &str,
+        result: Result<T, SftpError>,
+    ) -> Result<Option<T>, BackupError> {
+        match result {
+            Err(error) if is_missing(&error) => Ok(None),
+            result => self.check(path, result).await.map(Some),
+        }
     }
 
     /// Returns whether the directory `path` is readable and has an entry whose name satisfies
     /// `wanted`.
     async fn has_entry(&self, path: &str, wanted: fn(&str) -> bool) -> Result<bool, BackupError> {
-        match self.session().await?.sftp.read_dir(path).await {
-            Ok(mut entries) => Ok(entries.any(|entry| wanted(&entry.file_name()))),
-            Err(SftpError::Status(_)) => Ok(false),
-            Err(error) => Err(self.handle_error(path, error).await),
-        }
-    }
-
-    /// Writes a file under a temporary name.
-    async fn write(
-        &self,
-        sftp: &SftpSession,
-        path: &str,
-        unix_ms: Option<i64>,
-        content: &mut Content,
-    ) -> Result<(), SftpError> {
-        let mut file = create_private_file(sftp, path).await?;
-        while let Some(chunk) = content.next().await? {
-            file.write_all(&chunk).await?;
-        }
-        file.flush().await?;
-        // Sync is a protocol extension, which servers other than OpenSSH's may not support.
-        match file.sync_all().await {
-            Err(SftpError::Status(status)) if status.status_code == StatusCode::OpUnsupported => {}
-            synced => synced?,
-        }
-        file.close().await?;
-        let Some(unix_ms) = unix_ms else {
-            return Ok(());
+        let entries = match self.session().await?.sftp.list(path).await {
+            Err(SftpError::Status(_)) => Vec::new(),
+            entries => self.check(path, entries).await?,
         };
-        // SFTP timestamps have a resolution of one second.
-        let seconds = u32::try_from(unix_ms / 1000).unwrap_or(0);
-        let times = FileAttributes {
-            atime: Some(seconds),
-            mtime: Some(seconds),
-            ..FileAttributes::empty()
-        };
-        sftp.set_metadata(path, times).await
+        Ok(entries.iter().any(|entry| wanted(&entry.filename)))
     }
-
-    async fn create_directory(&self, sftp: &SftpSession, directory: &str) -> Result<(), SftpError> {
-        if sftp.try_exists(directory).await? {
-            return Ok(());
-        }
-        let ends = directory
-            .match_indices('/')
-            .map(|(end, _)| end)
-            .filter(|end| *end > 0);
-        for end in ends.chain([directory.len()]) {
-            let part = &directory[..end];
-            if !sftp.try_exists(part).await? {
-                match sftp.create_dir(part).await {
-                    // Another client created the directory concurrently.
-                    Err(_) if sftp.try_exists(part).await? => {}
-                    made => made?,
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Creates or truncates a file. A new file is readable only by its owner from the start.
-async fn create_private_file(sftp: &SftpSession, path: &str) -> Result<File, SftpError> {
-    let flags = OpenFlags::CREATE | OpenFlags::TRUNCATE | OpenFlags::WRITE;
-    let attributes = FileAttributes {
-        permissions: Some(FILE_MODE),
-        ..FileAttributes::empty()
-    };
-    sftp.open_with_flags_and_attributes(path, flags, attributes)
-        .await
-}
-
-async fn connect(login: &Login) -> Result<Session, Failure> {
-    let config = client::Config {
-        keepalive_interval: Some(KEEPALIVE_INTERVAL),
-        nodelay: true,
-        preferred: Preferred {
-            cipher: CIPHERS.as_slice().into(),
-            ..Preferred::DEFAULT
-        },
-        ..client::Config::default()
-    };
-    let address = (login.host.as_str(), login.port);
-    let mut connection = client::connect(Arc::new(config), address, HostKey(login.clone())).await?;
-    authenticate(&mut connection, login).await?;
-    let sftp = SftpSession::new(channel(&connection).await?).await?;
-    let ranges = RangeReader::begin(channel(&connection).await?).await?;
-    Ok(Session {
-        sftp: Arc::new(sftp),
-        ranges: Arc::new(ranges),
-        _connection: Arc::new(connection),
-    })
-}
-
-async fn channel(connection: &Handle<HostKey>) -> Result<ChannelStream<Msg>, russh::Error> {
-    let channel = connection.channel_open_session().await?;
-    channel.request_subsystem(true, "sftp").await?;
-    Ok(channel.into_stream())
-}
-
-async fn authenticate(connection: &mut Handle<HostKey>, login: &Login) -> Result<(), Failure> {
-    let defaults = login
-        .home
-        .iter()
-        .flat_map(|home| KEYS.map(|key| home.join(".ssh").join(key)));
-    let keys: Vec<PathBuf> = match (&login.key, &login.password) {
-        (Some(key), _) => vec![key.clone()],
-        (None, Some(_)) => Vec::new(),
-        (None, None) => defaults.filter(|key| key.exists()).collect(),
-    };
-    let mut tried = Vec::new();
-    for path in keys {
-        let named = |error: Failure| format!("{}: {error}", path.display());
-        let key = load_secret_key(&path, None).map_err(|error| named(error.into()))?;
-        let hash = connection.best_supported_rsa_hash().await?.flatten();
-        let key = PrivateKeyWithHashAlg::new(Arc::new(key), hash);
-        if let AuthResult::Success = connection.authenticate_publickey(&login.user, key).await? {
-            return Ok(());
-        }
-        tried.push(path.display().to_string());
-    }
-    if let Some(password) = &login.password {
-        let result = connection
-            .authenticate_password(&login.user, password.reveal())
-            .await?;
-        if let AuthResult::Success = result {
-            return Ok(());
-        }
-        tried.push("the password".to_owned());
-    }
-    if tried.is_empty() {
-        return Err("missing SFTP credentials: set key-path or password".into());
-    }
-    Err(format!("SFTP authentication failed (tried {})", tried.join(", ")).into())
 }
 
 fn is_missing(error: &SftpError) -> bool {
-    matches!(error, SftpError::Status(status) if status.status_code == StatusCode::NoSuchFile)
+    has_status(error, StatusCode::NoSuchFile)
 }
 
 #[async_trait]
 impl Store for Sftp {
     fn name(&self) -> String {
-        let Login {
-            host, port, user, ..
-        } = &self.login;
-        format!("sftp://{user}@{host}:{port}{}", self.directory)
+        self.login.url(&self.directory)
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        let (sftp, path) = (self.session().await?.sftp, self.level(level));
-        let entries = match sftp.read_dir(path.as_str()).await {
-            Err(error) if is_missing(&error) => return Ok(Vec::new()),
-            Err(error) => return Err(self.handle_error(&path, error).await),
-            Ok(entries) => entries,
-        };
-        let mut files: Vec<StoredFile> = entries
-            .filter_map(|entry| {
-                let data = entry.metadata();
-                Some(StoredFile {
-                    id: FileId::parse(level, &entry.file_name())?,
-                    bytes: data.size.unwrap_or_default(),
-                    unix_ms: i64::from(data.mtime.unwrap_or_default()) * 1000,
-                })
+        let session = self.session().await?;
+        let path = session.level(level);
+        let entries = self
+            .check_found(&path, session.sftp.list(&path).await)
+            .await?;
+        let files = entries.into_iter().flatten().filter_map(|entry| {
+            Some(StoredFile {
+                id: FileId::parse(level, &entry.filename)?,
+                bytes: entry.attrs.size.unwrap_or_default(),
+                unix_ms: i64::from(entry.attrs.mtime.unwrap_or_default()) * 1000,
             })
-            .collect();
+        });
+        let mut files: Vec<StoredFile> = files.collect();
         files.sort_unstable_by_key(|file| file.id);
         Ok(files)
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        let (ranges, path) = (self.session().await?.ranges, self.path(file));
-        match ranges.read(&path, range).await {
-            Ok(bytes) => Ok(bytes),
-            Err(error) => Err(self.handle_error(&path, error).await),
-        }
+        let session = self.session().await?;
+        let path = session.path(file);
+        self.check(&path, session.sftp.read(&path, range).await)
+            .await
     }
 
     async fn put(
@@ -360,87 +247,64 @@ impl Store for Sftp {
         unix_ms: i64,
         mut content: Content,
     ) -> Result<bool, BackupError> {
-        let (sftp, path) = (self.session().await?.sftp, self.path(file));
-        let temp_path = format!("{path}.{}.tmp", std::process::id());
-        let put = async {
-            self.create_directory(&sftp, &self.level(file.level))
-                .await?;
-            if let Err(error) = self
-                .write(&sftp, &temp_path, Some(unix_ms), &mut content)
-                .await
-            {
-                // Cleanup is best effort: listings ignore a leftover temporary file.
-                sftp.remove_file(temp_path.as_str()).await.ok();
-                return Err(error);
-            }
-            let renamed = sftp.rename(temp_path.as_str(), path.as_str()).await;
-            let Err(error) = renamed else {
-                return Ok(true);
-            };
-            sftp.remove_file(temp_path.as_str()).await.ok();
-            // The protocol has no specific status for an existing target, so check for that
-            // separately.
-            if sftp.try_exists(path.as_str()).await? {
-                return Ok(false);
-            }
-            Err(error)
-        };
-        match put.await {
-            Ok(is_new) => Ok(is_new),
-            Err(error) => Err(self.handle_error(&path, error).await),
+        let session = self.session().await?;
+        if file.level == Level::SNAPSHOTS
+            && let Err(error) = session.remove_abandoned().await
+        {
+            tracing::warn!(%error, "failed to delete abandoned temporary files");
         }
+        let (level, path) = (session.level(file.level), session.path(file));
+        self.check(&level, session.sftp.create_directory(&level).await)
+            .await?;
+        let temp_path = format!("{path}.{}.tmp", std::process::id());
+        let stored = session
+            .store(&temp_path, &path, unix_ms, &mut content)
+            .await;
+        if !matches!(stored, Ok(true)) {
+            // Cleanup is best effort: listings ignore a leftover temporary file.
+            session.sftp.raw.remove(temp_path).await.ok();
+        }
+        self.check(&path, stored).await
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        let (sftp, path) = (self.session().await?.sftp, self.path(file));
-        match sftp.remove_file(path.as_str()).await {
-            Err(error) if !is_missing(&error) => Err(self.handle_error(&path, error).await),
-            _ => Ok(()),
-        }
+        let session = self.session().await?;
+        let path = session.path(file);
+        let removed = session.sftp.raw.remove(&path).await;
+        self.check_found(&path, removed).await.map(drop)
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        let (sftp, path) = (
-            self.session().await?.sftp,
-            format!("{}/{name}", self.directory),
-        );
-        match sftp.read(path.as_str()).await {
-            Ok(text) => Ok(Some(text.into())),
-            Err(error) if is_missing(&error) => Ok(None),
-            Err(error) => Err(self.handle_error(&path, error).await),
-        }
+        let session = self.session().await?;
+        let path = session.below(name);
+        let text = session.sftp.read(&path, 0..NOTE_BYTES_MAX).await;
+        self.check_found(&path, text).await
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        let (sftp, path) = (
-            self.session().await?.sftp,
-            format!("{}/{name}", self.directory),
-        );
-        let done = async {
-            let Some(text) = text else {
-                return sftp.remove_file(path.as_str()).await;
-            };
-            self.create_directory(&sftp, &self.directory).await?;
-            let mut file = create_private_file(&sftp, &path).await?;
-            file.write_all(&text).await?;
-            file.flush().await?;
-            Ok(file.close().await?)
+        let session = self.session().await?;
+        let (sftp, path) = (&session.sftp, session.below(name));
+        let Some(text) = text else {
+            let removed = sftp.raw.remove(&path).await;
+            return self.check_found(&path, removed).await.map(drop);
         };
-        match done.await {
-            Err(error) if !is_missing(&error) => Err(self.handle_error(&path, error).await),
-            _ => Ok(()),
-        }
+        self.check(&path, sftp.create_directory(&session.directory).await)
+            .await?;
+        self.check(&path, sftp.write_small(&path, &text).await)
+            .await
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
-        // Litestream resolves a relative path against the login directory, whereas sqlrep resolves
-        // it against the root.
-        let relative = format!(".{}", self.directory);
+        // The user may have meant a path in the login directory, which a URL makes absolute.
+        let relative = format!("./{}", self.directory.trim_start_matches('/'));
         for directory in [&self.directory, &relative] {
             let generations = format!("{directory}/{GENERATIONS}");
             if self.has_entry(&generations, is_generation).await? {
                 return Ok(Some(VERSION_0_3.to_owned()));
             }
+        }
+        if !self.session().await?.directory.starts_with('/') {
+            return Ok(None);
         }
         let is_ltx = |name: &str| FileId::parse(Level::CHANGES, name).is_some();
         for level in Level::all() {
@@ -455,3 +319,6 @@ impl Store for Sftp {
         Ok(None)
     }
 }
+
+#[cfg(test)]
+mod tests;

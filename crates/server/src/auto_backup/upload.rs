@@ -210,6 +210,9 @@ impl AutoBackup {
             _ => String::new(),
         };
         let (index, (writer, content)) = (backup.index.0, Content::pipe());
+        let sqlite = node.status().sqlite;
+        let content =
+            content.with_expected_bytes(u64::from(sqlite.pages) * u64::from(sqlite.page_bytes));
         // If the writer is dropped without `end`, the destination discards the partial upload.
         let send = async move {
             while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {

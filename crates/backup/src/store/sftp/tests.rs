@@ -1,0 +1,362 @@
+//! Tests the store against a restrictive SFTP server on loopback. The server has one channel, only
+//! AES-CTR and NIST curves, takes the password only at a prompt, can't set times, and replaces
+//! files when it renames.
+
+use crate::fake_cloud::{lookup, put, snapshot};
+use crate::{Destination, Level, Store};
+use russh::keys::ssh_key::private::Ed25519Keypair;
+use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
+use russh::server::{self, Auth, ChannelOpenHandle, Msg, Response, Session};
+use russh::{Channel, ChannelId, Preferred, cipher, kex};
+use russh_sftp::protocol::{
+    Attrs, Data, File, FileAttributes, Handle, Name, OpenFlags, Status, StatusCode,
+};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+
+/// Serves the files below `root`. The login directory is `/home`, and a handle is a path.
+struct Files {
+    root: PathBuf,
+    unread: Vec<File>,
+}
+
+impl Files {
+    fn resolve(&self, path: &str) -> PathBuf {
+        match path.strip_prefix('/') {
+            Some(path) => self.root.join(path),
+            None => self.root.join("home").join(path),
+        }
+    }
+
+    fn seek(&self, path: &str, offset: u64) -> Result<fs::File, StatusCode> {
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(self.resolve(path));
+        let mut file = file.map_err(to_code)?;
+        file.seek(SeekFrom::Start(offset)).unwrap();
+        Ok(file)
+    }
+}
+
+fn to_code(error: io::Error) -> StatusCode {
+    match error.kind() {
+        io::ErrorKind::NotFound => StatusCode::NoSuchFile,
+        _ => StatusCode::Failure,
+    }
+}
+
+fn done(id: u32, result: io::Result<()>) -> Result<Status, StatusCode> {
+    result.map_err(to_code).map(|()| Status {
+        id,
+        status_code: StatusCode::Ok,
+        error_message: String::new(),
+        language_tag: String::new(),
+    })
+}
+
+impl russh_sftp::server::Handler for Files {
+    type Error = StatusCode;
+
+    fn unimplemented(&self) -> StatusCode {
+        StatusCode::OpUnsupported
+    }
+
+    async fn open(
+        &mut self,
+        id: u32,
+        handle: String,
+        flags: OpenFlags,
+        _: FileAttributes,
+    ) -> Result<Handle, StatusCode> {
+        if flags.contains(OpenFlags::CREATE) {
+            fs::write(self.resolve(&handle), "").map_err(to_code)?;
+        }
+        self.seek(&handle, 0).map(|_| Handle { id, handle })
+    }
+
+    async fn close(&mut self, id: u32, _: String) -> Result<Status, StatusCode> {
+        done(id, Ok(()))
+    }
+
+    async fn read(
+        &mut self,
+        id: u32,
+        path: String,
+        offset: u64,
+        length: u32,
+    ) -> Result<Data, StatusCode> {
+        let (file, mut data) = (self.seek(&path, offset)?, Vec::new());
+        match file
+            .take(length.min(30_000).into())
+            .read_to_end(&mut data)
+            .unwrap()
+        {
+            0 => Err(StatusCode::Eof),
+            _ => Ok(Data { id, data }),
+        }
+    }
+
+    async fn write(
+        &mut self,
+        id: u32,
+        path: String,
+        offset: u64,
+        data: Vec<u8>,
+    ) -> Result<Status, StatusCode> {
+        done(id, self.seek(&path, offset)?.write_all(&data))
+    }
+
+    async fn opendir(&mut self, id: u32, handle: String) -> Result<Handle, StatusCode> {
+        for entry in fs::read_dir(self.resolve(&handle)).map_err(to_code)? {
+            let entry = entry.unwrap();
+            let attributes = (&entry.metadata().unwrap()).into();
+            self.unread
+                .push(File::new(entry.file_name().to_str().unwrap(), attributes));
+        }
+        Ok(Handle { id, handle })
+    }
+
+    async fn readdir(&mut self, id: u32, _: String) -> Result<Name, StatusCode> {
+        let files = vec![self.unread.pop().ok_or(StatusCode::Eof)?];
+        Ok(Name { id, files })
+    }
+
+    async fn remove(&mut self, id: u32, path: String) -> Result<Status, StatusCode> {
+        done(id, fs::remove_file(self.resolve(&path)))
+    }
+
+    async fn mkdir(
+        &mut self,
+        id: u32,
+        path: String,
+        _: FileAttributes,
+    ) -> Result<Status, StatusCode> {
+        done(id, fs::create_dir(self.resolve(&path)))
+    }
+
+    async fn stat(&mut self, id: u32, path: String) -> Result<Attrs, StatusCode> {
+        let attrs = (&fs::metadata(self.resolve(&path)).map_err(to_code)?).into();
+        Ok(Attrs { id, attrs })
+    }
+
+    async fn rename(&mut self, id: u32, from: String, to: String) -> Result<Status, StatusCode> {
+        done(id, fs::rename(self.resolve(&from), self.resolve(&to)))
+    }
+}
+
+/// One SSH connection. Its root is taken by the first channel.
+struct Connection(Option<PathBuf>);
+
+impl server::Handler for Connection {
+    type Error = russh::Error;
+
+    async fn auth_keyboard_interactive<'a>(
+        &'a mut self,
+        _: &str,
+        _: &str,
+        response: Option<Response<'a>>,
+    ) -> Result<Auth, russh::Error> {
+        Ok(match response.and_then(|mut answers| answers.next()) {
+            Some(password) if password == "hush" => Auth::Accept,
+            Some(_) => Auth::reject(),
+            None => Auth::Partial {
+                name: "".into(),
+                instructions: "".into(),
+                prompts: vec![("Password:".into(), false)].into(),
+            },
+        })
+    }
+
+    async fn channel_open_session(
+        &mut self,
+        channel: Channel<Msg>,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<(), russh::Error> {
+        let (root, unread) = (self.0.take().ok_or(russh::Error::Disconnect)?, Vec::new());
+        reply.accept().await;
+        russh_sftp::server::run(channel.into_stream(), Files { root, unread }).await;
+        Ok(())
+    }
+
+    async fn subsystem_request(
+        &mut self,
+        channel: ChannelId,
+        _: &str,
+        session: &mut Session,
+    ) -> Result<(), russh::Error> {
+        session.channel_success(channel)
+    }
+}
+
+struct Server {
+    root: TempDir,
+    port: u16,
+    /// The public ECDSA key. The server prefers its Ed25519 key.
+    host_key: String,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let root = TempDir::new().unwrap();
+        fs::create_dir_all(root.path().join("home/.ssh")).unwrap();
+        let curve = EcdsaCurve::NistP256;
+        let ecdsa = PrivateKey::random(
+            &mut russh::keys::key::safe_rng(),
+            Algorithm::Ecdsa { curve },
+        )
+        .unwrap();
+        let host_key = ecdsa.public_key().to_openssh().unwrap();
+        let config = Arc::new(server::Config {
+            keys: vec![Ed25519Keypair::from_seed(&[1; 32]).into(), ecdsa],
+            auth_rejection_time: Duration::ZERO,
+            preferred: Preferred {
+                cipher: vec![cipher::AES_256_CTR].into(),
+                kex: vec![kex::ECDH_SHA2_NISTP256].into(),
+                ..Preferred::DEFAULT
+            },
+            ..server::Config::default()
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, path) = (
+            listener.local_addr().unwrap().port(),
+            root.path().to_owned(),
+        );
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                stream.set_nodelay(true).unwrap();
+                let connection = Connection(Some(path.clone()));
+                tokio::spawn(
+                    server::run_stream(config.clone(), stream, connection)
+                        .await
+                        .unwrap(),
+                );
+            }
+        });
+        Self {
+            root,
+            port,
+            host_key,
+        }
+    }
+
+    fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+        self.root.path().join(path)
+    }
+
+    /// Opens the store at `path`. `changes` replace or add settings.
+    fn open(&self, path: &str, changes: &[(&str, &str)]) -> Arc<dyn Store> {
+        let host = format!("127.0.0.1:{}", self.port);
+        let settings = [
+            ("type", "sftp"),
+            ("host", &host),
+            ("user", "ann"),
+            ("password", "hush"),
+            ("host-key", &self.host_key),
+            ("path", path),
+        ];
+        let settings = settings.iter().chain(changes);
+        let settings: Vec<_> = settings
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
+        let home = self.path("home");
+        let variables = [("HOME", home.to_str().unwrap())];
+        Destination::from_settings(&settings, &lookup(&variables))
+            .unwrap()
+            .open()
+            .unwrap()
+    }
+}
+
+#[tokio::test]
+async fn files_are_stored_below_the_login_directory_and_never_replaced() {
+    let server = Server::start().await;
+    let bytes: Vec<u8> = (0..=250).cycle().take(600_000).collect();
+    for (txid, concurrent) in [(1, "true"), (2, "false")] {
+        let store = server.open("backups/app", &[("concurrent-writes", concurrent)]);
+        assert!(put(&*store, txid, bytes.clone()).await);
+        assert!(!put(&*store, txid, "other").await);
+        assert!(store.read(snapshot(txid), 7..700_000).await.unwrap() == bytes[7..]);
+        store
+            .set_note("lock.json", Some("{}".into()))
+            .await
+            .unwrap();
+        assert_eq!(store.note("lock.json").await.unwrap().unwrap(), "{}");
+        store.set_note("lock.json", None).await.unwrap();
+        assert_eq!(store.note("lock.json").await.unwrap(), None);
+    }
+    assert_eq!(
+        fs::read_dir(server.path("home/backups/app/ltx/9"))
+            .unwrap()
+            .count(),
+        2
+    );
+    let absolute = server.open("/home/backups/app", &[]);
+    absolute.delete(snapshot(1)).await.unwrap();
+    let files = absolute.list(Level::SNAPSHOTS).await.unwrap();
+    assert_eq!(
+        (files.len(), files[0].id, files[0].bytes),
+        (1, snapshot(2), 600_000)
+    );
+    let mistaken = server
+        .open("/backups/app", &[])
+        .find_unsupported()
+        .await
+        .unwrap();
+    assert!(mistaken.unwrap().contains("login directory"));
+}
+
+#[tokio::test]
+async fn a_backup_that_an_earlier_release_put_below_the_root_is_continued() {
+    let server = Server::start().await;
+    assert!(put(&*server.open("/srv/app", &[]), 1, "old").await);
+    let temporary = |txid| server.path(format!("srv/app/ltx/9/{}.7.tmp", snapshot(txid).name()));
+    fs::write(temporary(5), "in progress").unwrap();
+    let abandoned = fs::File::create(temporary(6)).unwrap();
+    abandoned
+        .set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1))
+        .unwrap();
+    let store = server.open("srv/app", &[]);
+    assert!(put(&*store, 2, "new").await);
+    assert_eq!(store.list(Level::SNAPSHOTS).await.unwrap().len(), 2);
+    assert!(temporary(5).exists() && !temporary(6).exists());
+}
+
+#[tokio::test]
+async fn the_host_key_and_the_password_are_verified() {
+    let server = Server::start().await;
+    let list = async |changes: &[(&str, &str)]| {
+        let files = server.open("app", changes).list(Level::CHANGES).await;
+        files.map_err(|error| error.to_string())
+    };
+    assert!(
+        list(&[("password", "wrong")])
+            .await
+            .unwrap_err()
+            .contains("authentication failed")
+    );
+    let other = PrivateKey::from(Ed25519Keypair::from_seed(&[2; 32]));
+    let other = other.public_key().to_openssh().unwrap();
+    assert!(
+        list(&[("host-key", &other)])
+            .await
+            .unwrap_err()
+            .contains("doesn't match")
+    );
+    assert!(
+        list(&[("host-key", "")])
+            .await
+            .unwrap_err()
+            .contains("known_hosts")
+    );
+    let line = format!("[127.0.0.1]:{} {}\n", server.port, server.host_key);
+    fs::write(server.path("home/.ssh/known_hosts"), &line).unwrap();
+    assert_eq!(list(&[("host-key", "")]).await, Ok(Vec::new()));
+    assert_eq!(list(&[("host-key", &line)]).await, Ok(Vec::new()));
+}
