@@ -29,7 +29,8 @@ mod deprecated;
 #[cfg(feature = "places")]
 mod destination;
 mod error;
-#[cfg(all(test, feature = "places"))]
+#[cfg(test)]
+#[cfg(feature = "places")]
 mod fake_cloud;
 #[cfg(feature = "places")]
 mod full_backup;
