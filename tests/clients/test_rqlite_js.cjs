@@ -66,7 +66,7 @@ async function levels (client) {
 async function backupAndLoad (host, options) {
   const client = new BackupApiClient(host, options)
   const loaded = await client.load('CREATE TABLE IF NOT EXISTS loaded (x); DELETE FROM loaded; INSERT INTO loaded VALUES (17);')
-  assert.deepStrictEqual(JSON.parse(await text(loaded)), { results: [{}] })
+  assert.deepStrictEqual(JSON.parse(await text(loaded)), { results: [{ last_insert_id: 1, rows_affected: 1 }] })
   assert.match(await text(await client.backup('sql')), /INSERT INTO "loaded" VALUES\(17\);/)
 }
 
