@@ -56,8 +56,8 @@ mod worker;
 mod write;
 
 pub use cluster::{
-    BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, peer_in_metadata,
-    peer_in_payload,
+    BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, members_in_metadata,
+    members_in_payload, peer_in_metadata, peer_in_payload,
 };
 #[allow(deprecated, reason = "the former names remain available")]
 pub use deprecated::{

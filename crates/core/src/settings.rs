@@ -86,6 +86,9 @@ pub struct Settings {
     /// Whether this node's id was generated randomly. If so, any connection that arrives during
     /// `rejoin_wait_ms` may be meant for this node, whichever node id it is addressed to.
     pub node_id_is_random: bool,
+    /// Whether a node that was removed from its cluster while it wasn't running asks to be added
+    /// again when it starts with join addresses. A node that is removed while it runs never does.
+    pub rejoin_after_removal: bool,
     /// Time in milliseconds allowed for proposed entries to commit before a leadership transfer,
     /// and for pending writes to finish at shutdown (safety rule 20: leadership transfer).
     pub drain_ms: u64,
@@ -122,6 +125,7 @@ impl Default for Settings {
             reap_learner_ms: 0,
             rejoin_wait_ms: 0,
             node_id_is_random: false,
+            rejoin_after_removal: false,
             drain_ms: 2_000,
             transfer_ms: 2_000,
         }

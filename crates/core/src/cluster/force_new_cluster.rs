@@ -11,24 +11,44 @@
 
 use crate::log_store::LogState;
 use crate::state::{Content, Envelope, Members, Metadata, Origin};
-use crate::{ClusterId, Entry, EntryId, LogIndex, NodeId, Payload, Peer, Term, Vote, codec};
-use std::collections::BTreeSet;
+use crate::{
+    ClusterId, ClusterMember, Entry, EntryId, LogIndex, NodeId, Payload, Peer, Term, Vote, codec,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Returns the members if `payload` is a membership entry.
+#[must_use]
+pub fn members_in_payload(payload: &Payload) -> Option<BTreeMap<NodeId, ClusterMember>> {
+    let Payload::Membership(members) = payload else {
+        return None;
+    };
+    Some(with_roles(&codec::decode(members).ok()?))
+}
+
+/// Returns the members in the encoded metadata of an applied state.
+#[must_use]
+pub fn members_in_metadata(side: &[u8]) -> Option<BTreeMap<NodeId, ClusterMember>> {
+    Some(with_roles(&Metadata::open(side).ok()?.members))
+}
+
+fn with_roles(members: &Members) -> BTreeMap<NodeId, ClusterMember> {
+    let member = |(node, peer): (&NodeId, &Peer)| {
+        let (peer, voter) = (peer.clone(), members.votes(*node));
+        (*node, ClusterMember { peer, voter })
+    };
+    members.peers.iter().map(member).collect()
+}
 
 /// Returns the addresses of `node` if `payload` is a membership entry that includes it.
 #[must_use]
 pub fn peer_in_payload(payload: &Payload, node: NodeId) -> Option<Peer> {
-    let Payload::Membership(members) = payload else {
-        return None;
-    };
-    let members: Members = codec::decode(members).ok()?;
-    members.peers.get(&node).cloned()
+    Some(members_in_payload(payload)?.remove(&node)?.peer)
 }
 
 /// Returns the addresses of `node` from the encoded metadata of an applied state.
 #[must_use]
 pub fn peer_in_metadata(side: &[u8], node: NodeId) -> Option<Peer> {
-    let metadata = Metadata::open(side).ok()?;
-    metadata.members.peers.get(&node).cloned()
+    Some(members_in_metadata(side)?.remove(&node)?.peer)
 }
 
 /// Returns the vote and the entries that make `node`, at `peer`, the only member of a new cluster

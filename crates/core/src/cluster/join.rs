@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Before a node forms a cluster by itself, it checks that no existing cluster expects it
-//! (`rejoin`).
+//! (`rejoin`). With `rejoin_after_removal`, a former member first asks to be added again. It keeps
+//! its log and its vote, so to Raft it is a member that has fallen behind.
 //!
 //! The plan is not persisted: the caller supplies it on every start.
 
@@ -223,11 +224,16 @@ struct JoinAttempt<'a, M: StateMachine> {
 
 impl<M: StateMachine> JoinAttempt<'_, M> {
     async fn run(&mut self) -> Result<JoinOutcome, MemberError> {
+        let fresh = self.membership.node_info().empty;
+        let may_return = self.membership.state.settings.rejoin_after_removal;
+        if may_return && !fresh && !self.plan.join.is_empty() {
+            self.return_if_removed().await?;
+            self.since = Instant::now();
+        }
         if let Some(known) = self.own_record() {
             self.check_cluster().await?;
             return self.announce(&known).await.map(|()| JoinOutcome::Belonged);
         }
-        let fresh = self.membership.node_info().empty;
         if fresh && self.plan.is_single_node() {
             let own = BTreeMap::from([self.plan.own.clone()]);
             self.form(own).await?;
@@ -249,6 +255,33 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
             }
             self.pause().await;
         }
+    }
+
+    /// Waits until this node either is in contact with a leader, or has found that it was removed
+    /// and has been added again. The wait has no deadline, because a member doesn't give up on its
+    /// cluster.
+    async fn return_if_removed(&mut self) -> Result<(), MemberError> {
+        let (membership, mut was_removed) = (self.membership, false);
+        while !self.accepted && (was_removed || membership.raft.recent_leader().is_none()) {
+            let probes = membership.probe_known_addresses().await;
+            self.check_probed_cluster(&probes)?;
+            if !was_removed && membership.shows_removal(&probes) {
+                let node = self.plan.own.0;
+                tracing::warn!(%node, "this node is no longer a member of its cluster; rejoining");
+                was_removed = true;
+            }
+            let can_admit = |probe: &&ProbeResult| {
+                let info = probe.info.as_ref();
+                info.is_ok_and(|info| info.leader.is_some() && membership.is_own_cluster(info))
+            };
+            if was_removed && let Some(member) = probes.iter().find(can_admit) {
+                self.request_join(&member.address).await?;
+            }
+            if !self.accepted {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        }
+        Ok(())
     }
 
     fn check_deadline(&self) -> Result<(), MemberError> {
@@ -277,7 +310,11 @@ impl<M: StateMachine> JoinAttempt<'_, M> {
     /// directory.
     async fn check_cluster(&self) -> Result<(), MemberError> {
         let probes = self.membership.probe_known_addresses().await;
-        match detect_wrong_cluster(&self.membership.node_info(), &self.plan.join, &probes) {
+        self.check_probed_cluster(&probes)
+    }
+
+    fn check_probed_cluster(&self, probes: &[ProbeResult]) -> Result<(), MemberError> {
+        match detect_wrong_cluster(&self.membership.node_info(), &self.plan.join, probes) {
             Some(what) => Err(MemberError::Refused { what }),
             None => Ok(()),
         }

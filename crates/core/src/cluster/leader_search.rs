@@ -16,8 +16,7 @@ use crate::cluster::bootstrap::ProbeResult;
 use crate::cluster::diagnostics::SearchReport;
 use crate::cluster::probe::probe_all;
 use crate::peers::{ElectionState, NodeInfo};
-use crate::state::Metadata;
-use crate::{EntryId, NodeId, Peer, Role, StateMachine};
+use crate::{NodeId, Peer, Role, StateMachine};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -79,7 +78,9 @@ impl<M: StateMachine> Membership<M> {
             if self.is_leaderless() {
                 let period = period.get_or_insert_with(|| LeaderlessPeriod::start(patience));
                 let probes = self.probe_known_addresses().await;
-                let removed = self.check_removal(&probes);
+                let belonged = self.state.metadata.borrow().members_at.is_some();
+                let removed = belonged && self.shows_removal(&probes);
+                self.set_removed(removed);
                 if !removed && Instant::now() >= period.log_at && self.is_leaderless() {
                     self.log_search(period, &probes);
                 }
@@ -169,16 +170,31 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
-    /// Determines from the probe results whether this node was removed. Records and returns the
-    /// result.
-    fn check_removal(&self, probes: &[ProbeResult]) -> bool {
-        let metadata: Arc<Metadata> = self.state.metadata.borrow().clone();
-        let node = self.state.node;
-        let mut info = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
-        let belonged = metadata.members_at.is_some();
-        let removed = belonged && info.any(|info| indicates_removal(info, node, &metadata));
-        self.set_removed(removed);
-        removed
+    /// Returns whether the probe results show that this node was removed. That takes a node of the
+    /// same cluster that has a leader, and whose membership omits this node and is at least as new
+    /// as ours.
+    pub(super) fn shows_removal(&self, probes: &[ProbeResult]) -> bool {
+        let members_at = self.state.metadata.borrow().members_at;
+        let mut infos = probes.iter().filter_map(|probe| probe.info.as_ref().ok());
+        infos.any(|info| {
+            self.is_own_cluster(info)
+                && info.leader.is_some()
+                && info.members_at.is_some()
+                && info.members_at >= members_at
+                && !info.members.contains_key(&self.state.node)
+        })
+    }
+
+    /// Returns whether `info` comes from a node of this node's cluster. After a restart, the
+    /// applied state may lack the cluster id until a leader has confirmed the log. The members in
+    /// the log then identify the cluster.
+    pub(super) fn is_own_cluster(&self, info: &NodeInfo) -> bool {
+        let cluster = self.state.metadata.borrow().cluster;
+        let known = self.raft.peer(info.node);
+        match cluster.0 {
+            0 => known.is_some_and(|known| known.directory == info.directory),
+            _ => info.cluster == cluster,
+        }
     }
 
     fn set_removed(&self, removed: bool) {
@@ -220,14 +236,4 @@ impl<M: StateMachine> Membership<M> {
         period.logged = true;
         period.log_at = Instant::now() + without.min(LOG_INTERVAL_MAX);
     }
-}
-
-/// Returns whether `info` shows that `node` was removed. Its sender must be in the same cluster and
-/// have a leader, and the sender's membership must omit `node` and be at least as new as ours.
-fn indicates_removal(info: &NodeInfo, node: NodeId, metadata: &Metadata) -> bool {
-    let newer = |theirs: Option<EntryId>| theirs >= metadata.members_at;
-    info.cluster == metadata.cluster
-        && info.leader.is_some()
-        && newer(info.members_at)
-        && !info.members.contains_key(&node)
 }

@@ -33,7 +33,9 @@ mod settings;
 mod stall;
 mod transfer;
 
-pub use force_new_cluster::{force_new_cluster, peer_in_metadata, peer_in_payload};
+pub use force_new_cluster::{
+    force_new_cluster, members_in_metadata, members_in_payload, peer_in_metadata, peer_in_payload,
+};
 pub use genesis::Genesis;
 pub use join::{BootstrapPlan, JoinOutcome, has_host_name};
 

@@ -325,6 +325,34 @@ async fn removed_node_does_not_rejoin_by_itself() {
     assert_eq!(cluster.node(1).member.status().members.len(), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn removed_node_rejoins_at_its_next_start_if_configured() {
+    for voter in [true, false] {
+        let mut cluster = Cluster::empty();
+        cluster.settings.rejoin_after_removal = true;
+        let plan = |id: u64| BootstrapPlan {
+            voter: voter || id < 3,
+            ..plan(id, if id == 1 { &[] } else { &[1] }, None)
+        };
+        for id in 1..=3 {
+            cluster.enter(plan(id)).await.await.unwrap().unwrap();
+        }
+        let first = cluster.node(1).member.clone();
+        for round in 0..2 {
+            first.remove(node(3), 30 * SECOND).await.unwrap();
+            cluster.node(1).send("a").await.unwrap();
+            tokio::time::sleep(20 * SECOND).await;
+            assert!(cluster.node(3).member.status().removed);
+            assert_eq!(first.status().members.len(), 2, "a running node stays out");
+
+            let restarted = cluster.restart_at(3, &plan(3).own.1).await;
+            restarted.member.join_or_bootstrap(plan(3)).await.unwrap();
+            assert_eq!(first.membership().borrow().members[&node(3)].voter, voter);
+            cluster.agreed(round + 1).await;
+        }
+    }
+}
+
 /// A network in which one host name resolves to all started nodes, like a headless service.
 struct Named {
     transport: ChannelTransport,
