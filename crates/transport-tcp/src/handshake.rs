@@ -157,16 +157,19 @@ fn connect_error_message(address: &str, message: &str) -> String {
     format!("failed to connect to {address}: {message}")
 }
 
-/// Performs the connecting side of the handshake. `validator` validates the listener's identity.
+/// Performs the connecting side of the handshake. `observe` is shown the listener's identity in any
+/// case, and `validator` validates it if the listener has accepted the call.
 pub(crate) async fn call(
     reading: &mut (impl AsyncRead + Unpin),
     writing: &mut (impl AsyncWrite + Unpin),
     call: &Hello,
+    observe: impl FnOnce(&NodeInfo),
     validator: impl FnOnce(&NodeInfo) -> Result<(), String>,
 ) -> Result<NodeInfo, Failure> {
     write(writing, call).await?;
     let response: HelloResponse = read(reading).await?;
     let listener = hello::validate_strings(response.listener)?;
+    observe(&listener);
     let between = |failure: Failure| failure.between(&call.caller, &listener);
     accepted(response.decision).map_err(between)?;
     let decision = Decision::of(validator(&listener));
@@ -215,7 +218,7 @@ fn accepted(decision: Decision) -> Result<(), Failure> {
     }
 }
 
-async fn write(
+pub(crate) async fn write(
     writing: &mut (impl AsyncWrite + Unpin),
     message: &(impl Serialize + Sync),
 ) -> io::Result<()> {
@@ -223,7 +226,9 @@ async fn write(
     writing.flush().await
 }
 
-async fn read<T: DeserializeOwned>(reading: &mut (impl AsyncRead + Unpin)) -> Result<T, Failure> {
+pub(crate) async fn read<T: DeserializeOwned>(
+    reading: &mut (impl AsyncRead + Unpin),
+) -> Result<T, Failure> {
     let (version, bytes) = hello::parse_header(read_header(reading).await?);
     if version != VERSION {
         // Drain the body. Closing with unread data would reset the connection before the peer has
@@ -356,7 +361,8 @@ mod tests {
             }
             prop_assert!(listen_to(&bytes).0.is_err());
             let hello_message = Hello { caller: node_info(1), lane: Lane::Append, expects: None };
-            let called = run(call(&mut &bytes[..], &mut Vec::new(), &hello_message, |_| Ok(())));
+            let (reading, writing) = (&mut &bytes[..], &mut Vec::new());
+            let called = run(call(reading, writing, &hello_message, |_| {}, |_| Ok(())));
             prop_assert!(called.is_err());
         }
     }

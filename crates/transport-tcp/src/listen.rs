@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// Delay after a failed accept. The usual cause is a lack of file descriptors or memory, so an
 /// immediate retry would fail too.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the transport is closed.
 pub(crate) async fn run(

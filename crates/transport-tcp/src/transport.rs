@@ -41,6 +41,8 @@ struct TransportState {
     releases: BTreeMap<NodeId, String>,
     release_check: Option<ReleaseCheck>,
     callers: Callers,
+    /// See [`TcpTransport::other_mode`].
+    other_mode: Option<String>,
     open_links: Vec<Weak<LinkState>>,
     closed: bool,
 }
@@ -141,6 +143,7 @@ impl TcpTransport {
                 releases: BTreeMap::new(),
                 release_check: None,
                 callers: Callers::default(),
+                other_mode: None,
                 open_links: Vec::new(),
                 closed: false,
             }),
@@ -183,6 +186,14 @@ impl TcpTransport {
         self.shared.state().releases.get(&node).cloned()
     }
 
+    /// Returns the mode of a node that this node failed to link with because their modes differ.
+    /// Only two kinds of nodes count: those that this node called, and cluster members that expected
+    /// this node's name at its address.
+    #[must_use]
+    pub fn other_mode(&self) -> Option<String> {
+        self.shared.state().other_mode.clone()
+    }
+
     /// Returns the statistics since startup.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -220,6 +231,9 @@ impl Shared {
     /// Records a connection attempt that may be addressed to the id that this node had before it
     /// lost its data.
     pub(crate) fn record_call(&self, us: &NodeInfo, call: &Hello) {
+        if call.caller.cluster.0 != 0 && call.expects.map(NodeId::name) == Some(us.node.name()) {
+            self.record_mode(us, &call.caller);
+        }
         let Some(call) = self.state().callers.record(us, call) else {
             return;
         };
@@ -233,6 +247,12 @@ impl Shared {
              a second cluster, and writes to it don't reach the first one: stop it, save what it \
              has accepted, empty its data directory and start it with --join"
         );
+    }
+
+    fn record_mode(&self, us: &NodeInfo, other: &NodeInfo) {
+        if other.mode != us.mode {
+            self.state().other_mode = Some(other.mode.clone());
+        }
     }
 
     /// Validates a node that is connecting to this node.
@@ -324,7 +344,8 @@ impl Shared {
         let halves = opening.await.map_err(|error| failed(error.into()))?;
         let (mut reading, mut writing) = halves;
         let validator = |listener: &NodeInfo| self.validate_listener(&call, peer, listener);
-        let called = handshake::call(&mut reading, &mut writing, &call, validator);
+        let observe = |listener: &NodeInfo| self.record_mode(&us, listener);
+        let called = handshake::call(&mut reading, &mut writing, &call, observe, validator);
         let limit = self.options.handshake_timeout;
         let called = self
             .self_connect
@@ -361,6 +382,22 @@ pub(crate) async fn with_timeout<T, E: From<io::Error>>(
         Err(io::Error::new(io::ErrorKind::TimedOut, what).into())
     };
     tokio::time::timeout(limit, work).await.unwrap_or_else(late)
+}
+
+/// Implements [`Transport::resolve`].
+pub(crate) async fn resolve_all(
+    sockets: &dyn Sockets,
+    address: &str,
+    limit: Duration,
+) -> Vec<String> {
+    let found = with_timeout(limit, sockets.resolve(address)).await;
+    // Ignore a resolution error here; connecting to the unresolved address reports it.
+    let found = found.unwrap_or_default();
+    match found.as_slice() {
+        [] => vec![address.to_owned()],
+        [_] if !resolve::is_service(address) => vec![address.to_owned()],
+        _ => found,
+    }
 }
 
 #[async_trait]
@@ -406,14 +443,7 @@ impl Transport for TcpTransport {
 
     async fn resolve(&self, address: &str) -> Vec<String> {
         let limit = self.shared.options.connect_timeout;
-        let found = with_timeout(limit, self.shared.sockets.resolve(address)).await;
-        // Ignore a resolution error here; connecting to the unresolved address reports it.
-        let found = found.unwrap_or_default();
-        match found.as_slice() {
-            [] => vec![address.to_owned()],
-            [_] if !resolve::is_service(address) => vec![address.to_owned()],
-            _ => found,
-        }
+        resolve_all(&*self.shared.sockets, address, limit).await
     }
 
     fn member_calls(&self) -> Vec<MemberCall> {
