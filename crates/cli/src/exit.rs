@@ -98,6 +98,19 @@ mod tests {
     }
 
     #[test]
+    fn systemd_restarts_a_node_only_if_that_can_help() {
+        let lasting = [
+            Exit::Usage,
+            Exit::DirectoryRefused,
+            Exit::Disk,
+            Exit::Corrupt,
+        ];
+        let codes = lasting.map(|exit| exit.code().to_string()).join(" ");
+        let unit = include_str!("../../../deploy/sqlrep.service");
+        assert!(unit.contains(&format!("\nRestartPreventExitStatus={codes}\n")));
+    }
+
+    #[test]
     fn codes_are_distinct() {
         for exit in Exit::ALL {
             assert_eq!(Exit::of_code(i32::from(exit.code())), Some(exit));
