@@ -24,8 +24,8 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Sets the replication mode. The mode is required on the first start, and is then stored in
-    /// the data directory.
+    /// Sets the replication mode. By default, a new data directory uses page mode, and an existing
+    /// one keeps its mode.
     pub fn mode(self, mode: Mode) -> Self {
         self.with(|options| options.mode = Some(mode))
     }

@@ -15,6 +15,9 @@ use tokio::sync::watch;
 /// Interval between attempts to update the identity file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval between checks for calls from a cluster in another mode.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Updates this node when the cluster's ID, members or settings change.
 pub(crate) struct MembershipWatcher {
     pub(crate) membership: watch::Receiver<Arc<Cluster>>,
@@ -107,14 +110,22 @@ impl MembershipWatcher {
     }
 }
 
-/// Forms or joins a cluster, and publishes the outcome in `state`.
+/// Forms or joins a cluster, and publishes the outcome in `state`. `called` is the transport of a
+/// new node that waits to be called by a former cluster.
 pub(crate) async fn join_cluster(
     member: Member,
     plan: BootstrapPlan,
     settings: StoredSettings,
+    called: Option<Arc<TcpTransport>>,
     state: watch::Sender<JoinState>,
 ) {
-    let entered = Box::pin(member.join_or_bootstrap(plan)).await;
+    let entered = tokio::select! {
+        biased;
+        entered = Box::pin(member.join_or_bootstrap(plan)) => entered,
+        mode = wait_for_other_mode(called) => Err(MemberError::Refused {
+            what: format!("this node's cluster uses {mode} mode; start the node in that mode"),
+        }),
+    };
     state.send_replace(match entered {
         Ok(how) => {
             tracing::info!(?how, "this node is a cluster member");
@@ -122,6 +133,20 @@ pub(crate) async fn join_cluster(
         }
         Err(error) => JoinState::Refused(describe_join_error(&settings, &error)),
     });
+}
+
+/// Waits until a cluster in another mode calls. Its members can't send this node their addresses,
+/// because the handshake rejects them.
+async fn wait_for_other_mode(tcp: Option<Arc<TcpTransport>>) -> String {
+    let Some(tcp) = tcp else {
+        return std::future::pending().await;
+    };
+    loop {
+        if let Some(mode) = tcp.other_mode() {
+            return mode;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Describes why this node failed to join. `core` treats settings as opaque, so this function has

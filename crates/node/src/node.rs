@@ -18,7 +18,7 @@
 use crate::backup::BackupThread;
 use crate::machine::Machine;
 use crate::service::NodeService;
-use crate::{Failure, NodeError, NodeOptions, leave};
+use crate::{Failure, Mode, NodeError, NodeOptions, leave};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use sqlrep_core::{
     IdempotencyKey, LogStore, MemberError, NodeId, ReadError, StateMachine, WriteError,
@@ -80,13 +80,26 @@ pub struct Node {
 impl Node {
     /// Opens the data directory and starts the node. Forming or joining a cluster continues in the
     /// background; [`entered`](Self::entered) waits for it. Opening the directory syncs files,
-    /// which blocks the calling task.
+    /// which blocks the calling task. If the directory contains `raft/peers.json`, this call may
+    /// first wait for the other nodes that the file lists.
     ///
     /// # Errors
     ///
     /// See [`NodeError`].
     pub async fn start(options: NodeOptions) -> Result<Self, NodeError> {
         crate::start::start(options).await
+    }
+
+    /// Returns the mode of the cluster that this node failed to join, if that mode differs from the
+    /// node's and the node has never been part of a cluster. To join that cluster, stop the node,
+    /// [discard](crate::directory::discard) its directory and start it in that mode.
+    #[must_use]
+    pub fn required_mode(&self) -> Option<Mode> {
+        let is_refused = matches!(*self.join_state.borrow(), JoinState::Refused(_));
+        let log = self.log.state();
+        let is_empty = log.last.is_none() && log.vote.is_none_or(|vote| vote.term.0 == 0);
+        let mode = self.service.info.tcp.as_ref()?.other_mode()?;
+        mode.parse().ok().filter(|_| is_refused && is_empty)
     }
 
     /// Returns the interface for reads and writes.

@@ -11,7 +11,7 @@ use crate::options::{Net, Platform};
 use crate::settings_change::{SettingOptions, Values};
 use crate::shared_settings::SharedSettings;
 use crate::stored_settings::{SWITCH_RULES, StoredSettings};
-use crate::{Failure, NodeError, NodeOptions, leave, recovery};
+use crate::{Failure, Mode, NodeError, NodeOptions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
 use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
 use sqlrep_env::Env;
@@ -56,14 +56,18 @@ pub(crate) struct Opened {
 
 /// Opens the data directory. A permission error at any step is reported as [`NodeError::Denied`].
 pub(crate) fn open(options: &NodeOptions) -> Result<Opened, NodeError> {
-    let denied = |error: NodeError| match error.is_denied() {
+    open_directory(options).map_err(|error| explain_denial(options, error))
+}
+
+/// Turns a permission error into [`NodeError::Denied`].
+pub(crate) fn explain_denial(options: &NodeOptions, error: NodeError) -> NodeError {
+    match error.is_denied() {
         true => NodeError::Denied {
             directory: options.directory.display().to_string(),
             source: Box::new(error),
         },
         false => error,
-    };
-    open_directory(options).map_err(denied)
+    }
 }
 
 fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
@@ -73,7 +77,6 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let lock = disk.lock()?;
     leave::finish(&*disk)?;
     let (identity, setting_options) = identity(options, &*disk, &env)?;
-    let identity = recovery::recover_if_requested(&disk, identity, &env)?;
     options.check_functions(identity.mode)?;
     for directory in DIRECTORIES {
         disk.create_dir(directory)?;
@@ -122,7 +125,7 @@ fn replay(log: &RaftLog, machine: &impl StateMachine) -> Replay {
     replay
 }
 
-fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
+pub(crate) fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
     match &options.surroundings {
         Some(Platform { disk, env, .. }) => Ok((disk.clone(), env.clone())),
         None => {
@@ -201,15 +204,12 @@ pub(crate) fn check_no_data(disk: &dyn Disk) -> Result<(), NodeError> {
 const GENERATED_ID_LIMIT: u64 = 100_000_000;
 
 fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError> {
-    let mode = options.mode.ok_or_else(|| {
-        NodeError::refused("a new data directory needs --mode=statement or --mode=page")
-    })?;
     let settings = StoredSettings::for_new_cluster(options.rules_max);
     let settings = settings.with(&options.cluster_settings)?;
     // Generated IDs must be nonzero, because zero means "none".
     let random = || env.entropy.next() | 1;
     let name = NodeId::new(random() % GENERATED_ID_LIMIT).expect("the ID is far below 2^63");
-    let name = options.node_id.unwrap_or(name);
+    let name = options.new_name().unwrap_or(name);
     // A transport supplied by the application expects exactly the ID that the application
     // configured.
     let network = options.surroundings.as_ref().map(|own| &own.network);
@@ -221,7 +221,7 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
             name.for_directory(random())
         },
         directory: DirectoryId(random()),
-        mode,
+        mode: options.mode.unwrap_or(Mode::DEFAULT),
         cluster: ClusterId(0),
         proposed: crate::Lineage::new_cluster(random()),
         settings,
@@ -229,7 +229,7 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
     })
 }
 
-fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
+pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
     if let Some(asked) = options.node_id
         && asked.name() != identity.node.name()
     {

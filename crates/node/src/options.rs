@@ -24,6 +24,11 @@ pub enum Mode {
     Page,
 }
 
+impl Mode {
+    /// The mode of a new data directory, unless the options name one.
+    pub(crate) const DEFAULT: Self = Self::Page;
+}
+
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -131,12 +136,15 @@ pub trait JoinAuthorizer: fmt::Debug + Send + Sync {
 pub struct NodeOptions {
     /// The data directory.
     pub directory: PathBuf,
-    /// The replication mode. `None` uses the mode stored in the data directory.
+    /// The replication mode. `None` uses the mode stored in the data directory, or page mode for a
+    /// new directory. See also [`Node::required_mode`](crate::Node::required_mode).
     pub mode: Option<Mode>,
     /// The user-visible node ID: a number, or a name from [`NodeId::named`]. It can be reused after
-    /// the disk is replaced. `None` uses the ID stored in the data directory, or generates a random
-    /// ID.
+    /// the disk is replaced. `None` uses the ID stored in the data directory, or `default_node_id`.
     pub node_id: Option<NodeId>,
+    /// The ID for a new data directory if `node_id` is `None`. With the default, `None`, the ID is
+    /// random.
+    pub default_node_id: Option<NodeId>,
     /// The `host:port` on which to listen for other nodes.
     pub raft_address: String,
     /// The `host:port` at which other nodes reach this node. `None` uses the listening address.
@@ -163,6 +171,13 @@ pub struct NodeOptions {
     /// Time after which the leader removes an unresponsive read replica. With the default, `None`,
     /// read replicas are never removed automatically.
     pub reap_learner_after: Option<Duration>,
+    /// Whether a node that was removed from its cluster joins it again when it next starts with
+    /// `join` addresses. Defaults to `false`.
+    pub rejoin_after_removal: bool,
+    /// A label for the source of this node's data, which other nodes can read with
+    /// [`rendezvous::origin`](crate::rendezvous::origin). It consists of up to 64 ASCII letters and
+    /// digits. Defaults to `None`.
+    pub origin: Option<String>,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys` or
     /// `pipelined_transactions` changes the setting for the whole cluster.
@@ -276,6 +291,7 @@ impl NodeOptions {
             directory: directory.into(),
             mode: None,
             node_id: None,
+            default_node_id: None,
             raft_address: "127.0.0.1:0".to_owned(),
             raft_advertised: None,
             http_advertised: String::new(),
@@ -287,6 +303,8 @@ impl NodeOptions {
             voter: true,
             reap_voter_after: None,
             reap_learner_after: None,
+            rejoin_after_removal: false,
+            origin: None,
             cluster_settings: BTreeMap::new(),
             profile: Profile::Standard,
             version_bytes_max: 128 << 20,
@@ -333,6 +351,7 @@ impl NodeOptions {
         };
         settings.reap_voter_ms = ms(self.reap_voter_after);
         settings.reap_learner_ms = ms(self.reap_learner_after);
+        settings.rejoin_after_removal = self.rejoin_after_removal;
         if self.can_be_called() {
             settings.rejoin_wait_ms = ms(Some(self.rejoin_wait));
             settings.node_id_is_random = self.node_id.is_none();
@@ -358,8 +377,14 @@ impl NodeOptions {
     }
 
     /// Returns whether this node forms a cluster by itself if its directory is empty.
-    pub(crate) fn forms_alone(&self) -> bool {
+    #[must_use]
+    pub fn forms_alone(&self) -> bool {
         self.join.is_empty() || self.bootstrap_expect == Some(1)
+    }
+
+    /// Returns the name for a new data directory, unless it is random.
+    pub(crate) fn new_name(&self) -> Option<NodeId> {
+        self.node_id.or(self.default_node_id)
     }
 
     /// Checks that the registered SQL functions are supported in `mode`.
@@ -384,6 +409,14 @@ impl NodeOptions {
         functions.map_err(|failure| NodeError::refused(failure.to_string()))?;
         self.mode
             .map_or(Ok(()), |mode| self.check_functions(mode))?;
+        let is_label = |text: &String| {
+            text.len() <= 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        };
+        if let Some(origin) = self.origin.as_ref().filter(|origin| !is_label(origin)) {
+            return Err(NodeError::refused(format!(
+                "invalid origin {origin:?}: expected up to 64 ASCII letters and digits"
+            )));
+        }
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.join.iter().find(|address| !seen.insert(*address)) {
             return Err(NodeError::refused(format!(

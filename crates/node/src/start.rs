@@ -11,13 +11,14 @@ use crate::machine::{Machine, Member};
 use crate::membership_watcher::{MembershipWatcher, join_cluster};
 use crate::mirror::{self, MirrorStatus};
 use crate::node::{JoinState, Node};
-use crate::open::{Opened, open};
+use crate::open::{Opened, explain_denial, open};
 use crate::options::Net;
 use crate::peer::{self, Description, PeerRequest, PeerResponse};
 use crate::probe::Probes;
+use crate::recovery::peers;
 use crate::service::{NodeService, RunOn};
 use crate::session::{Registry, SessionContext, SessionResponse};
-use crate::{NodeError, NodeOptions, leave, rules};
+use crate::{NodeError, NodeOptions, leave, rendezvous, rules};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -27,7 +28,7 @@ use sqlrep_core::{
 };
 use sqlrep_env::{Latency, MemoryBudget};
 use sqlrep_replica::{ReaderOptions, Readers};
-use sqlrep_transport_tcp::{Sockets, TcpTransport, TlsSockets};
+use sqlrep_transport_tcp::TcpTransport;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -164,7 +165,18 @@ struct Network {
 
 /// Implements [`Node::start`]. The `node` module explains why this returns a boxed future.
 pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
-    Box::pin(start_node(options))
+    Box::pin(async move {
+        let mut options = options;
+        options.check()?;
+        let prepared = peers::prepare(&mut options).await;
+        let has_peers_file = prepared.map_err(|error| explain_denial(&options, error))?;
+        let mut node = Box::pin(start_node(options)).await?;
+        if has_peers_file {
+            let (disk, state) = (node.disk.clone(), node.join_state.clone());
+            node.tasks.spawn(peers::retire_once_entered(disk, state));
+        }
+        Ok(node)
+    })
 }
 
 async fn start_node(options: NodeOptions) -> Result<Node, NodeError> {
@@ -344,6 +356,8 @@ fn run(
     } = opened;
     let (member, mut tasks) = (service.member.clone(), JoinSet::new());
     let settings = identity.settings.clone();
+    let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
+    let called = network.tcp.clone().filter(|_| awaits_calls);
     let (settings_failure, settings_failed) = watch::channel(None);
     let watcher = MembershipWatcher {
         membership: member.membership(),
@@ -385,7 +399,7 @@ fn run(
             })
         });
     let (sender, join_state) = watch::channel(JoinState::Waiting);
-    tasks.spawn(join_cluster(member, plan, settings, sender));
+    tasks.spawn(join_cluster(member, plan, settings, called, sender));
     Node {
         service,
         machine,
@@ -434,7 +448,7 @@ async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, Node
     let (tcp, transport, listened) = if let Some(Net::Links(links)) = custom_network {
         (None, links.clone(), options.raft_address.clone())
     } else {
-        let tcp = listen(options, opened, custom_network).await?;
+        let tcp = listen(options, opened).await?;
         let address = tcp.local_addr().to_string();
         (Some(tcp.clone()), tcp as Arc<dyn Transport>, address)
     };
@@ -451,36 +465,17 @@ async fn network(options: &NodeOptions, opened: &Opened) -> Result<Network, Node
     })
 }
 
-async fn listen(
-    options: &NodeOptions,
-    opened: &Opened,
-    network: Option<&Net>,
-) -> Result<Arc<TcpTransport>, NodeError> {
+async fn listen(options: &NodeOptions, opened: &Opened) -> Result<Arc<TcpTransport>, NodeError> {
     let identity = sqlrep_transport_tcp::Identity {
         node: opened.identity.node,
         directory: opened.identity.directory,
         mode: opened.identity.mode.to_string(),
         engine: opened.engine.source_id.clone(),
         engine_digest: opened.engine.fingerprint,
-        release: rules::release_string(options.rules_max, options.sql_memory_bytes_max),
+        release: rendezvous::release(options),
     };
-    let (address, limits) = (
-        &options.raft_address,
-        sqlrep_transport_tcp::Options::default(),
-    );
-    let listen_error = |source| NodeError::Listen {
-        address: address.clone(),
-        source,
-    };
-    let sockets = match network {
-        Some(Net::Sockets(sockets)) => sockets.clone(),
-        _ => sqlrep_transport_tcp::system_sockets(&limits),
-    };
-    let sockets: Arc<dyn Sockets> = match &options.tls {
-        Some(tls) => Arc::new(TlsSockets::over(sockets, tls.clone())),
-        None => sockets,
-    };
-    let listener = sockets.listen(address).await.map_err(listen_error)?;
+    let (sockets, listener) = rendezvous::bind(options).await?;
+    let limits = sqlrep_transport_tcp::Options::default();
     let tcp = TcpTransport::with_sockets(sockets, listener, identity, limits);
     let settings = opened.shared_settings.clone();
     tcp.set_release_check(move |release| rules::check_release(release, &settings.get()));

@@ -1,8 +1,9 @@
 //! The error type of this crate.
 
 use sqlrep_env::Retry;
-use sqlrep_node::{Failure, NodeError};
+use sqlrep_node::{Failure, Mode, NodeError};
 use std::io;
+use std::path::PathBuf;
 
 /// The reason why a server failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +29,27 @@ pub enum ServerError {
     /// message explains how to migrate.
     #[error("{0}")]
     RqliteData(String),
+    /// The data directory is rqlited's, but the node can't confirm that its database has all of the
+    /// cluster's data.
+    #[error(
+        "rqlite's data was not taken over, and its files are unchanged: {reason}\n\
+         Either run rqlited on all nodes until they have caught up, stop it gracefully and try \
+         again. Or choose the node with the newest data, which is rqlite's last leader, and start \
+         it with --init-from {} and without --join or --bootstrap-expect. Then start the other \
+         nodes with their usual command lines, adding --join with the chosen node's Raft address \
+         where it isn't listed. See docs/migrating-from-rqlite.md",
+        database.display()
+    )]
+    RqliteUnverified {
+        /// What the comparison with the other nodes found.
+        reason: String,
+        /// This node's copy of rqlite's database.
+        database: PathBuf,
+    },
+    /// The options name no mode, and this new node has found that its cluster uses another mode
+    /// than the default. The server has shut down, and can be run again with this mode.
+    #[error("the cluster uses {0} mode; start this node in that mode")]
+    ClusterMode(Mode),
     /// The initial database could not be fetched or loaded.
     #[error("{seed}: {source}")]
     Seed {
@@ -56,7 +78,11 @@ impl ServerError {
             Self::Node(error) => error.retry(),
             // A new process replays the log, and may still commit the writes that were in flight.
             Self::Failure(Failure::Disk(_) | Failure::Raft(_)) => Retry::Ambiguous,
-            Self::Options(_) | Self::RqliteData(_) | Self::Failure(_) => Retry::Useless,
+            Self::Options(_)
+            | Self::RqliteData(_)
+            | Self::RqliteUnverified { .. }
+            | Self::ClusterMode(_)
+            | Self::Failure(_) => Retry::Useless,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Consistent reads of a local file that another program may be writing.
 
 use rusqlite::backup::Backup;
+use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -36,6 +37,11 @@ impl LocalFile {
     ///
     /// Fails if the file can't be read, or if SQLite can't lock or copy it.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Self::open_in(path, &std::env::temp_dir())
+    }
+
+    /// Like [`open`](Self::open), but makes a temporary file in `scratch`.
+    pub(crate) fn open_in(path: &Path, scratch: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
         let mut header = Vec::new();
         (&file).take(MAGIC.len() as u64).read_to_end(&mut header)?;
@@ -46,7 +52,7 @@ impl LocalFile {
         if let lock @ Some(_) = lock_unless_wal(path).map_err(io::Error::other)? {
             return Ok(Self { file, _lock: lock });
         }
-        let copy = NamedTempFile::new()?;
+        let copy = NamedTempFile::new_in(scratch)?;
         copy_database(path, copy.path()).map_err(io::Error::other)?;
         // The copy is unlinked when this function returns, but its data remains until this handle
         // is closed.
@@ -66,13 +72,20 @@ pub(crate) fn is_rqlite_database(file: &Path) -> bool {
     file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
 }
 
-fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
+/// Opens a database for reading. If it is rqlite's, no file is created or changed.
+pub(crate) fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-    if !is_rqlite_database(file) || !file.with_file_name("db.sqlite-shm").exists() {
+    if !is_rqlite_database(file) {
         return Connection::open_with_flags(file, flags);
     }
-    // Even a reader rebuilds the WAL index. With `readonly_shm` it does so in memory, so that
-    // rqlite's directory stays exactly as it was.
+    // An ordinary reader creates a missing WAL and rebuilds the WAL index. These options keep the
+    // index in memory. A running rqlited has both files, so only that case needs locks.
+    let has = |name| file.with_file_name(name).exists();
+    let (parameter, is_exclusive) = match (has("db.sqlite-wal"), has("db.sqlite-shm")) {
+        (true, true) => ("readonly_shm=1", false),
+        (true, false) => ("vfs=unix-none", true),
+        (false, _) => ("immutable=1", false),
+    };
     let escape = |byte: &u8| format!("%{byte:02X}");
     let path: String = file
         .as_os_str()
@@ -80,8 +93,13 @@ fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
         .iter()
         .map(escape)
         .collect();
-    let uri = format!("file:{path}?readonly_shm=1");
-    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)
+    let uri = format!("file:{path}?{parameter}");
+    let sqlite = Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI)?;
+    sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    if is_exclusive {
+        sqlite.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
+    }
+    Ok(sqlite)
 }
 
 /// Takes a shared lock on the database. Returns `None` in WAL mode, where the file alone may not
@@ -103,30 +121,38 @@ fn copy_database(from: &Path, to: &Path) -> rusqlite::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     #[test]
     fn rqlites_database_is_read_with_its_wal_and_left_unchanged() {
-        let (live, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let live = tempfile::tempdir().unwrap();
         let sqlite = Connection::open(live.path().join("db.sqlite")).unwrap();
-        let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)";
+        let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (x); INSERT INTO t VALUES (6);
+                   PRAGMA wal_checkpoint(TRUNCATE); UPDATE t SET x = 7";
         sqlite.execute_batch(sql).unwrap();
+        let contents = |directory: &Path| {
+            let paths = std::fs::read_dir(directory)
+                .unwrap()
+                .map(|entry| entry.unwrap().path());
+            BTreeMap::from_iter(paths.map(|path| (path.clone(), std::fs::read(path).unwrap())))
+        };
         let names = ["db.sqlite", "db.sqlite-wal", "db.sqlite-shm"];
-        let contents =
-            |directory: &Path| names.map(|name| std::fs::read(directory.join(name)).unwrap());
-        let before = contents(live.path());
-        for (name, bytes) in names.iter().zip(&before) {
-            std::fs::write(killed.path().join(name), bytes).unwrap();
-        }
-        std::fs::write(killed.path().join("raft.db"), "").unwrap();
+        for (files, expected) in [(3, 7), (2, 7), (1, 6)] {
+            let killed = tempfile::tempdir().unwrap();
+            for name in &names[..files] {
+                std::fs::copy(live.path().join(name), killed.path().join(name)).unwrap();
+            }
+            std::fs::write(killed.path().join("raft.db"), "").unwrap();
+            let before = contents(killed.path());
 
-        let local = LocalFile::open(&killed.path().join("db.sqlite")).unwrap();
-        let mut copy = NamedTempFile::new_in(live.path()).unwrap();
-        io::copy(&mut local.file(), &mut copy).unwrap();
-        let copy = Connection::open(copy.path()).unwrap();
-        assert_eq!(
-            copy.query_row("SELECT x FROM t", [], |row| row.get(0)),
-            Ok(7)
-        );
-        assert!(contents(killed.path()) == before, "rqlite's files changed");
+            let local = LocalFile::open(&killed.path().join("db.sqlite")).unwrap();
+            let mut copy = NamedTempFile::new_in(live.path()).unwrap();
+            io::copy(&mut local.file(), &mut copy).unwrap();
+            drop(local);
+            let copy = Connection::open(copy.path()).unwrap();
+            let found = copy.query_row("SELECT x FROM t", [], |row| row.get(0));
+            assert_eq!(found, Ok(expected));
+            assert!(contents(killed.path()) == before, "rqlite's files changed");
+        }
     }
 }

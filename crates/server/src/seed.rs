@@ -162,7 +162,9 @@ pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<(), Ser
             return Ok(());
         };
         let path = file.path().to_owned();
-        let opened = tokio::task::spawn_blocking(move || LocalFile::open(&path));
+        // A container's own temporary directory may be small or read-only.
+        let scratch = options.node.directory.join("tmp");
+        let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
         let opened = opened.await.map_err(|error| seed_error(seed, error))?;
         let opened = opened.map_err(|error| seed_error(seed, error))?;
         let if_empty = LoadOptions {

@@ -19,7 +19,7 @@ use crate::signals::Signals;
 use crate::{maintenance, rqlite_data, seed};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
-use sqlrep_node::{Node, NodeError};
+use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::Listener;
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -177,15 +177,35 @@ async fn serve<E: From<ServerError>>(
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
-    let node = Box::pin(start_node(&options)).await?;
+    let start = async {
+        let import = rqlite_data::prepare(&mut options).await?;
+        Ok::<_, ServerError>((start_node(&options).await?, import))
+    };
+    // A node may wait for other nodes before it starts.
+    let (node, import) = tokio::select! {
+        biased;
+        started = Box::pin(start) => started?,
+        () = wait_for_signal(&mut signals) => return Ok(()),
+    };
     maintenance::register_tasks(&node, &options);
-    tokio::select! {
-        loaded = Box::pin(seed::load(&node, &options)) => loaded?,
-        () = wait_for_signal(&mut signals) => {
-            Box::pin(node.stop()).await;
-            return Ok(());
+    let load = async {
+        seed::load(&node, &options).await?;
+        match import {
+            Some(import) => import.finish(&node, &options.node.directory).await,
+            None => Ok(()),
         }
+    };
+    let loaded = tokio::select! {
+        loaded = Box::pin(load) => Some(loaded),
+        () = wait_for_signal(&mut signals) => None,
+    };
+    let (mode, is_interrupted) = (mode_to_adopt(&node, &options), loaded.is_none());
+    if mode.is_some() || is_interrupted {
+        Box::pin(node.stop()).await;
+        let mode = mode.filter(|_| !is_interrupted);
+        return mode.map_or(Ok(()), |mode| Err(reset_for(mode, &options).into()));
     }
+    loaded.transpose()?;
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let (http, raft) = (&options.http_address, node.raft_address());
@@ -194,11 +214,30 @@ async fn serve<E: From<ServerError>>(
         result = application(&server) => result,
         () = wait_for_signal(&mut signals) => Ok(()),
         () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
-        error = wait_for_join_error(node) => return Err(ServerError::Node(error).into()),
+        error = wait_for_join_error(node) => {
+            let Some(mode) = mode_to_adopt(node, &options) else {
+                return Err(ServerError::Node(error).into());
+            };
+            Box::pin(server.shut_down(false)).await;
+            return Err(reset_for(mode, &options).into());
+        }
         failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
     Box::pin(server.shut_down(options.leave_on_stop && result.is_ok())).await;
     result
+}
+
+/// Returns the mode in which to start again, if the node has guessed its cluster's mode wrongly.
+/// Only the default is a guess, so two new nodes never swap their modes.
+fn mode_to_adopt(node: &Node, options: &ServerOptions) -> Option<Mode> {
+    let may_adopt = |mode: &Mode| options.node.mode.is_none() && *mode == Mode::Statement;
+    node.required_mode().filter(may_adopt)
+}
+
+/// Deletes the files of a stopped node that has no data yet, so that it can start in `mode`.
+fn reset_for(mode: Mode, options: &ServerOptions) -> ServerError {
+    let discarded = sqlrep_node::directory::discard(&options.node.directory);
+    discarded.map_or_else(ServerError::Node, |()| ServerError::ClusterMode(mode))
 }
 
 /// The bound sockets of all client protocols.

@@ -46,6 +46,7 @@ mod recover;
 mod released;
 mod replicate_exec;
 mod requests;
+mod rqlite_start;
 mod rqlited;
 mod schemas;
 mod secure;

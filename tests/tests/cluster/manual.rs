@@ -273,6 +273,13 @@ fn shell_page_lists_every_dot_command() {
 }
 
 #[test]
+fn migration_from_rqlite_runs_from_start_to_end() {
+    let mut terminal = Terminal::open(free_addresses(6));
+    crate::rqlite_start::unpack_rqlite_data(terminal.directory.path());
+    terminal.run_page("docs/migrating-from-rqlite.md");
+}
+
+#[test]
 fn tutorial_runs_from_start_to_end() {
     Terminal::open(free_addresses(6)).run_page("docs/tutorial.md");
 }

@@ -34,8 +34,6 @@ fn change_mode(node: &NodeProcess, to: &str) -> Vec<u8> {
 
 fn stored_mode_is_the_default_and_cannot_be_changed() {
     let mut cluster = Cluster::new(1);
-    let first = run(without_mode(&cluster.nodes[0]), "");
-    assert_fails(&first, 3, "a new data directory needs --mode=statement");
     cluster.start_all();
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
     assert!(cluster.nodes[0].stop().success());

@@ -212,6 +212,7 @@ fn local_cluster_works_as_printed_and_cleans_up() {
         assert_eq!(status, 200);
         assert_eq!(response["results"][2]["values"], json!([[1]]), "{response}");
         let last = Client::new(all.last().unwrap());
+        assert_eq!(last.status()["sqlrep"]["mode"], "page");
         assert_eq!(
             last.rows("SELECT x FROM t", "linearizable").unwrap(),
             json!([[1]])
@@ -235,9 +236,12 @@ fn local_cluster_keeps_an_explicit_data_directory_and_its_ports() {
     let data_dir = format!("--data-dir={}", data.display());
     let mut before = Vec::new();
     for round in 1..=2 {
-        let mut local = LocalCluster::start(temp_dir.path(), &["--nodes=3", &data_dir]);
+        // The directory keeps the mode of the first round.
+        let flags = &["--mode=statement", "--nodes=3", &data_dir][round - 1..];
+        let mut local = LocalCluster::start(temp_dir.path(), flags);
         let printed = local.printed();
         let client = curl(&printed);
+        assert_eq!(client.status()["sqlrep"]["mode"], "statement");
         client.execute_ok("CREATE TABLE IF NOT EXISTS t (x)");
         client.execute_ok("INSERT INTO t VALUES (1)");
         let rows = client.rows("SELECT count(*) FROM t", "strong").unwrap();

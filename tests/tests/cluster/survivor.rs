@@ -64,12 +64,12 @@ fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {
     }
     let raft = cluster.nodes[0].directory.join("raft");
     std::fs::create_dir(&raft).unwrap();
-    let all = r#"[{"id":"1","address":"a:1"},{"id":"2","address":"b:1"}]"#;
-    std::fs::write(raft.join("peers.json"), all).unwrap();
+    let other = r#"[{"id":"2","address":"b:1"}]"#;
+    std::fs::write(raft.join("peers.json"), other).unwrap();
     let rejected = cluster.nodes[0].run_to_exit(&[]);
     assert_eq!(rejected.code, Some(3), "{rejected:?}");
     assert!(
-        rejected.err.contains("must list only this node"),
+        rejected.err.contains("doesn't list this node"),
         "{rejected:?}"
     );
     std::fs::write(raft.join("peers.json"), r#"[{"id":"1","address":"a:1"}]"#).unwrap();

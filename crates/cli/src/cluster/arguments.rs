@@ -12,9 +12,9 @@ pub(crate) struct ClusterArguments {
           hide_default_value = true)]
     pub(crate) nodes: u32,
 
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    /// Replication mode. Default: the mode of the cluster in --data-dir, or page for a new cluster
+    #[arg(long)]
+    pub(crate) mode: Option<Mode>,
 
     /// Directory for the data of all nodes. It is kept on exit, and a later run with the same
     /// directory uses the same ports. Default: a temporary directory that is removed on exit

@@ -153,11 +153,13 @@ impl Plan {
         arguments: &ClusterArguments,
     ) -> NodeCommand {
         let data_dir = directory.join(node.id.to_string());
-        let command = NodeCommand::new(&data_dir, node.http(), node.raft())
+        let mut command = NodeCommand::new(&data_dir, node.http(), node.raft())
             .id(node.id)
-            .mode(arguments.mode.to_node_mode())
             .option("log-level", &arguments.log_level)
             .stop_with_stdin();
+        if let Some(mode) = arguments.mode {
+            command = command.mode(mode.to_node_mode());
+        }
         let members: Vec<String> = self.nodes.iter().map(NodePorts::raft).collect();
         match members.len() {
             1 => command,
@@ -240,7 +242,7 @@ mod tests {
         let plan = allocate(3, |_| true).unwrap();
         let arguments = ClusterArguments {
             nodes: 3,
-            mode: Mode::Page,
+            mode: Some(Mode::Page),
             data_dir: None,
             log_level: "error".to_owned(),
         };

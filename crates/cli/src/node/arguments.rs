@@ -47,7 +47,8 @@ pub(crate) struct NodeArguments {
     pub(crate) data_dir: Option<PathBuf>,
 
     /// Replication mode, which must be the same on all nodes. Default: the mode stored in the data
-    /// directory, so the flag is only needed on the first start
+    /// directory. A new node adopts the mode of the cluster that it joins, and a new cluster uses
+    /// page mode
     #[arg(long, env = "SQLREP_MODE", help_heading = GENERAL)]
     pub(crate) mode: Option<Mode>,
 

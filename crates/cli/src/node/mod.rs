@@ -11,6 +11,7 @@
 
 mod arguments;
 mod backup;
+mod choose_data;
 mod discovery;
 mod file;
 #[cfg(test)]
@@ -23,7 +24,7 @@ mod sources;
 mod telemetry;
 mod values;
 
-pub(crate) use run::run;
+pub(crate) use run::{run, run_as_rqlited};
 pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;
 pub(crate) use values::Mode;

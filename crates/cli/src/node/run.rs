@@ -1,13 +1,14 @@
 //! Runs the server of `sqlrep node`, and maps its result to an exit code.
 
-use super::ready;
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
+use super::{choose_data, ready};
 use crate::exit::Exit;
 use crate::{logging, terminal};
 use sqlrep_access::AccessError;
-use sqlrep_node::{Failure, NodeError};
-use sqlrep_server::ServerError;
+use sqlrep_core::NodeId;
+use sqlrep_node::{Failure, NodeError, NodeOptions};
+use sqlrep_server::{Server, ServerError};
 use std::io;
 use tokio::io::AsyncReadExt;
 
@@ -33,6 +34,11 @@ fn describe(error: &ServerError) -> String {
             "failed to listen on --{protocol}-addr {address}: {source}; stop the process that uses \
              this address, or choose another address"
         ),
+        ServerError::RqliteUnverified { database, .. } => {
+            let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+            let command = choose_data::command(words, database);
+            format!("{error}\nTo choose this node's data, run:\n  {command}")
+        }
         other => other.to_string(),
     }
 }
@@ -51,6 +57,7 @@ impl RunError {
             ServerError::Failure(Failure::Raft(_)) => Exit::Raft,
             ServerError::Failure(Failure::Settings(_))
             | ServerError::RqliteData(_)
+            | ServerError::RqliteUnverified { .. }
             | ServerError::Seed { .. } => Exit::DirectoryRefused,
             _ => Exit::Failed,
         }
@@ -76,7 +83,30 @@ fn startup_exit(error: &NodeError) -> Exit {
 
 /// Runs a node until it is asked to stop or fails.
 pub(crate) fn run(command: &NodeCommand) -> Exit {
-    let prepared = NodeSettings::read(command).and_then(|settings| {
+    run_with(command, |node| {
+        // An operator who has nodes removed automatically doesn't mean them to stay away.
+        let reap_after = [node.reap_voter_after, node.reap_learner_after];
+        node.rejoin_after_removal = reap_after.iter().flatten().any(|time| !time.is_zero());
+        Ok(())
+    })
+}
+
+/// Like [`run`], with rqlited's defaults for what has no flag.
+pub(crate) fn run_as_rqlited(command: &NodeCommand) -> Exit {
+    run_with(command, |node| {
+        node.rejoin_after_removal = true;
+        if let (None, Some(address)) = (node.node_id, &node.raft_advertised) {
+            let id =
+                NodeId::named(address).map_err(|error| format!("-node-id is missing: {error}"))?;
+            node.default_node_id = Some(id);
+        }
+        Ok(())
+    })
+}
+
+fn run_with(command: &NodeCommand, adapt: fn(&mut NodeOptions) -> Result<(), String>) -> Exit {
+    let prepared = NodeSettings::read(command).and_then(|mut settings| {
+        adapt(&mut settings.server.node)?;
         logging::start(settings.log_format, &settings.log_level)?;
         Ok(settings)
     });
@@ -103,7 +133,7 @@ fn serve(settings: NodeSettings) -> Result<(), RunError> {
     let mut options = settings.server;
     settings.security.load_into(&mut options)?;
     let node_options = options.node.clone();
-    sqlrep_server::run(options, async |server| {
+    let application = async |server: &Server| {
         let report_ready = async {
             if let Some(descriptor) = settings.ready_fd {
                 let reported = ready::report(server.node(), &node_options, descriptor).await;
@@ -115,7 +145,15 @@ fn serve(settings: NodeSettings) -> Result<(), RunError> {
             result = report_ready => result,
             () = wait_for_end_of_input(), if settings.stop_with_stdin => Ok(()),
         }
-    })
+    };
+    match sqlrep_server::run(options.clone(), application) {
+        Err(RunError::Server(ServerError::ClusterMode(mode))) => {
+            tracing::info!(%mode, "the cluster uses another mode; starting again in that mode");
+            options.node.mode = Some(mode);
+            sqlrep_server::run(options, application)
+        }
+        result => result,
+    }
 }
 
 async fn wait_for_end_of_input() {

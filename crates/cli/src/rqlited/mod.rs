@@ -17,7 +17,6 @@ use clap::Args;
 use flags::{Action, FLAGS};
 use line::{Line, Parsed};
 use rules::IsSetElsewhere;
-use std::path::Path;
 use std::time::Duration;
 
 /// A command line of `sqlrep node`.
@@ -52,7 +51,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
     let command = NodeCommand::augment_args(clap::Command::new("node").bin_name("sqlrep node"));
     let words = ["node".to_owned()].into_iter().chain(flags);
     match usage::parse(command, words.map(Into::into)) {
-        Ok(command) => node::run(&command),
+        Ok(command) => node::run_as_rqlited(&command),
         Err(exit) => exit,
     }
 }
@@ -89,11 +88,6 @@ fn translate(mut line: Line, elsewhere: IsSetElsewhere<'_>) -> Result<Translatio
     // rqlited's default differs from that of `sqlrep node`.
     if !line.has("auto-optimize-int") && !is_in_environment("auto-optimize-int") {
         flags.push("--auto-optimize-int=24h".to_owned());
-    }
-    // An existing data directory keeps its mode. A new one defaults to page mode.
-    let is_new = !sqlrep_server::is_initialized(Path::new(&line.directory));
-    if is_new && !line.has("mode") && !is_in_environment("mode") {
-        flags.push("--mode=page".to_owned());
     }
     flags.push(format!("--data-dir={}", line.directory));
     Ok(Translation { flags, warnings })

@@ -149,18 +149,6 @@ fn a_flag_is_kept_if_the_environment_may_set_the_flag_that_it_needs() {
 }
 
 #[test]
-fn page_mode_is_the_default_unless_the_directory_is_initialized() {
-    let directory = tempfile::tempdir().unwrap();
-    for (file, has_default) in [("raft.db", true), ("identity", false)] {
-        std::fs::write(directory.path().join(file), "").unwrap();
-        let flags = translate_alone(directory.path().to_str().unwrap())
-            .unwrap()
-            .flags;
-        assert_eq!(flags.contains(&"--mode=page".to_owned()), has_default);
-    }
-}
-
-#[test]
 fn optimize_runs_daily_by_default() {
     let flags = translate_alone("d").unwrap().flags;
     assert_eq!(flags[0], "--auto-optimize-int=24h");

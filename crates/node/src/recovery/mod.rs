@@ -15,11 +15,11 @@
 
 mod applying;
 mod new_cluster;
+pub(crate) mod peers;
 mod skipped;
 
 #[allow(deprecated, reason = "the old names stay exported")]
 pub use crate::deprecated::{named, pass_over, survive};
-pub(crate) use new_cluster::recover_if_requested;
 pub use new_cluster::{Survivor, force_new_cluster};
 
 use crate::identity::Identity;

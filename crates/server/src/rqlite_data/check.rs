@@ -1,32 +1,17 @@
 //! Checks that prevent a node from replacing an rqlite node's data with an empty or outdated
-//! database.
-//!
-//! sqlrep can't read rqlite's Raft log, so it can't tell which node of an rqlite cluster has the
-//! newest data. The operator chooses one `db.sqlite` with `--init-from`. rqlite's files are never
-//! modified.
+//! database, as far as they need no other node.
 
+use super::files::{self, DATABASE};
+use super::record::RECORD;
 use crate::error::ServerError;
 use crate::local_file::is_rqlite_database;
 use crate::options::{Seed, ServerOptions};
 use std::path::Path;
 
-const DATABASE: &str = "db.sqlite";
-
-/// rqlited's Raft log, and the snapshot directories of its different versions.
-const RAFT_FILES: [&str; 3] = ["raft.db", "wsnapshots", "rsnapshots"];
-
 /// Returns whether a sqlrep node has been started on `directory`.
 #[must_use]
 pub fn is_initialized(directory: &Path) -> bool {
     directory.join("identity").exists()
-}
-
-/// Returns the name of a file in `directory` that belongs to rqlited.
-fn find_rqlite_file(directory: &Path) -> Option<&'static str> {
-    let has = |name: &str| directory.join(name).exists();
-    // A file with this name may instead be a sqlrep node's own `--mirror`.
-    let database = (has(DATABASE) && !has("db.sqlite-mirror")).then_some(DATABASE);
-    RAFT_FILES.into_iter().find(|name| has(name)).or(database)
 }
 
 /// Verifies, before anything is written, that the node won't silently drop rqlite's data.
@@ -40,7 +25,10 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
         Some(Seed::File(file)) => Some(file),
         _ => None,
     };
-    let unused = find_rqlite_file(directory).filter(|_| init_from.is_none());
+    let unused = files::find_any(directory).filter(|_| init_from.is_none());
+    if directory.join(RECORD).exists() {
+        return Ok(());
+    }
     if is_initialized(directory) {
         if let Some(file) = unused {
             tracing::warn!(
@@ -50,7 +38,7 @@ pub(crate) fn check(options: &ServerOptions) -> Result<(), ServerError> {
         }
         return Ok(());
     }
-    if let Some(file) = unused {
+    if let Some(file) = unused.filter(|_| !files::is_complete(directory)) {
         let (shown, steps) = (directory.display(), migration_steps(directory));
         return Err(ServerError::RqliteData(format!(
             "{shown} is a data directory of rqlite (it contains {file}), and this node would \
@@ -92,8 +80,8 @@ fn migration_steps(rqlite: &Path) -> String {
     format!(
         "To migrate, stop rqlited on all nodes. Start one node with a new data directory and \
          --init-from {source}, without --join or --bootstrap-expect, {whose}. When it is ready, \
-         start the other nodes with new data directories and --join. See \"Migrating from \
-         rqlite\" in docs/operations.md"
+         start the other nodes with new data directories and --join. See \
+         docs/migrating-from-rqlite.md"
     )
 }
 
@@ -121,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn rqlites_directory_is_rejected_with_or_without_a_mode() {
+    fn incomplete_directory_of_rqlite_is_rejected_with_or_without_a_mode() {
         for (files, source) in [
-            (&["raft.db", DATABASE][..], DATABASE),
+            (&["wsnapshots", DATABASE][..], DATABASE),
             (&[DATABASE], DATABASE),
             (&["raft.db"], "/db/backup"),
             (&["wsnapshots"], "/db/backup"),
@@ -144,6 +132,7 @@ mod tests {
     fn a_nodes_own_directory_is_accepted() {
         for files in [
             &[][..],
+            &["lost+found", "rqlited.log"],
             &["identity", "raft.db", DATABASE],
             &[DATABASE, "db.sqlite-mirror"],
         ] {

@@ -1,0 +1,28 @@
+//! Operations on the data directory of a node that isn't running.
+
+use crate::identity::Identity;
+use crate::{NodeError, leave};
+use sqlrep_disk::{Disk, RealDisk};
+use std::path::Path;
+
+/// Returns whether the node in `directory` has joined or formed a cluster.
+///
+/// # Errors
+///
+/// Fails if the directory or its `identity` file can't be read.
+pub fn has_cluster(directory: &Path) -> Result<bool, NodeError> {
+    let identity = Identity::load(&RealDisk::read_only(directory)?)?;
+    Ok(identity.is_some_and(|identity| identity.cluster.0 != 0))
+}
+
+/// Deletes the node's identity, log and database, and leaves all other files in place. If the
+/// deletion is interrupted, the next start completes it.
+///
+/// # Errors
+///
+/// Fails if the directory is in use or a file can't be deleted.
+pub fn discard(directory: &Path) -> Result<(), NodeError> {
+    let disk = RealDisk::open(directory)?;
+    let _lock = disk.lock()?;
+    leave::empty(&disk)
+}

@@ -1,0 +1,90 @@
+//! Contact with other nodes before this node starts, to agree on the data to start from.
+
+use crate::identity::Identity;
+use crate::options::Net;
+use crate::{Mode, NodeError, NodeOptions, rules};
+use sqlrep_core::{ClusterId, DirectoryId, NodeId};
+use sqlrep_transport_tcp::{Listener, Options, Sockets, TlsSockets, system_sockets};
+pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
+use std::sync::Arc;
+
+/// Precedes [`NodeOptions::origin`] in the release string.
+const ORIGIN: &str = "+origin.";
+
+/// Starts answering on the Raft address of a node that has no data directory yet. Returns the
+/// rendezvous and the address at which other nodes reach it. See [`Rendezvous::new`] for
+/// `activity`.
+///
+/// # Errors
+///
+/// Fails if the address can't be bound.
+pub async fn open(
+    options: &NodeOptions,
+    activity: &str,
+) -> Result<(Rendezvous, String), NodeError> {
+    open_as(options, None, activity).await
+}
+
+/// Like [`open`], for a node that may have an identity.
+pub(crate) async fn open_as(
+    options: &NodeOptions,
+    stored: Option<&Identity>,
+    activity: &str,
+) -> Result<(Rendezvous, String), NodeError> {
+    let (sockets, listener) = bind(options).await?;
+    let bound = listener.local_addr().map_err(|source| NodeError::Listen {
+        address: options.raft_address.clone(),
+        source,
+    })?;
+    let node = stored.map(|stored| stored.node).or(options.new_name());
+    let mode = stored.map(|stored| stored.mode).or(options.mode);
+    let identity = sqlrep_transport_tcp::Identity {
+        node: node.or(NodeId::new(0)).expect("zero is a valid ID"),
+        directory: stored.map_or(DirectoryId(0), |stored| stored.directory),
+        mode: mode.unwrap_or(Mode::DEFAULT).to_string(),
+        engine: String::new(),
+        engine_digest: 0,
+        release: release(options),
+    };
+    let cluster = stored.map_or(ClusterId(0), |stored| stored.cluster);
+    let rendezvous = Rendezvous::new(sockets, listener, identity, cluster, activity);
+    let address = options.raft_advertised.clone();
+    Ok((rendezvous, address.unwrap_or_else(|| bound.to_string())))
+}
+
+/// Returns the [`NodeOptions::origin`] of a node.
+#[must_use]
+pub fn origin(sighting: &Sighting) -> Option<&str> {
+    sighting.release.split_once(ORIGIN)?.1.split('+').next()
+}
+
+/// Returns the release string that this node announces in the handshake.
+pub(crate) fn release(options: &NodeOptions) -> String {
+    let release = rules::release_string(options.rules_max, options.sql_memory_bytes_max);
+    match &options.origin {
+        // Earlier releases need the rules to come last.
+        Some(origin) => release.replacen('+', &format!("{ORIGIN}{origin}+"), 1),
+        None => release,
+    }
+}
+
+/// Binds the Raft address on the configured network, with TLS if that is configured.
+pub(crate) async fn bind(
+    options: &NodeOptions,
+) -> Result<(Arc<dyn Sockets>, Box<dyn Listener>), NodeError> {
+    let sockets = match options.surroundings.as_ref().map(|own| &own.network) {
+        Some(Net::Sockets(sockets)) => sockets.clone(),
+        _ => system_sockets(&Options::default()),
+    };
+    let sockets: Arc<dyn Sockets> = match &options.tls {
+        Some(tls) => Arc::new(TlsSockets::over(sockets, tls.clone())),
+        None => sockets,
+    };
+    let address = &options.raft_address;
+    let listener = sockets.listen(address).await;
+    let listener = listener.map_err(|source| NodeError::Listen {
+        address: address.clone(),
+        source,
+    })?;
+    Ok((sockets, listener))
+}
