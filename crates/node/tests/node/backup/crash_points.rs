@@ -99,19 +99,31 @@ impl fmt::Debug for TrappedStore {
     }
 }
 
-impl TrappedStore {
-    async fn block_forever<T>(&self) -> T {
-        self.trap.caught.send(self.start).ok();
+/// A call that has triggered the trap. It notifies the test when it is dropped, so the trap isn't
+/// lost if the call is cancelled first, as happens when its node loses the leadership.
+struct Caught<'a>(&'a TrappedStore);
+
+impl Drop for Caught<'_> {
+    fn drop(&mut self) {
+        self.0.trap.caught.send(self.0.start).ok();
+    }
+}
+
+impl Caught<'_> {
+    async fn block_forever<T>(self) -> T {
+        drop(self);
         std::future::pending().await
     }
+}
 
+impl TrappedStore {
     async fn intercept<T>(&self, call: Call, operation: impl Future<Output = T>) -> T {
         if self.trap.triggers((call, Point::Before)) {
-            return self.block_forever().await;
+            return Caught(self).block_forever().await;
         }
         let result = operation.await;
         if self.trap.triggers((call, Point::After)) {
-            return self.block_forever().await;
+            return Caught(self).block_forever().await;
         }
         result
     }
@@ -135,10 +147,12 @@ impl Store for TrappedStore {
     async fn put(&self, file: FileId, unix_ms: i64, content: Content) -> Result<bool, BackupError> {
         let call = Call::put(file.level);
         if self.trap.triggers((call, Point::During)) {
+            let caught = Caught(self);
             let (_open, truncated) = truncated(content).await;
             return tokio::select! {
+                biased;
                 stored = self.store.put(file, unix_ms, truncated) => stored,
-                never = self.block_forever() => never,
+                never = caught.block_forever() => never,
             };
         }
         let put = self.store.put(file, unix_ms, content);
