@@ -187,8 +187,8 @@ impl TcpTransport {
     }
 
     /// Returns the mode of a node that this node failed to link with because their modes differ.
-    /// Only two kinds of nodes count: those that this node called, and cluster members that expected
-    /// this node's name at its address.
+    /// Only two kinds of nodes count: those that this node called, and cluster members that
+    /// expected this node's name at its address.
     #[must_use]
     pub fn other_mode(&self) -> Option<String> {
         self.shared.state().other_mode.clone()

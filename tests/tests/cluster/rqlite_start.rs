@@ -1,9 +1,9 @@
 //! Nodes that start in rqlited's place: on its data directories, on fresh volumes, with its
 //! `peers.json`, and after they were removed.
 //!
-//! rqlited wrote the directories in `tests/rqlite/data.tar.xz`, for two clusters of three nodes with
-//! one table `t`. `stopped` was shut down gracefully with 2,000 rows on each node. `killed` has 2,001
-//! rows in its WALs, of which `n2` lacks the last, and has no snapshots.
+//! rqlited wrote the directories in `tests/rqlite/data.tar.xz`, for two clusters of three nodes
+//! with one table `t`. `stopped` was shut down gracefully with 2,000 rows on each node. `killed`
+//! has 2,001 rows in its WALs, of which `n2` lacks the last, and has no snapshots.
 
 use crate::cluster::Cluster;
 use crate::command::{program, run};
