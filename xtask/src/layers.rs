@@ -5,11 +5,12 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 32] = [
+const LEVELS: [(&str, u32); 33] = [
     ("env", 0),
     ("lexer", 0),
     ("pages-wire", 0),
     ("alter", 1),
+    ("extension", 1),
     ("script", 2),
     ("launcher", 1),
     ("disk", 1),

@@ -1,5 +1,5 @@
 //! Checks the conventions for source files: each starts with a module comment and has a limited
-//! length, only one crate has unsafe code, and the operating system is accessed through traits.
+//! length, unsafe code is confined, and the operating system is accessed through traits.
 
 use crate::tree::{SourceFile, Tree};
 
@@ -18,6 +18,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/backup/",
             "crates/disk/",
             "crates/env/src/memory.rs",
+            "crates/extension/",
             "crates/server/",
             "crates/cli/",
             "crates/bench/",
@@ -34,7 +35,11 @@ const BANNED: [(&str, &[&str], &str); 5] = [
     ),
     (
         "thread::sleep(",
-        &["crates/launcher/", "crates/cli/src/shell/connection.rs"],
+        &[
+            "crates/launcher/",
+            "crates/cli/src/shell/connection.rs",
+            "crates/extension/src/client.rs",
+        ],
         "threads must not wait by sleeping",
     ),
     (
@@ -73,8 +78,13 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
     for name in tree.crates() {
         let path = format!("crates/{name}/src/lib.rs");
         let text = tree.text(&path).unwrap_or_default();
-        if name != "vfs" && !text.contains("#![forbid(unsafe_code)]") {
-            problems.push(format!("{path} lacks #![forbid(unsafe_code)]"));
+        let attribute = match name {
+            "vfs" => continue,
+            "extension" => "#![deny(unsafe_code)]",
+            _ => "#![forbid(unsafe_code)]",
+        };
+        if !text.contains(attribute) {
+            problems.push(format!("{path} lacks {attribute}"));
         }
     }
     problems
@@ -104,13 +114,15 @@ fn product_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn check_unsafe(file: &SourceFile, problems: &mut Vec<String>) {
-    if file.path.starts_with("crates/vfs/") || file.path.starts_with("xtask/") {
+    let allowed = ["crates/vfs/", "crates/extension/src/ffi/", "xtask/"];
+    if allowed.iter().any(|prefix| file.path.starts_with(prefix)) {
         return;
     }
     let words = |line: &str| line.contains("unsafe {") || line.contains("unsafe fn");
     if file.text.lines().any(words) {
         problems.push(format!(
-            "{} contains unsafe code, which is allowed only in crates/vfs",
+            "{} contains unsafe code, which is allowed only in crates/vfs and \
+             crates/extension/src/ffi",
             file.path
         ));
     }
@@ -160,7 +172,10 @@ mod tests {
             found("crates/a/src/x.rs", "//! S.\nunsafe fn a() {}\n").len(),
             1
         );
-        assert!(found("crates/vfs/src/x.rs", "//! S.\nunsafe fn a() {}\n").is_empty());
+        let text = "//! S.\nunsafe fn a() {}\n";
+        assert!(found("crates/vfs/src/x.rs", text).is_empty());
+        assert!(found("crates/extension/src/ffi/x.rs", text).is_empty());
+        assert_eq!(found("crates/extension/src/x.rs", text).len(), 1);
     }
 
     #[test]

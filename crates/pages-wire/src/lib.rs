@@ -44,3 +44,7 @@ pub use message::{
     Request, Response, State, VERSION, Welcome,
 };
 pub use pages::{IMAGE_BYTES_MAX, Pages, is_page_size, page_digest};
+
+/// The directory of this package at build time, for the extension's build script.
+#[doc(hidden)]
+pub const PACKAGE_DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

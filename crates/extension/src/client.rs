@@ -1,0 +1,332 @@
+//! The requests of one SQLite connection to the node, with reconnection and retries.
+
+use std::io;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use sqlrep_pages_wire::{
+    FailureKind, Hello, Level, Marker, Pages, Request, Response, State, Welcome,
+};
+
+use crate::error::{Error, Result};
+use crate::link::Link;
+use crate::process::DatabaseId;
+use crate::sleep;
+
+/// Time beyond the marker's wait after which a silent node is considered unavailable.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(5);
+
+/// Maximum pause between two attempts. It is also the minimum time limit, so that a socket that
+/// has been stale since a restart is always replaced.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+    let path = std::env::current_exe().unwrap_or_default();
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+});
+
+/// The time limit and the pauses of a series of attempts.
+pub(crate) struct Backoff {
+    deadline: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    /// Pauses if `error` is temporary and time remains, and otherwise returns the error.
+    pub(crate) fn pause_after(&mut self, error: Error) -> Result<()> {
+        let is_temporary = matches!(error, Error::Unavailable(_) | Error::Unknown(_));
+        if !is_temporary || Instant::now() >= self.deadline {
+            return Err(error);
+        }
+        std::thread::sleep(self.pause);
+        self.pause = (self.pause * 2).clamp(Duration::from_millis(1), PAUSE_MAX);
+        Ok(())
+    }
+}
+
+pub(crate) struct Client {
+    pub marker: Marker,
+    pub database: DatabaseId,
+    /// The node's most recent welcome.
+    pub welcome: Option<Welcome>,
+    sqlite_version: u32,
+    link: Option<Link>,
+    is_in_transaction: bool,
+}
+
+impl Client {
+    pub(crate) fn new(marker: Marker, sqlite_version: u32) -> Self {
+        let database = DatabaseId::of_socket(&marker.socket);
+        let cache_bytes = (marker.cache_mib as usize).saturating_mul(1 << 20);
+        database.with(|database| database.cache.set_limit(cache_bytes));
+        Self {
+            marker,
+            database,
+            welcome: None,
+            sqlite_version,
+            link: None,
+            is_in_transaction: false,
+        }
+    }
+
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff {
+            deadline: Instant::now() + self.marker.wait.max(PAUSE_MAX),
+            pause: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.marker.wait + RESPONSE_MARGIN
+    }
+
+    /// Returns the link, unless there is none or it belongs to the parent process.
+    fn link(&mut self) -> Option<&mut Link> {
+        self.link.take_if(|link| link.is_inherited());
+        self.link.as_mut()
+    }
+
+    /// Makes one attempt to connect, unless the client is connected.
+    pub(crate) fn connect(&mut self) -> Result<()> {
+        if self.link().is_some() {
+            return Ok(());
+        }
+        // The board is only an optimization, and the process may lack permission to write to it.
+        if !self.greet(self.marker.level == Level::Local)? {
+            self.greet(false)?;
+        }
+        Ok(())
+    }
+
+    /// Opens a link. Returns false if the link is unusable because the board can't be mapped.
+    fn greet(&mut self, wants_slot: bool) -> Result<bool> {
+        let link = Link::connect(&self.marker.socket, self.timeout());
+        self.link = Some(link.map_err(|error| self.disconnect(&error))?);
+        let hello = Request::Hello(Hello {
+            cluster: self.marker.cluster.clone(),
+            process: std::process::id(),
+            program: PROGRAM.clone(),
+            sqlite_version: self.sqlite_version,
+            wait_ms: u32::try_from(self.marker.wait.as_millis()).unwrap_or(u32::MAX),
+            wants_slot,
+        });
+        let response = self.send(&hello).and_then(|()| self.receive());
+        let (welcome, mut link) = match (response, self.link.take()) {
+            (Ok(Response::Welcome(welcome)), Some(link)) => (welcome, link),
+            (response, _) => return Err(self.failure(response)),
+        };
+        let joined = link.join_board(&self.marker.socket, &welcome, self.database);
+        if self.is_in_transaction {
+            link.activate();
+        }
+        self.welcome = Some(welcome);
+        self.link = joined.is_ok().then_some(link);
+        Ok(self.link.is_some())
+    }
+
+    /// Closes the link after an I/O error, and describes the error.
+    fn disconnect(&mut self, error: &io::Error) -> Error {
+        self.link = None;
+        let node = format!("the node at {}", self.marker.socket.display());
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => {
+                Error::Unavailable(format!("{node} closed the connection"))
+            }
+            io::ErrorKind::PermissionDenied
+            | io::ErrorKind::InvalidInput
+            | io::ErrorKind::InvalidData => {
+                Error::Rejected(format!("failed to communicate with {node}: {error}"))
+            }
+            _ => Error::Unavailable(format!("failed to reach {node}: {error}")),
+        }
+    }
+
+    /// Converts anything but the expected response to an error.
+    pub(crate) fn failure(&mut self, response: Result<Response>) -> Error {
+        match response {
+            Err(error) => error,
+            Ok(Response::Failed(failure)) => {
+                if failure.kind == FailureKind::Incompatible {
+                    self.link = None;
+                }
+                failure.into()
+            }
+            Ok(other) => {
+                let cause = format!("unexpected response {other:?}");
+                self.disconnect(&io::Error::new(io::ErrorKind::InvalidData, cause))
+            }
+        }
+    }
+
+    fn with_link<T>(&mut self, action: impl FnOnce(&mut Link) -> io::Result<T>) -> Result<T> {
+        let result = match self.link() {
+            Some(link) => action(link),
+            None => Err(io::ErrorKind::NotConnected.into()),
+        };
+        result.map_err(|error| self.disconnect(&error))
+    }
+
+    /// Sends a request on the current link.
+    pub(crate) fn send(&mut self, request: &Request) -> Result<()> {
+        self.with_link(|link| link.send(request))
+    }
+
+    fn receive(&mut self) -> Result<Response> {
+        self.receive_within(self.timeout())
+    }
+
+    pub(crate) fn receive_within(&mut self, timeout: Duration) -> Result<Response> {
+        self.with_link(|link| link.receive(timeout))
+    }
+
+    /// Makes one attempt at a request.
+    pub(crate) fn call(&mut self, request: &Request) -> Result<Response> {
+        self.connect()?;
+        self.send(request)?;
+        self.receive()
+    }
+
+    /// Begins a transaction, and returns its state and any pages that the node sent with it.
+    pub(crate) fn begin(&mut self, level: Level) -> Result<(State, Pages)> {
+        self.is_in_transaction = true;
+        if let Some(link) = self.link() {
+            link.activate();
+            if let Some(state) = link.leased_state() {
+                return Ok((state, Pages::default()));
+            }
+        }
+        let mut backoff = self.backoff();
+        loop {
+            let requested = Instant::now();
+            let since = self.database.with(|database| database.cache.state());
+            let pinned = match self.call(&Request::Begin { level, since }) {
+                Ok(Response::Pinned(pinned)) if has_page_size(&pinned.pages, &pinned.state) => {
+                    pinned
+                }
+                other => {
+                    backoff.pause_after(self.failure(other))?;
+                    continue;
+                }
+            };
+            let changes = since.zip(pinned.changed.as_deref());
+            (self.database).with(|database| database.cache.advance(pinned.state, changes));
+            self.cache(&pinned.state, &pinned.pages);
+            if let Some(link) = self.link() {
+                link.start_lease(pinned.state, pinned.counter, requested);
+            }
+            return Ok((pinned.state, pinned.pages));
+        }
+    }
+
+    /// Ends the transaction. If the node can't be told, closing the link has the same effect.
+    pub(crate) fn end(&mut self) {
+        self.is_in_transaction = false;
+        self.link();
+        self.link.take_if(|link| link.deactivate().is_err());
+    }
+
+    /// Makes the next transaction request a new pin.
+    pub(crate) fn end_lease(&mut self) {
+        if let Some(link) = self.link() {
+            link.end_lease();
+        }
+    }
+
+    pub(crate) fn cache(&self, state: &State, pages: &Pages) {
+        self.database.with(|database| {
+            for (number, image) in pages.iter() {
+                database.cache.insert(state, number, image);
+            }
+        });
+    }
+
+    /// Reads page `first` and up to `count - 1` following pages.
+    pub(crate) fn read(&mut self, state: State, first: u32, count: u32) -> Result<Pages> {
+        let request = Request::Read {
+            state,
+            first,
+            count,
+        };
+        let mut backoff = self.backoff();
+        loop {
+            match self.call(&request) {
+                Ok(Response::Pages(pages))
+                    if pages.get(first).is_some() && has_page_size(&pages, &state) =>
+                {
+                    self.cache(&state, &pages);
+                    return Ok(pages);
+                }
+                other => {
+                    self.end_lease();
+                    backoff.pause_after(self.failure(other))?;
+                }
+            }
+        }
+    }
+
+    /// Acquires the writer for a transaction that has read `base`.
+    ///
+    /// While others are ahead, `busy_handler` decides how long to wait. The extension never waits
+    /// for them by itself, because the handler may have to release an interpreter's global lock.
+    /// Without a handler, the transaction can neither wait nor begin again.
+    pub(crate) fn reserve(
+        &mut self,
+        base: Option<State>,
+        busy_handler: Option<&dyn Fn() -> bool>,
+    ) -> Result<()> {
+        let offer = busy_handler.is_some();
+        let mut backoff = self.backoff();
+        loop {
+            let mut response = self.call(&Request::Reserve { base, offer });
+            while matches!(response, Ok(Response::Queued)) {
+                while let Some(link) = self.link().filter(|link| !link.is_readable()) {
+                    let socket = link.descriptor();
+                    if !busy_handler.is_some_and(|handler| sleep::waking_on(socket, handler)) {
+                        self.release();
+                        return Err(Error::Busy);
+                    }
+                }
+                // Time in the queue doesn't count as time without a node.
+                backoff = self.backoff();
+                response = self.receive();
+            }
+            match response {
+                Ok(Response::Granted) => return Ok(()),
+                Ok(Response::Outdated) => {
+                    self.end_lease();
+                    if offer {
+                        sleep::skip_next();
+                    }
+                    return Err(Error::Outdated);
+                }
+                other => backoff.pause_after(self.failure(other))?,
+            }
+        }
+    }
+
+    /// Leaves the queue or releases the writer. If the node doesn't confirm it, closing the link
+    /// has the same effect.
+    pub(crate) fn release(&mut self) {
+        let sent = self.send(&Request::Release).is_ok();
+        // `Queued` and the final response to a pending request may come first.
+        let is_released = sent && (0..3).any(|_| matches!(self.receive(), Ok(Response::Released)));
+        if !is_released {
+            self.link = None;
+        }
+    }
+
+    /// Returns the node's status, without waiting for a node that is down.
+    pub(crate) fn status(&mut self) -> Result<String> {
+        // The first attempt may find a socket that has been stale since a restart.
+        let response = self.call(&Request::Status);
+        match response.or_else(|_| self.call(&Request::Status)) {
+            Ok(Response::Status(text)) => Ok(text),
+            other => Err(self.failure(other)),
+        }
+    }
+}
+
+fn has_page_size(pages: &Pages, state: &State) -> bool {
+    (pages.page_size()).is_none_or(|size| size == state.page_size as usize)
+}

@@ -1,0 +1,121 @@
+//! The functions of SQLite that the extension calls. A process can contain several copies of
+//! SQLite, so each registered VFS has its own table.
+
+use std::ffi::{CStr, CString, c_char, c_int};
+use std::io::Write;
+use std::path::Path;
+
+use super::types::{Db, Text, Vfs};
+use crate::error::{Error, Result};
+
+/// The oldest supported version of SQLite, which added `sqlite3_txn_state`.
+const VERSION_MIN: c_int = 3_034_000;
+
+/// The version of SQLite that added `sqlite3_db_name`.
+#[cfg(any(shared_library, test))]
+const DB_NAME_VERSION: c_int = 3_039_000;
+
+#[derive(Clone, Copy)]
+pub(super) struct Api {
+    pub version: c_int,
+    pub get_autocommit: unsafe extern "C" fn(*mut Db) -> c_int,
+    pub mprintf: unsafe extern "C" fn(Text, ...) -> *mut c_char,
+    pub vfs_find: unsafe extern "C" fn(Text) -> *mut Vfs,
+    pub vfs_register: unsafe extern "C" fn(*mut Vfs, c_int) -> c_int,
+    pub log: unsafe extern "C" fn(c_int, Text, ...),
+    pub db_filename: unsafe extern "C" fn(*mut Db, Text) -> Text,
+    pub uri_boolean: unsafe extern "C" fn(Text, Text, c_int) -> c_int,
+    pub txn_state: unsafe extern "C" fn(*mut Db, Text) -> c_int,
+    pub db_name: Option<unsafe extern "C" fn(*mut Db, c_int) -> Text>,
+}
+
+pub(super) fn check_version(version: c_int) -> Result<()> {
+    if version >= VERSION_MIN {
+        return Ok(());
+    }
+    Err(Error::Rejected(format!(
+        "libsqlrep requires SQLite 3.34 or later, but the program uses 3.{}",
+        version / 1000 % 1000
+    )))
+}
+
+fn c_string(text: &str) -> CString {
+    CString::new(text.replace('\0', " ")).unwrap_or_default()
+}
+
+/// Writes `message` to standard error if the environment requests it.
+pub(super) fn print_error(message: &str) {
+    if std::env::var_os("SQLREP_LIBRARY_LOG").is_some_and(|value| value == "1") {
+        // There is nowhere to report a failure to write a log message.
+        drop(std::io::stderr().write_all(format!("libsqlrep: {message}\n").as_bytes()));
+    }
+}
+
+impl Api {
+    /// Builds the table from `find`, which receives a function's name and its position in
+    /// `sqlite3_api_routines`. It is never asked for a function that is newer than SQLite.
+    ///
+    /// # Safety
+    ///
+    /// `find` must return null or the address of that function, always from the same SQLite.
+    #[cfg(any(shared_library, test))]
+    pub(super) unsafe fn resolve(
+        find: impl Fn(&CStr, usize) -> super::types::Pointer,
+    ) -> Result<Self> {
+        macro_rules! function {
+            ($name:literal, $position:literal) => {{
+                let address = find($name, $position);
+                if address.is_null() {
+                    let message = format!("the program's SQLite lacks {:?}", $name);
+                    return Err(Error::Rejected(message));
+                }
+                // SAFETY: The address is that of the named function, whose type the field has.
+                unsafe { super::os::function_at(address) }
+            }};
+        }
+        let version: extern "C" fn() -> c_int = function!(c"sqlite3_libversion_number", 67);
+        let version = version();
+        check_version(version)?;
+        Ok(Self {
+            version,
+            get_autocommit: function!(c"sqlite3_get_autocommit", 60),
+            mprintf: function!(c"sqlite3_mprintf", 69),
+            vfs_find: function!(c"sqlite3_vfs_find", 141),
+            vfs_register: function!(c"sqlite3_vfs_register", 142),
+            log: function!(c"sqlite3_log", 167),
+            db_filename: function!(c"sqlite3_db_filename", 180),
+            uri_boolean: function!(c"sqlite3_uri_boolean", 187),
+            txn_state: function!(c"sqlite3_txn_state", 252),
+            db_name: match version {
+                DB_NAME_VERSION.. => Some(function!(c"sqlite3_db_name", 264)),
+                _ => None,
+            },
+        })
+    }
+
+    /// Copies `text` to memory that SQLite frees.
+    pub(super) fn allocate(&self, text: &str) -> *mut c_char {
+        let text = c_string(text);
+        // SAFETY: The format takes one C string.
+        unsafe { (self.mprintf)(c"%s".as_ptr(), text.as_ptr()) }
+    }
+
+    /// Logs an error, because SQLite's own message for it is only "disk I/O error".
+    pub(super) fn log_error(&self, code: c_int, path: &Path, error: &Error) {
+        let message = format!("{}: {error}", path.display());
+        print_error(&message);
+        let message = c_string(&message);
+        // SAFETY: The format takes one C string.
+        unsafe { (self.log)(code, c"libsqlrep: %s".as_ptr(), message.as_ptr()) };
+    }
+
+    /// Returns whether the boolean URI parameter `parameter` is set.
+    ///
+    /// # Safety
+    ///
+    /// `name` must be the name that SQLite passed to `xOpen` for a main database.
+    pub(super) unsafe fn has_parameter(&self, name: Text, parameter: &CStr) -> bool {
+        // SAFETY: Guaranteed by the caller.
+        unsafe { (self.uri_boolean)(name, parameter.as_ptr(), 0) != 0 }
+    }
+}

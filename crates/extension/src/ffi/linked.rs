@@ -1,0 +1,44 @@
+//! Registration with the SQLite that a Rust program is linked with.
+
+use std::ffi::{c_char, c_int};
+
+use super::api::{self, Api};
+use super::types::{Db, Text, Vfs};
+use crate::Error;
+
+unsafe extern "C" {
+    safe fn sqlite3_libversion_number() -> c_int;
+    fn sqlite3_get_autocommit(db: *mut Db) -> c_int;
+    fn sqlite3_mprintf(format: Text, ...) -> *mut c_char;
+    fn sqlite3_vfs_find(name: Text) -> *mut Vfs;
+    fn sqlite3_vfs_register(vfs: *mut Vfs, is_default: c_int) -> c_int;
+    fn sqlite3_log(code: c_int, format: Text, ...);
+    fn sqlite3_db_filename(db: *mut Db, schema: Text) -> Text;
+    fn sqlite3_uri_boolean(name: Text, parameter: Text, default: c_int) -> c_int;
+    fn sqlite3_txn_state(db: *mut Db, schema: Text) -> c_int;
+    fn sqlite3_db_name(db: *mut Db, index: c_int) -> Text;
+}
+
+/// Makes the extension the default VFS of the SQLite that the program is linked with, for example
+/// through `rusqlite`. Connections that are opened afterwards recognize markers. Further calls have
+/// no effect. Linking requires SQLite 3.39 or later.
+///
+/// # Errors
+///
+/// Returns an error if SQLite can't be initialized.
+pub fn register() -> Result<(), Error> {
+    let version = sqlite3_libversion_number();
+    api::check_version(version)?;
+    super::vfs::register(Api {
+        version,
+        get_autocommit: sqlite3_get_autocommit,
+        mprintf: sqlite3_mprintf,
+        vfs_find: sqlite3_vfs_find,
+        vfs_register: sqlite3_vfs_register,
+        log: sqlite3_log,
+        db_filename: sqlite3_db_filename,
+        uri_boolean: sqlite3_uri_boolean,
+        txn_state: sqlite3_txn_state,
+        db_name: Some(sqlite3_db_name),
+    })
+}

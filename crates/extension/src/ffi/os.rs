@@ -1,0 +1,161 @@
+//! The system calls that the standard library doesn't provide.
+
+use std::ffi::{c_int, c_short, c_void};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Once;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use super::catching;
+use crate::process;
+
+#[repr(C)]
+struct PollFd {
+    descriptor: c_int,
+    events: c_short,
+    returned_events: c_short,
+}
+
+#[cfg(target_os = "linux")]
+type PollCount = std::ffi::c_ulong;
+#[cfg(not(target_os = "linux"))]
+type PollCount = std::ffi::c_uint;
+
+#[cfg(target_env = "gnu")]
+type FileOffset = std::ffi::c_long;
+#[cfg(not(target_env = "gnu"))]
+type FileOffset = i64;
+
+const POLLIN: c_short = 1;
+const PROT_READ_WRITE: c_int = 3;
+const MAP_SHARED: c_int = 1;
+
+unsafe extern "C" {
+    fn poll(descriptors: *mut PollFd, count: PollCount, timeout_ms: c_int) -> c_int;
+    fn getentropy(buffer: *mut u8, length: usize) -> c_int;
+    fn close(descriptor: c_int) -> c_int;
+    fn mmap(
+        address: *mut c_void,
+        length: usize,
+        protection: c_int,
+        flags: c_int,
+        descriptor: c_int,
+        offset: FileOffset,
+    ) -> *mut c_void;
+    fn munmap(address: *mut c_void, length: usize) -> c_int;
+    safe fn pthread_atfork(
+        prepare: extern "C" fn(),
+        parent: extern "C" fn(),
+        child: extern "C" fn(),
+    ) -> c_int;
+}
+
+/// Waits until `socket` is readable or closed. Returns false if the deadline passes first.
+pub(crate) fn wait_until_readable(socket: RawFd, deadline: Instant) -> io::Result<bool> {
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let timeout_ms = c_int::try_from(left.as_micros().div_ceil(1000)).unwrap_or(c_int::MAX);
+        let mut entry = PollFd {
+            descriptor: socket,
+            events: POLLIN,
+            returned_events: 0,
+        };
+        // SAFETY: The array has one element.
+        let ready = unsafe { poll(&raw mut entry, 1, timeout_ms) };
+        if ready >= 0 {
+            return Ok(ready > 0);
+        }
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+}
+
+/// Returns random bytes from the kernel, which differ between a parent and its child.
+pub(crate) fn random() -> io::Result<[u8; 16]> {
+    let mut bytes = [0; 16];
+    // SAFETY: The buffer has the given length.
+    match unsafe { getentropy(bytes.as_mut_ptr(), bytes.len()) } {
+        0 => Ok(bytes),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Installs the handlers for `fork()`, once.
+pub(super) fn watch_forks() {
+    extern "C" fn prepare() {
+        catching((), process::before_fork);
+    }
+    extern "C" fn parent() {
+        catching((), process::after_fork_in_parent);
+    }
+    extern "C" fn child() {
+        catching((), || {
+            process::after_fork_in_child(|socket| {
+                // SAFETY: The socket's owner neither uses nor closes an inherited descriptor.
+                unsafe { close(socket) };
+            });
+        });
+    }
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let result = pthread_atfork(prepare, parent, child);
+        assert_eq!(result, 0, "failed to install the fork handlers");
+    });
+}
+
+/// Converts an address to a function pointer.
+///
+/// # Safety
+///
+/// `F` must be the type of a pointer to the function at `address`.
+#[cfg(any(shared_library, test))]
+pub(super) unsafe fn function_at<F: Copy>(address: *mut c_void) -> F {
+    const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
+    // SAFETY: Guaranteed by the caller.
+    unsafe { std::mem::transmute_copy(&address) }
+}
+
+/// The start of a file, shared with other processes as atomic words.
+pub(crate) struct Mapping(*const [AtomicU64]);
+
+// SAFETY: The memory is accessed only atomically, and any thread may unmap it.
+unsafe impl Send for Mapping {}
+// SAFETY: As above.
+unsafe impl Sync for Mapping {}
+
+impl Mapping {
+    pub(crate) fn new(file: &File, bytes: usize) -> io::Result<Self> {
+        if file.metadata()?.len() < bytes as u64 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (anywhere, descriptor) = (std::ptr::null_mut(), file.as_raw_fd());
+        // SAFETY: The kernel chooses an unused range of addresses.
+        let address = unsafe { mmap(anywhere, bytes, PROT_READ_WRITE, MAP_SHARED, descriptor, 0) };
+        if address.addr() == usize::MAX {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Self(std::ptr::slice_from_raw_parts(
+            address.cast(),
+            bytes / 8,
+        )))
+    }
+
+    /// Returns the word at a byte offset.
+    pub(crate) fn word(&self, offset: usize) -> &AtomicU64 {
+        // SAFETY: The memory is aligned and stays mapped until the drop, and the node never
+        // truncates the file.
+        let words = unsafe { &*self.0 };
+        &words[offset / 8]
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        // SAFETY: The range was mapped by `new`, and no reference to it remains.
+        unsafe { munmap(self.0.cast_mut().cast(), self.0.len() * 8) };
+    }
+}

@@ -1,0 +1,197 @@
+//! Support for `LD_PRELOAD`: wrappers of SQLite's open functions, which first register the VFS.
+//!
+//! A wrapper must call the function that its caller would have called without it. A process can
+//! contain several copies of SQLite, and interpreters load theirs outside the global scope, so the
+//! wrapper finds that function through the library that its caller belongs to.
+
+use std::ffi::{CStr, c_int};
+use std::os::unix::ffi::OsStrExt;
+use std::ptr;
+
+use super::api::{self, Api};
+use super::types::{self, Db, Pointer, Text};
+use super::{catching, os, vfs};
+
+const RTLD_LAZY: c_int = 1;
+const RTLD_NOLOAD: c_int = 4;
+const RTLD_NEXT: Pointer = ptr::without_provenance_mut(usize::MAX);
+
+/// The system's shared SQLite.
+const SYSTEM_SQLITE: &CStr = c"libsqlite3.so.0";
+
+/// Maximum number of stack frames in which to look for the caller.
+const FRAMES_MAX: usize = 16;
+
+/// `Dl_info`.
+#[repr(C)]
+struct AddressInfo {
+    file_name: Text,
+    file_base: Pointer,
+    symbol_name: Text,
+    symbol_address: Pointer,
+}
+
+unsafe extern "C" {
+    fn dlopen(name: Text, flags: c_int) -> Pointer;
+    fn dlclose(library: Pointer) -> c_int;
+    fn dlsym(library: Pointer, name: Text) -> Pointer;
+    fn dladdr(address: Pointer, info: *mut AddressInfo) -> c_int;
+    safe fn dlerror() -> Text;
+}
+
+#[cfg(not(target_arch = "arm"))]
+unsafe extern "C" {
+    fn _Unwind_Backtrace(
+        visit: unsafe extern "C" fn(Pointer, Pointer) -> c_int,
+        data: Pointer,
+    ) -> c_int;
+    fn _Unwind_GetIP(frame: Pointer) -> Pointer;
+}
+
+/// Returns the return addresses of the innermost stack frames.
+fn return_addresses() -> Vec<Pointer> {
+    let mut addresses = Vec::<Pointer>::with_capacity(FRAMES_MAX);
+    // The unwinder of 32-bit ARM has another interface.
+    #[cfg(not(target_arch = "arm"))]
+    {
+        unsafe extern "C" fn visit(frame: Pointer, data: Pointer) -> c_int {
+            // SAFETY: The data is the vector of the enclosing function.
+            let addresses = unsafe { &mut *data.cast::<Vec<Pointer>>() };
+            // SAFETY: The frame is the unwinder's own.
+            addresses.push(unsafe { _Unwind_GetIP(frame) });
+            // Any value other than 0 stops the walk.
+            c_int::from(addresses.len() == FRAMES_MAX)
+        }
+        // SAFETY: The unwinder passes its second argument to `visit`.
+        unsafe { _Unwind_Backtrace(visit, (&raw mut addresses).cast()) };
+    }
+    addresses
+}
+
+/// Describes the loaded file that contains `address`.
+fn file_at(address: Pointer) -> Option<AddressInfo> {
+    let mut info = std::mem::MaybeUninit::uninit();
+    // SAFETY: Any address is allowed, and the output pointer is valid.
+    let is_found = unsafe { dladdr(address, info.as_mut_ptr()) } != 0;
+    // SAFETY: A successful call sets all fields.
+    is_found.then(|| unsafe { info.assume_init() })
+}
+
+fn is_in_this_library(address: Pointer) -> bool {
+    let base = |address| file_at(address).map(|file| file.file_base);
+    base(address) == base(file_at as Pointer)
+}
+
+/// A handle of a loaded library.
+struct Library(Pointer);
+
+impl Library {
+    /// # Safety
+    ///
+    /// `name` must be a C string.
+    unsafe fn open(name: Text, flags: c_int) -> Option<Self> {
+        // SAFETY: Guaranteed by the caller.
+        let handle = unsafe { dlopen(name, RTLD_LAZY | flags) };
+        (!handle.is_null()).then(|| Self(handle))
+    }
+
+    fn system_sqlite(flags: c_int) -> Option<Self> {
+        // SAFETY: The name is a C string.
+        unsafe { Self::open(SYSTEM_SQLITE.as_ptr(), flags) }
+    }
+
+    fn containing(address: Pointer) -> Option<Self> {
+        let name = file_at(address)?.file_name;
+        // SAFETY: The name of a loaded file is a C string.
+        unsafe { Self::open(name, RTLD_NOLOAD) }
+    }
+
+    /// Looks for a symbol in the library and its dependencies.
+    fn symbol(&self, name: &CStr) -> Pointer {
+        // SAFETY: The handle is open.
+        unsafe { dlsym(self.0, name.as_ptr()) }
+    }
+
+    /// Registers the VFS with this SQLite. After a failure, ordinary files still work, and SQLite
+    /// rejects markers.
+    fn register(&self) {
+        // SAFETY: The symbols are looked up by name in one library.
+        let api = unsafe { Api::resolve(|name, _| self.symbol(name)) };
+        if let Err(error) = api.and_then(vfs::register) {
+            api::print_error(&error.to_string());
+        }
+    }
+}
+
+impl Drop for Library {
+    fn drop(&mut self) {
+        // SAFETY: The handle is open.
+        unsafe { dlclose(self.0) };
+    }
+}
+
+/// Returns the function that the wrapper `name` replaces, after registering the VFS with its
+/// SQLite.
+fn prepare(name: &CStr) -> Option<Pointer> {
+    let is_real = |function: &Pointer| !function.is_null() && !is_in_this_library(*function);
+    let find_in = |library: Library| Some(library.symbol(name)).filter(is_real);
+    // SAFETY: The name is a C string.
+    let global = Some(unsafe { dlsym(RTLD_NEXT, name.as_ptr()) });
+    let function = global.filter(is_real).or_else(|| {
+        let callers = return_addresses().into_iter();
+        let callers = callers.filter(|address| !is_in_this_library(*address));
+        let libraries = callers.filter_map(Library::containing);
+        let system = std::iter::once(RTLD_NOLOAD).filter_map(Library::system_sqlite);
+        libraries.chain(system).find_map(find_in)
+    });
+    if let Some(sqlite) = function.and_then(Library::containing) {
+        catching((), || sqlite.register());
+    }
+    // The application must not see the errors of these lookups.
+    dlerror();
+    function
+}
+
+/// Defines a wrapper of one of SQLite's open functions.
+macro_rules! wrapper {
+    ($function:ident, $symbol:literal $(, $argument:ident: $type:ty)*) => {
+        #[cfg_attr(shared_library, unsafe(no_mangle))]
+        unsafe extern "C" fn $function(name: Text, db: *mut *mut Db $(, $argument: $type)*) -> c_int {
+            let Some(address) = catching(None, || prepare($symbol)) else {
+                // SAFETY: The output pointer is valid.
+                unsafe { db.write(ptr::null_mut()) };
+                return types::CANTOPEN;
+            };
+            type Open = unsafe extern "C" fn(Text, *mut *mut Db $(, $type)*) -> c_int;
+            // SAFETY: The function has the same type as its wrapper.
+            let real = unsafe { os::function_at::<Open>(address) };
+            // SAFETY: The arguments are the application's own.
+            unsafe { real(name, db $(, $argument)*) }
+        }
+    };
+}
+wrapper!(sqlite3_open, c"sqlite3_open");
+wrapper!(sqlite3_open16, c"sqlite3_open16");
+wrapper!(sqlite3_open_v2, c"sqlite3_open_v2", flags: c_int, vfs_name: Text);
+
+/// Registers the VFS at startup for programs whose modules bypass preloaded functions, as PHP's do.
+/// It isn't the default, because it loads the system's SQLite in place of a program's own, and
+/// because `sqlite3_config` fails once SQLite is initialized.
+extern "C" fn register_eagerly() {
+    catching((), || {
+        let is_eager = match std::env::var_os("SQLREP_LIBRARY_EAGER") {
+            Some(value) => value == "1",
+            None => std::env::current_exe().is_ok_and(|program| {
+                (program.file_name()).is_some_and(|name| name.as_bytes().starts_with(b"php"))
+            }),
+        };
+        if let Some(sqlite) = is_eager.then(|| Library::system_sqlite(0)).flatten() {
+            sqlite.register();
+            // Unloading SQLite would undo the registration.
+            std::mem::forget(sqlite);
+        }
+    });
+}
+
+#[cfg_attr(shared_library, used, unsafe(link_section = ".init_array"))]
+static CONSTRUCTOR: extern "C" fn() = register_eagerly;

@@ -1,0 +1,119 @@
+//! The database header, and the two fields of it by which SQLite validates its caches.
+//!
+//! SQLite assumes that its page cache is valid while the change counter is unchanged, and that its
+//! schema is valid while the schema cookie is unchanged. A database that replaces another one, as
+//! after a load, can have equal values in both fields.
+
+use sqlrep_pages_wire::State;
+
+pub(crate) const CHANGE_COUNTER: usize = 24;
+pub(crate) const SIZE_IN_PAGES: usize = 28;
+const SCHEMA_COOKIE: usize = 40;
+const VERSION_VALID_FOR: usize = 92;
+const PAGE_SIZE: usize = 16;
+const FORMAT_VERSIONS: std::ops::Range<usize> = 18..20;
+
+/// The length of the range at [`CHANGE_COUNTER`] that SQLite reads to validate its page cache.
+pub(crate) const CACHE_TEST_BYTES: usize = 16;
+
+pub(crate) fn field(page: &[u8], offset: usize) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|index| page[offset + index]))
+}
+
+fn set_field(page: &mut [u8], offset: usize, value: u32) {
+    page[offset..offset + 4].copy_from_slice(&value.to_be_bytes());
+}
+
+/// Returns the page size that a header declares. The size 65,536 is stored as 1.
+pub(crate) fn page_size(page: &[u8]) -> u32 {
+    (u32::from(page[PAGE_SIZE]) << 8) | (u32::from(page[PAGE_SIZE + 1]) << 16)
+}
+
+pub(crate) fn set_page_size(page: &mut [u8], bytes: u32) {
+    page[PAGE_SIZE..PAGE_SIZE + 2].copy_from_slice(&bytes.to_le_bytes()[1..3]);
+}
+
+/// Gives page 1 the values that the cluster requires of a commit. Returns whether it had others.
+///
+/// A restore from a WAL database copies that database's format versions, and SQLite increments the
+/// change counter only once in exclusive locking mode.
+pub(crate) fn normalize(page: &mut [u8], base_counter: u32) -> bool {
+    let before = page[..100].to_vec();
+    page[FORMAT_VERSIONS].fill(1);
+    set_field(page, CHANGE_COUNTER, base_counter.wrapping_add(1));
+    set_field(page, VERSION_VALID_FOR, base_counter.wrapping_add(1));
+    before != page[..100]
+}
+
+/// What one SQLite connection has cached.
+#[derive(Default)]
+pub(crate) struct CacheValidity {
+    /// The state of the connection's previous transaction.
+    state: Option<State>,
+    is_stale: bool,
+    /// The bytes that SQLite compares with its cache test.
+    expected: [u8; CACHE_TEST_BYTES],
+    /// The amount by which SQLite sees a higher schema cookie than the database has.
+    cookie_shift: u32,
+    /// The highest schema cookie that SQLite has seen.
+    cookie_max: u32,
+    was_replaced: bool,
+}
+
+impl CacheValidity {
+    /// Records that a transaction begins on `state`.
+    pub(crate) fn begin(&mut self, state: State) {
+        if let Some(previous) = self.state.replace(state)
+            && !previous.has_same_pages(&state)
+        {
+            self.is_stale = true;
+            if previous.generation != state.generation {
+                self.was_replaced = true;
+                self.cookie_shift = 0;
+            }
+        }
+    }
+
+    /// Records the connection's own commit, and the resulting state if it is known.
+    pub(crate) fn commit(&mut self, state: Option<State>) {
+        match state {
+            Some(state) => self.state = Some(state),
+            None => self.invalidate(),
+        }
+    }
+
+    /// Makes SQLite drop its page cache at the start of its next transaction.
+    pub(crate) fn invalidate(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Returns the result of SQLite's cache test.
+    pub(crate) fn test(&mut self) -> [u8; CACHE_TEST_BYTES] {
+        let mask = if self.is_stale { 0x5a } else { 0 };
+        self.is_stale = false;
+        self.expected.map(|byte| byte ^ mask)
+    }
+
+    /// Converts page 1 from the database's form to the form that SQLite reads.
+    pub(crate) fn show(&mut self, page: &mut [u8]) {
+        let cookie = field(page, SCHEMA_COOKIE);
+        if std::mem::take(&mut self.was_replaced) && cookie <= self.cookie_max {
+            self.cookie_shift = (self.cookie_max - cookie).wrapping_add(1);
+        }
+        set_field(page, SCHEMA_COOKIE, cookie.wrapping_add(self.cookie_shift));
+        self.observe(page);
+    }
+
+    /// Converts page 1 from the form that SQLite writes to the database's form.
+    pub(crate) fn store(&mut self, page: &mut [u8]) {
+        self.observe(page);
+        let cookie = field(page, SCHEMA_COOKIE).wrapping_sub(self.cookie_shift);
+        set_field(page, SCHEMA_COOKIE, cookie);
+    }
+
+    fn observe(&mut self, page: &[u8]) {
+        let tested = &page[CHANGE_COUNTER..CHANGE_COUNTER + CACHE_TEST_BYTES];
+        self.expected.copy_from_slice(tested);
+        self.cookie_max = self.cookie_max.max(field(page, SCHEMA_COOKIE));
+    }
+}

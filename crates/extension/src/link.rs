@@ -1,0 +1,195 @@
+//! One connection to the node: its socket and its slot on the board.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use sqlrep_pages_wire::{Message, Request, Response, State, Welcome, board, read_message};
+
+use crate::ffi::os::{self, Mapping};
+use crate::process::{self, DatabaseId, Owner};
+
+/// Size of the receive buffer, and the size to which an idle link reduces its other buffer.
+const BUFFER_BYTES: usize = 16 << 10;
+
+/// A socket whose reads fail at a deadline, however many signals interrupt them.
+struct Socket {
+    /// `None` only during the drop.
+    stream: Option<UnixStream>,
+    owner: Owner,
+    deadline: Instant,
+}
+
+impl Socket {
+    fn stream(&self) -> &UnixStream {
+        self.stream.as_ref().expect("the socket is open")
+    }
+}
+
+impl Read for Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !os::wait_until_readable(self.stream().as_raw_fd(), self.deadline)? {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.stream().read(buffer)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if self.owner.is_inherited() {
+            // The descriptor was closed at the fork, and its number may be in use again.
+            std::mem::forget(self.stream.take());
+        } else {
+            let own = self.stream().as_raw_fd();
+            process::lock().sockets.retain(|socket| *socket != own);
+        }
+    }
+}
+
+/// Connects to a socket, even if its path is too long for a socket address.
+fn connect(path: &Path) -> io::Result<UnixStream> {
+    match (UnixStream::connect(path), path.parent(), path.file_name()) {
+        (Err(error), Some(directory), Some(name))
+            if error.kind() == io::ErrorKind::InvalidInput && cfg!(target_os = "linux") =>
+        {
+            let directory = File::open(directory)?;
+            let alias = format!("/proc/self/fd/{}", directory.as_raw_fd());
+            UnixStream::connect(Path::new(&alias).join(name))
+        }
+        (result, ..) => result,
+    }
+}
+
+/// A pin that later transactions can reuse.
+struct Lease {
+    state: State,
+    counter: u64,
+    end: Instant,
+}
+
+pub(crate) struct Link {
+    socket: BufReader<Socket>,
+    buffer: Vec<u8>,
+    /// The board and the offset of this link's slot.
+    slot: Option<(Arc<Mapping>, usize)>,
+    lease: Option<Lease>,
+}
+
+impl Link {
+    pub(crate) fn connect(path: &Path, write_timeout: Duration) -> io::Result<Self> {
+        let stream = connect(path)?;
+        stream.set_write_timeout(Some(write_timeout))?;
+        process::lock().sockets.push(stream.as_raw_fd());
+        let socket = Socket {
+            stream: Some(stream),
+            owner: Owner::current(),
+            deadline: Instant::now(),
+        };
+        Ok(Self {
+            socket: BufReader::with_capacity(BUFFER_BYTES, socket),
+            buffer: Vec::new(),
+            slot: None,
+            lease: None,
+        })
+    }
+
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.socket.get_ref().owner.is_inherited()
+    }
+
+    pub(crate) fn descriptor(&self) -> RawFd {
+        self.socket.get_ref().stream().as_raw_fd()
+    }
+
+    pub(crate) fn send(&mut self, request: &Request) -> io::Result<()> {
+        self.buffer.clear();
+        request.encode(&mut self.buffer);
+        self.socket.get_ref().stream().write_all(&self.buffer)
+    }
+
+    pub(crate) fn receive(&mut self, timeout: Duration) -> io::Result<Response> {
+        self.socket.get_mut().deadline = Instant::now() + timeout;
+        read_message(&mut self.socket, &mut self.buffer)
+    }
+
+    /// Returns whether a response or the end of the connection has arrived.
+    pub(crate) fn is_readable(&self) -> bool {
+        !self.socket.buffer().is_empty()
+            || os::wait_until_readable(self.descriptor(), Instant::now()).unwrap_or(true)
+    }
+
+    /// Maps the board, unless the process has already mapped it, and takes the assigned slot.
+    pub(crate) fn join_board(
+        &mut self,
+        socket: &Path,
+        welcome: &Welcome,
+        database: DatabaseId,
+    ) -> io::Result<()> {
+        let Some(slot) = welcome.slot else {
+            return Ok(());
+        };
+        let is_current = |mapping: &Arc<Mapping>| {
+            mapping.word(0).load(SeqCst).to_ne_bytes() == board::MAGIC
+                && u64::from_le(mapping.word(board::ID_OFFSET).load(SeqCst)) == welcome.board_id
+        };
+        let known = database.with(|database| database.board.clone());
+        let mapping = match known.filter(is_current) {
+            Some(mapping) => mapping,
+            None => {
+                let mut options = File::options();
+                let file = options.read(true).write(true).open(board::path(socket))?;
+                let mapping = Some(Arc::new(Mapping::new(&file, board::BYTES)?));
+                let mapping = mapping.filter(is_current);
+                database.with(|database| database.board.clone_from(&mapping));
+                mapping.ok_or_else(|| io::Error::other("the board belongs to another node"))?
+            }
+        };
+        self.slot = Some((mapping, board::slot_offset(slot)));
+        Ok(())
+    }
+
+    /// Tells the node that the connection is in a transaction and needs its pin.
+    pub(crate) fn activate(&self) {
+        if let Some((mapping, offset)) = &self.slot {
+            mapping.word(*offset).store(1_u64.to_le(), SeqCst);
+        }
+    }
+
+    /// Tells the node that the transaction has ended.
+    pub(crate) fn deactivate(&mut self) -> io::Result<()> {
+        if self.buffer.capacity() > BUFFER_BYTES {
+            self.buffer = Vec::new();
+        }
+        match &self.slot {
+            Some((mapping, offset)) => mapping.word(*offset).store(0, SeqCst),
+            None => self.send(&Request::End)?,
+        }
+        Ok(())
+    }
+
+    /// Returns the pinned state if it is still the node's newest. The slot must be active.
+    pub(crate) fn leased_state(&self) -> Option<State> {
+        let ((mapping, _), lease) = (self.slot.as_ref()?, self.lease.as_ref()?);
+        let counter = u64::from_le(mapping.word(board::COUNTER_OFFSET).load(SeqCst));
+        (counter == lease.counter && Instant::now() < lease.end).then_some(lease.state)
+    }
+
+    /// Records a pin that was requested at time `requested`.
+    pub(crate) fn start_lease(&mut self, state: State, counter: u64, requested: Instant) {
+        self.lease = (counter != 0).then(|| Lease {
+            state,
+            counter,
+            end: requested + board::LEASE,
+        });
+    }
+
+    pub(crate) fn end_lease(&mut self) {
+        self.lease = None;
+    }
+}

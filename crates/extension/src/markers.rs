@@ -1,0 +1,87 @@
+//! Decides which files are markers, and which files belong to an open marker.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use sqlrep_pages_wire::Marker;
+
+use crate::error::{Error, Result};
+use crate::process;
+
+/// The variable that lists the paths that must be markers.
+const REQUIRED: &str = "SQLREP_MARKERS";
+
+/// Resolves symbolic links in as much of `path` as exists.
+fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    fs::canonicalize(&path).unwrap_or_else(|_| match (path.parent(), path.file_name()) {
+        (Some(directory), Some(name)) => resolve(directory).join(name),
+        _ => path.clone(),
+    })
+}
+
+/// Returns why `path` must not be opened as an ordinary database, if there is a reason. If a volume
+/// isn't mounted or a framework has deleted the marker, SQLite would silently create a local one.
+pub(crate) fn requirement(path: &Path) -> Option<Error> {
+    let listed = env::var_os(REQUIRED).unwrap_or_default();
+    let mut listed = env::split_paths(&listed).filter(|entry| !entry.as_os_str().is_empty());
+    let was_marker = (process::lock().markers.iter()).any(|(known, _)| known == path);
+    let reason = if listed.any(|entry| resolve(&entry) == resolve(path)) {
+        format!("{REQUIRED} lists it")
+    } else if was_marker && !path.exists() {
+        "it was one earlier".to_owned()
+    } else {
+        return None;
+    };
+    Some(Error::Rejected(format!(
+        "the file is missing or isn't a marker, but {reason}; start the node with --mount"
+    )))
+}
+
+/// Parses the marker at `path`.
+pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
+    let marker = Marker::parse(contents).map_err(|error| Error::Rejected(error.to_string()))?;
+    if marker.path != path && resolve(&marker.path) != resolve(path) {
+        return Err(Error::Rejected(format!(
+            "the file is a copy of the marker {}, and contains no data; use `sqlrep backup` or \
+             SQLite's backup API to copy the database",
+            marker.path.display()
+        )));
+    }
+    Ok(marker)
+}
+
+/// Records that a connection has a marker open.
+pub(crate) struct OpenMarker(usize);
+
+impl OpenMarker {
+    pub(crate) fn new(path: &Path) -> Self {
+        let markers = &mut process::lock().markers;
+        let known = markers.iter().position(|(known, _)| known == path);
+        let index = known.unwrap_or_else(|| {
+            markers.push((path.to_owned(), 0));
+            markers.len() - 1
+        });
+        markers[index].1 += 1;
+        Self(index)
+    }
+}
+
+impl Drop for OpenMarker {
+    fn drop(&mut self) {
+        process::lock().markers[self.0].1 -= 1;
+    }
+}
+
+/// Returns whether `path` names the rollback journal or the WAL of an open marker. Neither exists
+/// on disk.
+pub(crate) fn is_journal(path: &Path) -> bool {
+    let name = path.as_os_str().as_bytes();
+    let database = (name.strip_suffix(b"-journal")).or_else(|| name.strip_suffix(b"-wal"));
+    database.map(OsStr::from_bytes).is_some_and(|database| {
+        let markers = &process::lock().markers;
+        (markers.iter()).any(|(known, open)| *open > 0 && known.as_os_str() == database)
+    })
+}

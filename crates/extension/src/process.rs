@@ -1,0 +1,111 @@
+//! The state that all connections of a process share, and its handling across `fork()`.
+
+use std::cell::RefCell;
+use std::os::fd::RawFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::cache::Cache;
+use crate::ffi::os::Mapping;
+
+/// The shared state of the database behind one socket. It outlives the connections, because many
+/// applications open a connection for each request.
+#[derive(Default)]
+pub(crate) struct Database {
+    socket: PathBuf,
+    pub cache: Cache,
+    pub board: Option<Arc<Mapping>>,
+    /// Whether the application has requested WAL mode, which in SQLite applies to all connections.
+    pub reports_wal: bool,
+}
+
+pub(crate) struct Process {
+    databases: Vec<Database>,
+    /// The open sockets.
+    pub sockets: Vec<RawFd>,
+    /// Each path that was opened as a marker, and its number of open connections.
+    pub markers: Vec<(PathBuf, usize)>,
+}
+
+/// One lock protects everything, so that `fork()` has only one lock to acquire. It is never held
+/// during a system call that can block.
+static PROCESS: Mutex<Process> = Mutex::new(Process {
+    databases: Vec::new(),
+    sockets: Vec::new(),
+    markers: Vec::new(),
+});
+
+static FORKS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static FORKING: RefCell<Option<MutexGuard<'static, Process>>> = const { RefCell::new(None) };
+}
+
+pub(crate) fn lock() -> MutexGuard<'static, Process> {
+    PROCESS.lock().unwrap_or_else(|poisoned| {
+        // A panic may have interrupted an update of a cache.
+        let mut process = PoisonError::into_inner(poisoned);
+        for database in &mut process.databases {
+            database.cache = Cache::default();
+        }
+        PROCESS.clear_poison();
+        process
+    })
+}
+
+/// A reference to a [`Database`].
+#[derive(Clone, Copy)]
+pub(crate) struct DatabaseId(usize);
+
+impl DatabaseId {
+    pub(crate) fn of_socket(socket: &Path) -> Self {
+        let databases = &mut lock().databases;
+        let known = databases.iter().position(|known| known.socket == socket);
+        Self(known.unwrap_or_else(|| {
+            databases.push(Database {
+                socket: socket.to_owned(),
+                ..Database::default()
+            });
+            databases.len() - 1
+        }))
+    }
+
+    /// Calls `action` while holding the process's lock.
+    pub(crate) fn with<T>(self, action: impl FnOnce(&mut Database) -> T) -> T {
+        action(&mut lock().databases[self.0])
+    }
+}
+
+/// Identifies the process that created a resource, without a system call.
+#[derive(Clone, Copy)]
+pub(crate) struct Owner(u64);
+
+impl Owner {
+    pub(crate) fn current() -> Self {
+        Self(FORKS.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether the resource belongs to an ancestor of this process.
+    pub(crate) fn is_inherited(self) -> bool {
+        self.0 != Self::current().0
+    }
+}
+
+/// Acquires the lock, so that the child doesn't inherit it from a thread that no longer exists.
+pub(crate) fn before_fork() {
+    FORKING.set(Some(lock()));
+}
+
+pub(crate) fn after_fork_in_parent() {
+    FORKING.set(None);
+}
+
+/// Passes the inherited sockets to `close`. If they stayed open, the node wouldn't notice the death
+/// of the parent. The child's connections reconnect when they are next used.
+pub(crate) fn after_fork_in_child(close: impl FnMut(RawFd)) {
+    FORKS.fetch_add(1, Ordering::Relaxed);
+    if let Some(mut process) = FORKING.take() {
+        process.sockets.drain(..).for_each(close);
+    }
+}

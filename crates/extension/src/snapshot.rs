@@ -1,0 +1,244 @@
+//! The database as one transaction sees it: a pinned state and the connection's own writes.
+
+use sqlrep_pages_wire::{IMAGE_BYTES_MAX, Pages, State};
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::overlay::Overlay;
+use crate::{commit, header};
+
+/// The offset of SQLite's lock bytes. The page that contains them is never stored.
+const LOCK_OFFSET: u32 = 1 << 30;
+
+/// Maximum number of pages that a scan can skip, for example those of an index, and still count as
+/// sequential.
+const SCAN_GAP_MAX: u32 = 8;
+
+/// Maximum number of committed pages that are copied to the process's cache. A bulk write would
+/// otherwise displace the pages that are being read.
+const CACHED_COMMIT_PAGES_MAX: usize = 256;
+
+/// The two most recent series of ascending reads, each as its next page and its last read size.
+/// With two, the occasional interior page of a b-tree doesn't interrupt the scan of its leaves.
+#[derive(Default)]
+struct Scans([(u32, u32); 2]);
+
+impl Scans {
+    /// Returns how many pages to request after a cache miss on page `number`.
+    fn read_size(&mut self, number: u32, size_max: u32) -> u32 {
+        let continues = |(next, size): (u32, u32)| {
+            size > 0
+                && number
+                    .checked_sub(next)
+                    .is_some_and(|gap| gap <= SCAN_GAP_MAX)
+        };
+        if !continues(self.0[0]) {
+            self.0.swap(0, 1);
+        }
+        let size = match self.0[0] {
+            scan if continues(scan) => (scan.1 * 4).min(size_max),
+            _ => 1,
+        };
+        self.0[0] = (number.saturating_add(size), size);
+        size
+    }
+}
+
+pub(crate) struct Snapshot {
+    pinned: State,
+    /// The state after the connection's own commits, or `None` if it is unknown.
+    base: Option<State>,
+    /// The number of pages after the connection's own commits.
+    base_size: u32,
+    /// The number of pages, including uncommitted changes.
+    size: u32,
+    overlay: Overlay,
+    /// The node's last response. The process's cache doesn't accept it if another thread has moved
+    /// that cache to a newer state.
+    received: Pages,
+    scans: Scans,
+}
+
+impl Snapshot {
+    pub(crate) fn new(pinned: State, received: Pages) -> Self {
+        Self {
+            pinned,
+            base: Some(pinned),
+            base_size: pinned.pages,
+            size: pinned.pages,
+            overlay: Overlay::default(),
+            received,
+            scans: Scans::default(),
+        }
+    }
+
+    pub(crate) fn base(&self) -> Option<State> {
+        self.base
+    }
+
+    pub(crate) fn page_size(&self) -> usize {
+        self.pinned.page_size as usize
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::from(self.size) * u64::from(self.pinned.page_size)
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        self.overlay.written_count() > 0
+    }
+
+    fn lock_page(&self) -> u32 {
+        LOCK_OFFSET / self.pinned.page_size + 1
+    }
+
+    /// Converts a length in bytes to pages.
+    pub(crate) fn whole_pages(&self, bytes: u64) -> Result<u32> {
+        let page_size = u64::from(self.pinned.page_size);
+        let pages = u32::try_from(bytes / page_size).ok();
+        let pages = pages.filter(|_| bytes.is_multiple_of(page_size));
+        pages.ok_or_else(|| self.wrong_page_size())
+    }
+
+    fn wrong_page_size(&self) -> Error {
+        Error::Rejected(format!(
+            "the page size of a replicated database can't be changed from {} bytes",
+            self.page_size()
+        ))
+    }
+
+    /// Reads a page that is within the database.
+    pub(crate) fn read(
+        &mut self,
+        client: &mut Client,
+        number: u32,
+        image: &mut [u8],
+    ) -> Result<()> {
+        if self.overlay.read(number, image)? {
+            return Ok(());
+        }
+        self.read_pinned(client, number, image)
+    }
+
+    fn read_pinned(&mut self, client: &mut Client, number: u32, image: &mut [u8]) -> Result<()> {
+        if number > self.pinned.pages.min(self.base_size) || number == self.lock_page() {
+            image.fill(0);
+            return Ok(());
+        }
+        if self.received.get(number).is_none() {
+            let cached = client.database.with(|database| {
+                let found = database.cache.get(&self.pinned, number);
+                found.map(|found| image.copy_from_slice(found))
+            });
+            if cached.is_some() {
+                return Ok(());
+            }
+            let size_max = u32::try_from(IMAGE_BYTES_MAX / image.len()).unwrap_or(1);
+            let count = self.scans.read_size(number, size_max);
+            self.received = match (client.read(self.pinned, number, count), self.base) {
+                // The node has restarted since the connection's own commit, which is then the only
+                // state that it can still provide. The overlay hides the pages that differ.
+                (Err(Error::SnapshotLost(_)), Some(base)) if base != self.pinned => {
+                    self.pinned = base;
+                    client.read(base, number, count)?
+                }
+                (result, _) => result?,
+            };
+        }
+        image.copy_from_slice(
+            self.received
+                .get(number)
+                .expect("the client checks responses"),
+        );
+        Ok(())
+    }
+
+    pub(crate) fn write(&mut self, client: &Client, number: u32, image: &[u8]) -> Result<()> {
+        if image.len() != self.page_size() {
+            return Err(self.wrong_page_size());
+        }
+        // The margin lets a transaction exceed the limit and return below it with ROLLBACK TO.
+        check_page_limit(client, self.overlay.written_count() / 2)?;
+        self.overlay.write(number, image)?;
+        self.size = self.size.max(number);
+        Ok(())
+    }
+
+    pub(crate) fn truncate(&mut self, size: u32) {
+        self.overlay.truncate(size);
+        self.size = size;
+    }
+
+    pub(crate) fn discard_writes(&mut self) {
+        self.overlay.truncate(0);
+        self.size = self.base_size;
+    }
+
+    /// Commits the written pages. Returns whether they differ from what SQLite wrote.
+    pub(crate) fn commit(&mut self, client: &mut Client) -> Result<bool> {
+        let base = self.base.ok_or(Error::Outdated)?;
+        let mut image = vec![0; self.page_size()];
+        if !self.overlay.read_committed(1, &mut image)? {
+            self.read_pinned(client, 1, &mut image)?;
+        }
+        let base_counter = header::field(&image, header::CHANGE_COUNTER);
+        self.overlay.read(1, &mut image)?;
+        if header::page_size(&image) != base.page_size {
+            return Err(self.wrong_page_size());
+        }
+        let was_changed = header::normalize(&mut image, base_counter);
+        self.overlay.write(1, &image)?;
+        // In a commit with a super-journal, SQLite hasn't truncated the file yet.
+        self.truncate(self.size.min(header::field(&image, header::SIZE_IN_PAGES)));
+        // SQLite doesn't write new pages that it has freed again.
+        image.fill(0);
+        for number in self.base_size + 1..=self.size {
+            if number != self.lock_page() && !self.overlay.is_written(number) {
+                self.write(client, number, &image)?;
+            }
+        }
+        check_page_limit(client, self.overlay.written_count())?;
+
+        self.base = commit::commit(client, &mut self.overlay, base, self.size)?;
+        if let Some(state) = self.base {
+            self.update_cache(client, base, state, &mut image);
+        }
+        self.base_size = self.size;
+        self.overlay.commit();
+        Ok(was_changed)
+    }
+
+    fn update_cache(&mut self, client: &Client, base: State, state: State, image: &mut [u8]) {
+        let numbers = self.overlay.written_numbers();
+        let changes = Some((base, numbers.as_slice()));
+        (client.database).with(|database| database.cache.advance(state, changes));
+        for number in numbers.into_iter().take(CACHED_COMMIT_PAGES_MAX) {
+            // The commit has succeeded, so a page that can't be read is merely not cached.
+            if matches!(self.overlay.read(number, image), Ok(true)) {
+                (client.database).with(|database| database.cache.insert(&state, number, image));
+            }
+        }
+    }
+}
+
+fn check_page_limit(client: &Client, pages: usize) -> Result<()> {
+    match client.welcome.as_ref().map(|w| w.transaction_pages_max) {
+        Some(limit) if pages > limit as usize => Err(Error::TooLarge(format!(
+            "the transaction writes more than {limit} pages, which is the cluster's \
+             transaction_pages_max"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_ahead_grows_during_a_scan_and_survives_one_other_read() {
+        let mut scans = Scans::default();
+        let sizes = [100, 101, 107, 9_000, 123, 187, 5, 700, 251].map(|n| scans.read_size(n, 64));
+        assert_eq!(sizes, [1, 4, 16, 1, 64, 64, 1, 1, 1]);
+    }
+}

@@ -1,0 +1,93 @@
+//! The shared library in other programs: loading, preloading and `fork()`.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use sqlrep_pages_wire::Level;
+
+use crate::application::Library;
+use crate::stand_in::Node;
+
+/// Returns the command's output, followed by its error output.
+fn output(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn forked_children_use_their_own_sockets() {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("app.db", |marker| marker.level = Level::Local);
+    let mut python = library.preloaded("python3");
+    python.args(["-c", include_str!("fork.py")]).arg(marker);
+    assert_eq!(output(&mut python), "100\n");
+}
+
+#[test]
+fn child_does_not_keep_a_dead_parents_writer() {
+    let (node, library) = (Node::start(), Library::new());
+    let program = "import os, sqlite3, sys\n\
+                   connection = sqlite3.connect(sys.argv[1])\n\
+                   connection.execute('BEGIN IMMEDIATE')\n\
+                   sys.stdin.readline()\n\
+                   if os.fork() == 0: sys.stdin.readline()\n\
+                   os._exit(0)";
+    let mut python = library.preloaded("python3");
+    python.args(["-c", program]).arg(node.marker("a", |_| {}));
+    let mut parent = python.stdin(Stdio::piped()).spawn().unwrap();
+    let mut input = parent.stdin.take().unwrap();
+    node.wait_until(|shared| shared.claims() == 1);
+    input.write_all(b"\n").unwrap();
+    assert!(parent.wait().unwrap().success());
+    node.wait_until(|shared| shared.claims() == 0);
+}
+
+#[test]
+fn listed_path_must_be_a_marker() {
+    let (node, library) = (Node::start(), Library::new());
+    let directory = node.marker("app.db", |_| {}).with_file_name("");
+    std::fs::write(directory.join("empty.db"), "").unwrap();
+    let program = "import sqlite3\n\
+                   for name in 'app.db', 'other.db', 'absent.db', 'empty.db':\n\
+                   \ttry: print(sqlite3.connect(name).execute('CREATE TABLE t (v)') and 'ok')\n\
+                   \texcept sqlite3.Error as error: print(error)";
+    let mut python = library.preloaded("python3");
+    python.args(["-c", program]).current_dir(&directory);
+    python.env("SQLREP_MARKERS", "app.db:./absent.db:empty.db");
+    let text = output(python.env("SQLREP_LIBRARY_LOG", "1"));
+    let rejected = "unable to open database file\n".repeat(2);
+    assert!(text.starts_with(&format!("ok\nok\n{rejected}")), "{text}");
+    assert!(text.contains("SQLREP_MARKERS lists it"), "{text}");
+    assert!(!directory.join("absent.db").exists());
+}
+
+/// Python isn't always built with `load_extension`, so the program calls SQLite through `ctypes`.
+/// It restores the default action of SIGPIPE, which a write to a closed socket must not raise.
+#[test]
+fn library_can_be_loaded_as_an_extension() {
+    let (node, library) = (Node::start(), Library::new());
+    let program = "import ctypes, signal, sqlite3, sys\n\
+                   signal.signal(signal.SIGPIPE, signal.SIG_DFL)\n\
+                   c, db = ctypes.CDLL('libsqlite3.so.0'), ctypes.c_void_p()\n\
+                   c.sqlite3_open(b':memory:', ctypes.byref(db))\n\
+                   c.sqlite3_enable_load_extension(db, 1)\n\
+                   for entry in None, b'sqlite3_sqlrep_init':\n\
+                   \tassert c.sqlite3_load_extension(db, sys.argv[1].encode(), entry, None) == 0\n\
+                   c.sqlite3_close(db)\n\
+                   connection = sqlite3.connect(sys.argv[2], isolation_level=None)\n\
+                   connection.execute('BEGIN IMMEDIATE')\n\
+                   sys.stdin.read()\n\
+                   connection.executescript('CREATE TABLE t AS SELECT 7')";
+    let marker = node.marker("app.db", |_| {});
+    let mut python = Command::new("python3");
+    python
+        .args(["-c", program])
+        .arg(library.path())
+        .arg(&marker);
+    let mut python = python.stdin(Stdio::piped()).spawn().unwrap();
+    node.wait_until(|shared| shared.claims() == 1);
+    node.shared().restart();
+    assert!(python.wait().unwrap().success());
+    let connection = crate::application::Application::Bundled.open(marker);
+    assert_eq!(connection.run("SELECT * FROM t"), "7");
+}
