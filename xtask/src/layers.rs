@@ -5,7 +5,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 33] = [
+const LEVELS: [(&str, u32); 34] = [
     ("env", 0),
     ("lexer", 0),
     ("pages-wire", 0),
@@ -17,6 +17,7 @@ const LEVELS: [(&str, u32); 33] = [
     ("ltx", 1),
     ("store", 2),
     ("vfs", 3),
+    ("page-client", 3),
     ("sql", 10),
     ("core", 10),
     ("access", 10),

@@ -4,7 +4,7 @@
 //! ```text
 //!   begin ─► step ─► step ─► … ─► commit ─► (Epoch::seal) the next command
 //!     │        └───────┴────────── roll_back: discards all changes
-//!     └ only after a seal, so that it includes no other client's requests
+//!     └ after a seal, or directly after the previous commit if the transaction is pipelined
 //! ```
 //!
 //! This interface is for modes in which the leader executes requests. This crate handles admission,

@@ -281,7 +281,8 @@ impl NodeService {
             .chain(self.session_metrics()),
         );
         let mirror = self.info.mirror.iter().flat_map(|mirror| mirror.metrics());
-        metrics.extend(mirror.map(|(name, value)| (name.to_owned(), number(value))));
+        let local = mirror.chain(self.pages.metrics());
+        metrics.extend(local.map(|(name, value)| (name.to_owned(), number(value))));
         let backup = self.info.backup.iter();
         metrics.extend(backup.flat_map(|shared| shared.metrics(self.env.clock.wall().0)));
         for (task, status) in self.tasks() {

@@ -82,6 +82,7 @@ impl Authorizer {
             PeerRequest::Load(_) | PeerRequest::Compact { .. } => {
                 |error| PeerResponse::Loaded(Err(error))
             }
+            PeerRequest::Writer(_) => |error| PeerResponse::Writer(Err(error)),
             PeerRequest::Query { .. }
             | PeerRequest::Describe
             | PeerRequest::BackedUp { .. }
@@ -97,6 +98,7 @@ impl Authorizer {
 mod tests {
     use super::*;
     use crate::files::LoadStep;
+    use crate::pages::WriterCall;
     use crate::session::SessionCall;
     use async_trait::async_trait;
     use sqlrep_service::{SessionId, SessionOptions, WriterWait};
@@ -177,6 +179,7 @@ mod tests {
                 },
                 true,
             ),
+            (PeerRequest::Writer(WriterCall::Renew { hold: 1 }), true),
             (PeerRequest::Describe, false),
         ] {
             let rejection = leader.rejection(node(7), b"", &request).await;

@@ -50,6 +50,7 @@ mod mirror;
 mod node;
 mod open;
 mod options;
+mod pages;
 mod peer;
 mod probe;
 pub mod recovery;
@@ -75,6 +76,7 @@ pub use node::{JoinState, Node};
 #[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
 pub use options::{JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
+pub use pages::{BoardFile, PageService, PageServiceOptions};
 pub use service::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX, mark_client_thread};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};

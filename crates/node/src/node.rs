@@ -17,6 +17,7 @@
 
 use crate::backup::BackupThread;
 use crate::machine::Machine;
+use crate::pages::PagesStop;
 use crate::service::NodeService;
 use crate::{Failure, Mode, NodeError, NodeOptions, leave};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
@@ -68,6 +69,7 @@ pub struct Node {
     pub(crate) failed: [watch::Receiver<Option<Failure>>; 2],
     pub(crate) raft_address: String,
     pub(crate) tasks: JoinSet<()>,
+    pub(crate) pages_stop: PagesStop,
     pub(crate) backup: Option<BackupThread>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lock: Box<dyn Send + Sync>,
@@ -263,6 +265,7 @@ impl Node {
     fn retire_boxed(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.service.sessions.stop();
+            self.pages_stop.drain().await;
             self.service.complete_backup(BACKUP_MAX).await;
             self.service.member.stop().await;
             self.service.sessions.wait_until_empty().await;

@@ -6,6 +6,7 @@
 
 use crate::files::{LoadStep, StepResult};
 use crate::machine::Member;
+use crate::pages::{WriterCall, WriterResult};
 use crate::session::{SessionCall, SessionResponse};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -59,6 +60,8 @@ pub(crate) enum PeerRequest {
     Compact {
         wait_max: Duration,
     },
+    /// Obtains the leader's writer for a client of a mount, or commits that client's pages.
+    Writer(WriterCall),
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -72,6 +75,7 @@ pub(crate) enum PeerResponse {
     BackedUp(BackupStatus),
     /// The response to both [`PeerRequest::LegacyAddress`] and [`PeerRequest::Address`].
     Address(Option<String>),
+    Writer(WriterResult),
 }
 
 /// A node's HTTP address and release.

@@ -105,14 +105,9 @@ impl NodeService {
         Some(supports_switches(&tcp.release_of(node)?))
     }
 
-    /// Returns whether `node` supports forwarded write batches and named COMMITs, which were added
-    /// with version 5 of the rules. Without handshakes, all members are assumed to run this
-    /// release.
-    pub(crate) fn supports_version_5(&self, node: NodeId) -> bool {
-        self.supports(node, Rules::V5)
-    }
-
     /// Returns whether `node` supports `rules`, and the requests that were added with them.
+    /// Version 5 added forwarded write batches and named COMMITs. Without handshakes, all members
+    /// are assumed to run this release.
     pub(crate) fn supports(&self, node: NodeId, rules: Rules) -> bool {
         self.info.tcp.as_ref().is_none_or(|tcp| {
             let release = tcp.release_of(node);

@@ -15,6 +15,7 @@
 
 use crate::files::Loading;
 use crate::machine::Member;
+use crate::pages::PagesState;
 use crate::peer::{self, PeerRequest, PeerResponse};
 use crate::probe::Probes;
 use crate::session::{Registry, SessionContext};
@@ -92,6 +93,7 @@ pub(crate) struct NodeService {
     /// The state of a database load through this node.
     pub(crate) loading: Loading,
     pub(crate) probes: Probes,
+    pub(crate) pages: PagesState,
     /// The sessions that run on this node.
     pub(crate) sessions: Arc<Registry>,
     pub(crate) context: Arc<SessionContext>,

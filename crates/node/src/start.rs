@@ -13,6 +13,7 @@ use crate::mirror::{self, MirrorStatus};
 use crate::node::{JoinState, Node};
 use crate::open::{Opened, explain_denial, open};
 use crate::options::Net;
+use crate::pages::{PagesState, PagesStop};
 use crate::peer::{self, Description, PeerRequest, PeerResponse};
 use crate::probe::Probes;
 use crate::recovery::peers;
@@ -127,6 +128,7 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
             let opened = service.open_as_leader(&options, Some(wait)).await;
             PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
+        PeerRequest::Writer(call) => PeerResponse::Writer(service.serve_writer_call(call).await),
         PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => service.info.advertised.respond(&protocol),
         PeerRequest::Load(step) => PeerResponse::Loaded(service.load_locally(step).await),
@@ -280,6 +282,7 @@ fn build_service(
         env: opened.env.clone(),
         shared_settings,
         info: node_info(options, opened, network),
+        pages: PagesState::new(&opened.store, &opened.env),
         loading: Loading::default(),
         probes: Probes::default(),
         writes: Latency::default(),
@@ -410,6 +413,7 @@ fn run(
         failed: [failed, settings_failed],
         raft_address: network.peer.raft,
         tasks,
+        pages_stop: PagesStop::new(),
         backup,
         disk,
         lock,

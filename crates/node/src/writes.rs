@@ -6,7 +6,7 @@ use crate::files::is_vacuum;
 use crate::service::{NodeService, WRITE_WAIT_MAX};
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
 use sqlrep_service::{Database, Executed, Response, WriteOptions};
-use sqlrep_sql::{Reply, Request};
+use sqlrep_sql::{Reply, Request, Rules};
 use std::time::Duration;
 
 /// Makes `key` match a retry whose connection has other counters, which happens if the retry didn't
@@ -136,7 +136,7 @@ impl NodeService {
             .map(|(request, _)| request.is_transaction())
             .collect();
         let since = self.env.clock.now();
-        let accepts_batches = |leader| self.supports_version_5(leader);
+        let accepts_batches = |leader| self.supports(leader, Rules::V5);
         let results = self
             .member
             .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | Startup and shutdown order | [`run`] |
 //! | Client protocols other than HTTP | [`Protocol`], [`ServerOptions::register`], [`Dqlite`] |
+//! | Applications that open the database as a file | [`Mount`] |
 //! | Initial database of a new cluster | [`Seed`] |
 //! | Scheduled full backups and VACUUM | [`AutoBackup`], [`ServerOptions::vacuum_interval`] |
 //! | Scheduled `PRAGMA optimize` | [`ServerOptions::optimize_interval`] |
@@ -27,6 +28,7 @@ mod local_file;
 mod maintenance;
 mod memory;
 mod metrics_exporter;
+mod mount;
 mod options;
 mod protocol;
 mod rqlite_data;
@@ -45,6 +47,7 @@ pub use error::ServerError;
 pub use local_file::LocalFile;
 pub use memory::MemoryLimit;
 pub use metrics_exporter::MetricsExporter;
+pub use mount::{BeginMode, Mount, MountReads};
 pub use options::{Seed, ServerOptions};
 pub use protocol::{Protocol, ProtocolContext};
 pub use rqlite_data::is_initialized;

@@ -4,6 +4,7 @@ use crate::auto_backup::{AutoBackup, AutoRestore};
 use crate::error::ServerError;
 use crate::memory::MemoryLimit;
 use crate::metrics_exporter::MetricsExporter;
+use crate::mount::Mount;
 use crate::protocol::{Protocol, Registration};
 use sqlrep_access::JwtKeys;
 use sqlrep_backup::Destination;
@@ -63,6 +64,8 @@ pub struct ServerOptions {
     /// Whether the TLS configuration of `node` admits only nodes with a trusted certificate. Such
     /// nodes may join without credentials. Default: false.
     pub peers_are_authenticated: bool,
+    /// The paths at which applications with `libsqlrep` open the database. Default: none.
+    pub mounts: Vec<Mount>,
     /// The initial database of a new cluster. Clients are served only after it has been loaded.
     pub seed: Option<Seed>,
     /// Scheduled uploads of the whole database, which the leader performs.
@@ -97,6 +100,7 @@ impl ServerOptions {
             jwt_keys: None,
             join_as: None,
             peers_are_authenticated: false,
+            mounts: Vec::new(),
             seed: None,
             auto_backup: None,
             vacuum_interval: None,

@@ -12,6 +12,7 @@
 
 use crate::error::ServerError;
 use crate::join_auth::UserJoinAuthorizer;
+use crate::mount::Mounts;
 use crate::options::{HTTP, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
@@ -174,6 +175,7 @@ async fn serve<E: From<ServerError>>(
     let signals = options.stop_on_signal.then(Signals::listen);
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
     let sockets = Sockets::bind(&mut options, clients).await?;
+    let mut mounts = Mounts::bind(&options)?;
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
@@ -206,6 +208,7 @@ async fn serve<E: From<ServerError>>(
         return mode.map_or(Ok(()), |mode| Err(reset_for(mode, &options).into()));
     }
     loaded.transpose()?;
+    mounts.serve(&node, clients)?;
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let (http, raft) = (&options.http_address, node.raft_address());

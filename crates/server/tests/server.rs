@@ -1,6 +1,8 @@
 //! A server in the test's own process, used through its sockets.
 #![expect(clippy::unwrap_used, reason = "a failure in a helper fails the test")]
 
+mod mount;
+
 use sqlrep_access::{JwtKeys, Users};
 use sqlrep_env::{Env, Retry};
 use sqlrep_server::{

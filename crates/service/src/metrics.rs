@@ -35,7 +35,7 @@ pub enum MetricValue {
 
 /// Name and help text of each metric. The names omit the `sqlrep_` prefix.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 78] = [
+pub const METRICS: [(&str, &str); 82] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
     ("raft_term", "Current Raft term"),
     ("raft_voter", "1 if this node is a voter"),
@@ -104,6 +104,10 @@ pub const METRICS: [(&str, &str); 78] = [
     ("links_out_bytes_total", "Bytes sent to other nodes"),
     ("mirror_applied_index", "Index of the last entry applied to the --mirror file"),
     ("mirror_failing", "1 while writes to the --mirror file are failing; the node logs the cause"),
+    ("mount_connections", "Open connections of applications to this node's mounts"),
+    ("mount_commits_total", "Transactions that applications have committed through this node's mounts"),
+    ("mount_writer_timeouts_total", "Transactions that lost the writer at --mount-writer-timeout"),
+    ("mount_writer_process_id", "Process ID of the application on this node that holds the writer; 0 if there is none"),
     ("backup_index", "Log index up to which the continuous backup (--backup) is complete"),
     ("backup_age_seconds", "Time since the last upload to the continuous backup"),
     ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),

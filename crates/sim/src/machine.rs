@@ -20,7 +20,8 @@ use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{
-    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Platform, Profile,
+    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions,
+    PageServiceOptions, Platform, Profile,
 };
 use sqlrep_service::{Role, Status};
 use sqlrep_sql::Rules;
@@ -499,6 +500,13 @@ impl Machine {
         for number in 0..clients {
             let client = client::Client::new(&self.world, self, &node, boot, number);
             tasks.spawn(client.run());
+        }
+        if clients > 0 && self.shape.mode == Mode::Page {
+            let mut options = PageServiceOptions::default();
+            options.writer_timeout = client::pages::WRITER_TIMEOUT;
+            let service = node.page_service(options).expect("the mode is page mode");
+            let client = client::Client::new(&self.world, self, &node, boot, clients);
+            tasks.spawn(client.run_on_pages(service));
         }
         let api = journal::api(&self.world, self, &node, boot);
         tasks.spawn(JournalClient::new(&self.world, self, &node, api.clone(), boot).run());

@@ -6,6 +6,7 @@ fn simulation_finds_no_violation() {
     let report = sqlrep_sim::run(5);
     assert_eq!(report.problems, Vec::<String>::new());
     assert!(report.acknowledged > 200, "{}", report.acknowledged);
+    assert!(report.counts["page commits"] > 20, "{:?}", report.counts);
 }
 
 #[test]

@@ -20,6 +20,7 @@
 
 use crate::chain::{Chain, Link, Location, Retention};
 use crate::checkpoint::CheckpointStatus;
+use crate::history::History;
 use crate::pin_registry::Pins;
 use crate::position::Record;
 use crate::slots::Slots;
@@ -38,8 +39,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 /// Number of shards of the page map. Each has its own lock, so readers of different pages rarely
 /// contend.
 const SHARDS: u32 = 64;
-/// Number of recent checksums kept for comparison with other nodes (safety rule 31: divergence).
-const CHECKSUMS_MAX: usize = 4096;
 
 /// The files and in-memory state of one database. Pins keep a generation alive after it is
 /// replaced.
@@ -84,8 +83,7 @@ pub(crate) struct State {
     pub(crate) anchor: Arc<EntryEnd>,
     pub(crate) durable: Arc<EntryEnd>,
     pub(crate) table: Option<TableFile>,
-    /// Recent checksums by log index, oldest first.
-    checksums: VecDeque<(u64, Checksum)>,
+    pub(crate) history: History,
     /// Number of applied states since the durable position.
     pub(crate) entries: u64,
     /// The version that a checkpoint in progress is writing. Its images are not pruned.
@@ -148,11 +146,7 @@ impl Generation {
             anchor: end.clone(),
             durable: end,
             table: record.table,
-            checksums: record
-                .position
-                .map(|at| (at.index, record.checksum))
-                .into_iter()
-                .collect(),
+            history: History::starting_at(record.position.map(|at| at.index), record.checksum),
             entries: 0,
             target: None,
         };
@@ -535,17 +529,11 @@ impl Generation {
             state.open != Some(finish.version),
             "an open version must not be committed"
         );
-        let mut checksum = last.checksum;
-        while state
-            .pending
-            .front()
-            .is_some_and(|pending| pending.version <= finish.version)
-        {
-            checksum = state
-                .pending
-                .pop_front()
-                .expect("the loop condition found a pending version")
-                .checksum;
+        let (mut checksum, mut changed) = (last.checksum, Vec::new());
+        let is_finished = |pending: &mut Pending| pending.version <= finish.version;
+        while let Some(pending) = state.pending.pop_front_if(is_finished) {
+            checksum = pending.checksum;
+            changed.extend(pending.pages);
         }
         let end = Arc::new(EntryEnd {
             position: Some(finish.position),
@@ -560,10 +548,7 @@ impl Generation {
             state.anchor = end.clone();
         }
         state.entries += 1;
-        state.checksums.push_back((finish.position.index, checksum));
-        if state.checksums.len() > CHECKSUMS_MAX {
-            state.checksums.pop_front();
-        }
+        state.history.push(finish.position.index, checksum, changed);
         Ok(end)
     }
 
@@ -604,15 +589,6 @@ impl Generation {
                 .filter(|page| count.contains(*page))
                 .collect(),
         }
-    }
-
-    pub(crate) fn checksum_at(&self, index: u64) -> Option<Checksum> {
-        let state = self.state();
-        let at = state
-            .checksums
-            .binary_search_by_key(&index, |(index, _)| *index)
-            .ok()?;
-        Some(state.checksums[at].1)
     }
 
     /// Returns the hash of `page` as of version `at`, which must have an image in the page's chain.

@@ -46,6 +46,7 @@ mod entry_end;
 mod error;
 mod generation;
 mod hashed;
+mod history;
 mod ids;
 mod inspect;
 mod install;

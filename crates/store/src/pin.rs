@@ -2,7 +2,7 @@
 
 use crate::generation::{Generation, numbers};
 use crate::pin_registry::{PinHandle, PinKind};
-use crate::{EntryEnd, PageNumber, PageSize, StoreError};
+use crate::{Checksum, EntryEnd, PageNumber, PageSize, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -106,6 +106,26 @@ impl Pin {
         let lock_page = self.generation.page_size.lock_page();
         pages.extend(grown.filter(|page| *page != lock_page));
         (!self.is_revoked() && !earlier.is_revoked()).then_some(pages)
+    }
+
+    /// Like [`changed_since`](Self::changed_since), for the earlier state with this log index and
+    /// checksum, which doesn't have to be pinned. The time depends only on the number of changes.
+    ///
+    /// Returns `None` if that state isn't among the recent states of this generation.
+    #[must_use]
+    pub fn changed_after(&self, index: u64, checksum: Checksum) -> Option<Vec<PageNumber>> {
+        let (from, to) = ((index, checksum), self.end.position?.index);
+        let mut pages = self.generation.state().history.changed(from, to)?;
+        pages.retain(|page| self.end.pages.contains(*page));
+        pages.sort_unstable();
+        pages.dedup();
+        Some(pages)
+    }
+
+    /// Returns the number of the pinned generation.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation.number
     }
 }
 

@@ -393,7 +393,7 @@ impl Store {
     /// rule 31: divergence).
     #[must_use]
     pub fn checksum_at(&self, index: u64) -> Option<Checksum> {
-        self.live().checksum_at(index)
+        self.live().state().history.checksum_at(index)
     }
 
     /// Copies part of a page as of the newest version, which is the writer's view.

@@ -17,6 +17,7 @@
 use crate::body::Body;
 use crate::interactive::InteractiveTransaction;
 use crate::metadata::Metadata;
+use crate::page_commit::SchemaPages;
 use crate::page_set::{encode_part, parts};
 use crate::state::{SealedSet, State};
 use crate::{NewPage, PageModeError, PageSetHeader, PreviousImage, Tail};
@@ -70,6 +71,8 @@ pub struct PageEpoch {
     pub(crate) writer: Option<Writer>,
     /// The interactive transaction that is open on the writer, if any.
     pub(crate) transaction: Option<InteractiveTransaction>,
+    /// The pages of the schema, once a page commit has needed them.
+    pub(crate) schema_pages: Option<SchemaPages>,
     /// The ID of the most recently sealed page set.
     tail: Option<Tail>,
     pub(crate) version: Version,
@@ -99,7 +102,7 @@ impl Interrupt for StopHandle {
 }
 
 /// Returns the timestamp for the next request and stores it in `last` (safety rule 39: timestamps).
-fn next_timestamp(env: &Env, last: &mut UnixMillis) -> UnixMillis {
+pub(crate) fn next_timestamp(env: &Env, last: &mut UnixMillis) -> UnixMillis {
     *last = leader_stamp(env.clock.wall(), *last);
     *last
 }
@@ -129,6 +132,7 @@ impl PageEpoch {
             stop: stop.clone(),
             writer: None,
             transaction: None,
+            schema_pages: None,
             tail,
             version,
             last_stamp,

@@ -34,6 +34,7 @@ mod error;
 mod interactive;
 mod machine;
 mod metadata;
+mod page_commit;
 mod page_set;
 mod source;
 mod state;
@@ -47,6 +48,7 @@ pub use epoch::PageEpoch;
 pub use error::PageModeError;
 pub use machine::PageMachine;
 pub use metadata::last_stamp;
+pub use page_commit::{PageChunk, PageCommit, StagedPages};
 pub use page_set::{
     AppliedPageSet, Base, ENCODE_BYTES_MAX, NewPage, PART_BYTES_MAX, PART_IMAGE_BYTES_MAX,
     PageChange, PageSet, PageSetApplier, PageSetHeader, PageSource, Part, PreviousImage, apply,

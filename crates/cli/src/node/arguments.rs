@@ -4,6 +4,7 @@
 //! Each doc comment is the flag's help. It must end with the default, because
 //! `cargo xtask settings` generates `docs/settings.md` from it.
 
+use super::mount::{Begin, FileMode, Reads};
 use super::values::{
     DiscoMode, Memory, Mode, Profile, Setting, deserialize_node_id, parse_node_id,
 };
@@ -16,6 +17,7 @@ use sqlrep_core::NodeId;
 use std::path::PathBuf;
 
 const GENERAL: &str = "General";
+const MOUNTS: &str = "Applications that open the database as a file";
 const NETWORK: &str = "Network";
 const TLS: &str = "TLS and authentication";
 const MEMBERSHIP: &str = "Cluster membership";
@@ -84,6 +86,36 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_STOP_WITH_STDIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = GENERAL)]
     pub(crate) stop_with_stdin: Option<bool>,
+
+    /// Let applications with libsqlrep open the cluster's database at this path. Requires page
+    /// mode. Default: none
+    #[arg(long, env = "SQLREP_MOUNT", value_name = "FILE", help_heading = MOUNTS)]
+    pub(crate) mount: Option<PathBuf>,
+
+    /// Like --mount, for applications that may only read. Default: none
+    #[arg(long, env = "SQLREP_MOUNT_READ_ONLY", value_name = "FILE", help_heading = MOUNTS)]
+    pub(crate) mount_read_only: Option<PathBuf>,
+
+    /// Consistency of reads through a mount. Default: linearizable
+    #[arg(long, env = "SQLREP_MOUNT_READS", value_name = "LEVEL", help_heading = MOUNTS)]
+    pub(crate) mount_reads: Option<Reads>,
+
+    /// When a transaction that starts with a plain BEGIN takes the cluster's writer. Default:
+    /// deferred
+    #[arg(long, env = "SQLREP_MOUNT_BEGIN", value_name = "WHEN", help_heading = MOUNTS)]
+    pub(crate) mount_begin: Option<Begin>,
+
+    /// Permissions of a mount's files: 0660 gives the group of their directory access to the
+    /// database, and 0666 everyone who can enter that directory. Default: 0600; only the node's
+    /// user
+    #[arg(long, env = "SQLREP_MOUNT_MODE", value_name = "MODE", help_heading = MOUNTS)]
+    pub(crate) mount_mode: Option<FileMode>,
+
+    /// Time after which an application's transaction loses the cluster's writer. Its COMMIT then
+    /// fails if anything else has been written. Default: 30s
+    #[arg(long, env = "SQLREP_MOUNT_WRITER_TIMEOUT", value_name = "DURATION",
+          help_heading = MOUNTS)]
+    pub(crate) mount_writer_timeout: Option<Period>,
 
     /// Address on which the HTTP API listens. Default: 127.0.0.1:4001; loopback only, because TLS
     /// is off by default

@@ -16,6 +16,7 @@ mod discovery;
 mod file;
 #[cfg(test)]
 mod limits;
+mod mount;
 mod ready;
 mod run;
 mod security;

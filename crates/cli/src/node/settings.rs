@@ -57,6 +57,7 @@ impl NodeSettings {
         configure_http(&arguments, &mut server.http)?;
         let ports = configure_ports(&arguments, &mut server)?;
         backup::configure(&arguments, &mut server)?;
+        server.mounts = super::mount::mounts(&arguments)?;
         server.metrics_exporter = telemetry::exporter(&arguments)?;
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
         server.optimize_interval = nonzero(arguments.auto_optimize_int);

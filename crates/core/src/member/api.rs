@@ -137,7 +137,21 @@ impl<M: StateMachine> Member<M> {
     ///
     /// As for [`reserve`](Self::reserve).
     pub async fn reserve_with(&self, options: ReserveOptions) -> Result<Reserved<M>, WriteError> {
-        self.inner.writes.reserve(options).await
+        self.reserve_notifying(options, || {}).await
+    }
+
+    /// Like [`reserve_with`](Self::reserve_with), but first calls `on_busy` if another transaction
+    /// holds the writer or is ahead in the queue.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reserve`](Self::reserve).
+    pub async fn reserve_notifying(
+        &self,
+        options: ReserveOptions,
+        on_busy: impl FnOnce(),
+    ) -> Result<Reserved<M>, WriteError> {
+        self.inner.writes.reserve(options, on_busy).await
     }
 
     /// Waits for the writer like a transaction, and runs `work` once all earlier writes are
@@ -156,7 +170,7 @@ impl<M: StateMachine> Member<M> {
         let writes = &self.inner.writes;
         // A pause aborts the transaction that holds the writer, so wait for the writer first.
         options.interactive = false;
-        let reserved = writes.reserve(options).await?;
+        let reserved = self.reserve_with(options).await?;
         let leadership = self.leadership()?;
         let pause = writes.queue.pause();
         drop(reserved);
@@ -469,6 +483,11 @@ impl<M: StateMachine> Member<M> {
     /// because it has no reliable checksum to compare with.
     pub async fn compare(&self, wait_max: Duration) -> Comparison {
         self.inner.integrity.compare(wait_max).await
+    }
+
+    /// Waits until this node is out of service, and must no longer expose its state.
+    pub async fn wait_until_out_of_service(&self) {
+        self.inner.state.out_of_service().await;
     }
 
     /// Takes this node out of service because a reader has found corrupt data (safety rule 7: page

@@ -5,14 +5,13 @@ use crate::read::Rounds;
 use crate::state::in_flight::Base;
 use crate::state::{Client, Key, Keyed, QueueResponse};
 use crate::write::queue::Queue;
-use crate::{EpochId, Interrupt, StateMachine, WriteError};
+use crate::{EpochId, Interrupt, StateMachine, Step, WriteError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) type KeyedOf<M> = Keyed<<M as StateMachine>::Request>;
-pub(crate) type Requests<M> = Queue<KeyedOf<M>, <M as StateMachine>::Reply, GrantOf<M>>;
-pub(crate) type GrantOf<M> = Grant<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
+pub(crate) type Requests<M> = Queue<KeyedOf<M>, <M as StateMachine>::Reply, Grant<M>>;
 pub(crate) type ClientOf<M> = Client<KeyedOf<M>, <M as StateMachine>::Reply>;
 /// The client of a request, and the request's idempotency key.
 pub(crate) type Waiting<M> = (ClientOf<M>, Option<Key>);
@@ -20,12 +19,17 @@ pub(crate) type Waiting<M> = (ClientOf<M>, Option<Key>);
 pub(crate) type BatchOf<M> = Vec<(Waiting<M>, <M as StateMachine>::Request)>;
 pub(crate) type ResponseOf<M> = QueueResponse<KeyedOf<M>, <M as StateMachine>::Reply>;
 
+/// Makes the changes of a transaction that didn't run in the epoch.
+pub(crate) type CommitJob<M> =
+    Box<dyn FnOnce(&mut <M as StateMachine>::Epoch) -> Step<<M as StateMachine>::Reply> + Send>;
+type ProposedOf<M> = Proposed<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
+
 /// A request to commit, from an interactive transaction to the proposer.
-pub(crate) struct CommitCall<Q, R> {
-    /// The request to propose, or `None` to commit the transaction that is open in the epoch.
-    pub(super) request: Option<Q>,
+pub(crate) struct CommitCall<M: StateMachine> {
+    /// The changes to propose, or `None` to commit the transaction that is open in the epoch.
+    pub(super) job: Option<CommitJob<M>>,
     pub(super) key: Option<Key>,
-    pub(super) to: oneshot::Sender<Result<Proposed<Q, R>, WriteError>>,
+    pub(super) to: oneshot::Sender<Result<ProposedOf<M>, WriteError>>,
 }
 
 /// The immediate result of a commit.
@@ -37,9 +41,9 @@ pub(crate) enum Proposed<Q, R> {
 }
 
 /// The handles that a client receives with exclusive use of the writer.
-pub(crate) struct Grant<Q, R> {
+pub(crate) struct Grant<M: StateMachine> {
     /// Closing this channel ends the reservation.
-    pub(super) commits: mpsc::Sender<CommitCall<Q, R>>,
+    pub(super) commits: mpsc::Sender<CommitCall<M>>,
     pub(super) revocation: Arc<Revocation>,
     /// The reason why exclusive use has ended, once it has.
     pub(super) over: watch::Receiver<Option<WriteError>>,

@@ -35,6 +35,7 @@ mod transaction;
 
 pub(crate) use context::SessionContext;
 pub(crate) use registry::Registry;
+pub(crate) use resolve_commit::{Recorded, settle};
 pub(crate) use routing::{SessionCall, SessionResponse};
 
 /// Maximum number of sessions that a node has open at the same time.

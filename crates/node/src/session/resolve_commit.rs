@@ -10,9 +10,10 @@ use crate::machine::Member;
 use sqlrep_core::{IdempotencyKey, LogIndex, ReadError, Retry, Route, WriteError};
 use sqlrep_service::{CommitName, Committed, End, FoundCommit, SessionError, SessionId};
 use sqlrep_sql::{Request, Statement};
+use std::time::Duration;
 
 /// The outcome recorded under the idempotency key of a COMMIT.
-enum Recorded {
+pub(crate) enum Recorded {
     Nothing,
     Committed(LogIndex),
     Failed,
@@ -69,6 +70,30 @@ const fn is_key_taken(error: &SessionError) -> bool {
     )
 }
 
+/// Ensures that the COMMIT with `key` can't take effect later. Returns `None` if the key was free,
+/// and otherwise what is recorded under it. After an error, the outcome is still unknown.
+pub(crate) async fn settle(
+    member: &Member,
+    key: &IdempotencyKey,
+    wait_max: Duration,
+) -> Result<Option<Recorded>, WriteError> {
+    let nothing = Request {
+        statements: vec![Statement::text("SELECT 1")],
+        ..Request::default()
+    };
+    let pending = member.write_keyed(nothing, Some(key.clone()), Route::Forward, wait_max);
+    match Box::pin(pending).await {
+        Ok(_) => Ok(None),
+        Err(WriteError::KeyReused) => match look_up(member, key).await {
+            Ok(recorded) => Ok(Some(recorded)),
+            Err(error) => Err(WriteError::Unknown {
+                cause: error.to_string(),
+            }),
+        },
+        Err(error) => Err(error),
+    }
+}
+
 /// Determines the outcome of the COMMIT with `key`. `lost` is the original error. It is returned
 /// unchanged if it was unambiguous and the transaction did not commit.
 pub(super) async fn resolve(
@@ -77,25 +102,18 @@ pub(super) async fn resolve(
     key: IdempotencyKey,
     lost: SessionError,
 ) -> Result<Committed, SessionError> {
-    let nothing = Request {
-        statements: vec![Statement::text("SELECT 1")],
-        ..Request::default()
-    };
-    let pending = member.write_keyed(nothing, Some(key.clone()), Route::Forward, WRITE_WAIT_MAX);
-    let end = match Box::pin(pending).await {
-        Err(WriteError::KeyReused) => match look_up(member, &key).await {
-            Ok(Recorded::Committed(at)) => End::Committed(Some(at)),
-            Ok(Recorded::Failed) => End::Refused(WriteError::Conflict),
-            Ok(Recorded::Nothing) => {
-                End::Unknown("the record of the COMMIT has expired".to_owned())
-            }
-            Err(error) => End::Unknown(error.to_string()),
-        },
+    let end = match settle(member, &key, WRITE_WAIT_MAX).await {
+        Ok(Some(Recorded::Committed(at))) => End::Committed(Some(at)),
+        Ok(Some(Recorded::Failed)) => End::Refused(WriteError::Conflict),
+        Ok(Some(Recorded::Nothing)) => {
+            End::Unknown("the record of the COMMIT has expired".to_owned())
+        }
+        Err(WriteError::Unknown { cause }) => End::Unknown(cause),
         Err(error) => End::Unknown(error.to_string()),
-        Ok(_) if is_key_taken(&lost) || matches!(lost.retry(), Retry::Ambiguous) => {
+        Ok(None) if is_key_taken(&lost) || matches!(lost.retry(), Retry::Ambiguous) => {
             End::Failed("the COMMIT was lost in transit".to_owned())
         }
-        Ok(_) => return Err(lost),
+        Ok(None) => return Err(lost),
     };
     tracing::info!(%session, %end, "looked up the outcome of a COMMIT whose response was lost");
     Err(SessionError::Ended(end))

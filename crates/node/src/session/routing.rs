@@ -13,7 +13,7 @@ use sqlrep_service::{
     CallNumber, CommitName, Committed, ConnectionDefaults, FoundCommit, SESSION_MAX, Session,
     SessionError, SessionId, SessionOptions, Sessions, WriterWait,
 };
-use sqlrep_sql::{Begin, Reply, Request};
+use sqlrep_sql::{Begin, Reply, Request, Rules};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -296,7 +296,7 @@ impl Sessions for NodeService {
         name: CommitName,
     ) -> Result<Committed, SessionError> {
         let owner = session.owner();
-        let name = (owner == self.info.node || self.supports_version_5(owner)).then_some(name);
+        let name = (owner == self.info.node || self.supports(owner, Rules::V5)).then_some(name);
         Box::pin(self.router().commit_once(session, name)).await
     }
 

@@ -6,6 +6,7 @@
 //! call then has no result in the history.
 
 pub(crate) mod journal;
+pub(crate) mod pages;
 mod session;
 
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};

@@ -45,7 +45,7 @@ struct OpenSession {
 }
 
 /// Returns the queries that a session runs first.
-fn reads(operation: &Operation) -> Vec<String> {
+pub(super) fn reads(operation: &Operation) -> Vec<String> {
     match operation {
         Operation::Transfer { from, to, .. } => [from, to]
             .map(|account| format!("SELECT balance FROM accounts WHERE id = {account}"))
@@ -56,7 +56,7 @@ fn reads(operation: &Operation) -> Vec<String> {
 }
 
 /// Returns the writes that follow from the values read, and the result of the call if they commit.
-fn writes(operation: &Operation, values: &[i64]) -> (Vec<String>, CallResult) {
+pub(super) fn writes(operation: &Operation, values: &[i64]) -> (Vec<String>, CallResult) {
     match (operation, values) {
         (
             Operation::Transfer {

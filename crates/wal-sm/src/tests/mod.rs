@@ -3,5 +3,6 @@
 mod fixture;
 mod interactive;
 mod model;
+mod page_commit;
 mod shared;
 mod speculation;

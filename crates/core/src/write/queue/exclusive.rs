@@ -126,12 +126,18 @@ impl<Q, R, G> State<Q, R, G> {
     }
 
     /// Returns whether a transaction holds the writer or will hold it before the item `number`.
-    pub(super) fn is_behind_transaction(&self, number: u64) -> bool {
+    pub(super) fn follows_transaction(&self, number: u64) -> bool {
         self.holder.is_some() || self.exclusive.first().is_some_and(|first| *first < number)
     }
 }
 
 impl<Q, R, G> ExclusiveTicket<'_, Q, R, G> {
+    /// Returns whether the request is still queued after another transaction.
+    pub(crate) fn follows_transaction(&self) -> bool {
+        let (state, number) = (self.position.queue.state(), self.position.number);
+        state.waiting.contains_key(&number) && state.follows_transaction(number)
+    }
+
     /// Waits until exclusive use is granted. The request is withdrawn at the deadline, or after
     /// `busy_max` if another transaction is still ahead. A grant that arrives too late is released
     /// by being dropped.

@@ -371,8 +371,8 @@ impl<Q, R, G> Ticket<'_, Q, R, G> {
         self.response_unless_busy(since, deadline, None).await
     }
 
-    /// Like [`response`](Self::response), but also withdraws a request that is still behind an
-    /// interactive transaction after `busy_max`.
+    /// Like [`response`](Self::response), but also withdraws a request that is still queued
+    /// after an interactive transaction at the end of `busy_max`.
     pub(crate) async fn response_unless_busy(
         mut self,
         since: Instant,
@@ -425,7 +425,7 @@ impl<Q, R, G> Position<'_, Q, R, G> {
                 return received(result);
             }
             let mut state = self.queue.state();
-            if state.is_behind_transaction(self.number) && state.remove(self.number).is_some() {
+            if state.follows_transaction(self.number) && state.remove(self.number).is_some() {
                 return Waited::Withdrawn;
             }
         }

@@ -148,7 +148,7 @@ async fn exclusive_request_is_served_in_arrival_order() {
 /// A busy timeout counts only against transactions, so it never fails a write that merely waits for
 /// group commit.
 #[tokio::test(start_paused = true)]
-async fn busy_timeout_applies_only_behind_a_transaction() {
+async fn busy_timeout_applies_only_after_a_transaction() {
     let queue = queue(10, 1000);
     let (busy_max, wait_max) = (Duration::from_secs(1), Duration::from_secs(3));
     let waited = async || {

@@ -59,15 +59,15 @@ impl<M: StateMachine> Group<M> {
     }
 
     /// Waits until the commits must be sealed. Never completes if there are none.
-    pub(super) async fn wait_until_due(due: Option<Instant>) {
-        match due {
-            Some(due) => tokio::time::sleep_until(due).await,
-            None => std::future::pending().await,
+    pub(super) fn wait_until_due(&self) -> impl Future<Output = ()> + use<M> {
+        // The future doesn't borrow the group, because replies aren't `Sync`.
+        let due = self.due;
+        async move {
+            match due {
+                Some(due) => tokio::time::sleep_until(due).await,
+                None => std::future::pending().await,
+            }
         }
-    }
-
-    pub(super) const fn due(&self) -> Option<Instant> {
-        self.due
     }
 
     /// Waits for an in-flight slot, unless the group has one. This method is cancel safe.

@@ -23,9 +23,9 @@ mod serve;
 use crate::deadline::after;
 use crate::state::QueueResponse;
 use crate::write::queue::ExclusiveRequest;
-use crate::write::requests::{CommitCall, GrantOf, Proposed, Revocation};
+use crate::write::requests::{CommitCall, CommitJob, Grant, Proposed, Revocation};
 use crate::write::{Writes, Written};
-use crate::{Epoch, IdempotencyKey, StateMachine, StepOutcome, WriteError};
+use crate::{Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -46,7 +46,8 @@ pub struct ReserveOptions {
     /// [`Interactive::begin`](crate::Interactive::begin)).
     pub base: Option<u64>,
     /// Whether the transaction runs in the epoch, through [`Reserved::run`]. If not, the caller
-    /// computes a request on the applied state, and passes it to [`Reserved::commit_request`].
+    /// computes its changes on the applied state, and passes them to [`Reserved::commit_request`]
+    /// or [`Reserved::commit_with`].
     pub interactive: bool,
     /// Whether the leader's lease may confirm the leadership, as for a weak read. That saves a
     /// round trip to a quorum.
@@ -78,7 +79,7 @@ impl ReserveOptions {
 /// An open transaction with exclusive use of the writer. Dropping it rolls back uncommitted
 /// changes.
 pub struct Reserved<M: StateMachine> {
-    grant: GrantOf<M>,
+    grant: Grant<M>,
     writes: Arc<Writes<M>>,
     pipelined: bool,
 }
@@ -140,10 +141,11 @@ impl<M: StateMachine> Drop for AbortOnDrop<'_, M> {
 }
 
 impl<M: StateMachine> Writes<M> {
-    /// See [`Member::reserve_with`](crate::Member::reserve_with).
+    /// See [`Member::reserve_notifying`](crate::Member::reserve_notifying).
     pub(crate) async fn reserve(
         self: &Arc<Self>,
         options: ReserveOptions,
+        on_busy: impl FnOnce(),
     ) -> Result<Reserved<M>, WriteError> {
         if !self.state.serves() {
             return Err(self.not_leader());
@@ -158,6 +160,9 @@ impl<M: StateMachine> Writes<M> {
             pipelined,
             client: options.client,
         })?;
+        if ticket.follows_transaction() {
+            on_busy();
+        }
         let granted = ticket.granted(since, deadline, options.busy_max).await;
         let mut reserved = Reserved {
             grant: granted.map_err(|error| self.unproposed(error))?,
@@ -318,15 +323,36 @@ impl<M: StateMachine> Reserved<M> {
         let bytes = self.writes.state.machine.request_bytes(&request);
         let fits = self.writes.queue.check_size(bytes);
         fits.inspect_err(|_| self.release())?;
-        match self.propose(Some(request), key, wait_max).await? {
+        let is_keyed = key.is_some();
+        let run = move |epoch: &mut M::Epoch| match is_keyed {
+            true => epoch.run_keyed(request),
+            false => epoch.run(request),
+        };
+        self.commit_with(run, key, wait_max).await
+    }
+
+    /// Like [`commit_request`](Self::commit_request), for changes that aren't a request. `job`
+    /// makes them in the epoch, under the contract of [`Epoch::run`], and the epoch is sealed
+    /// directly afterwards. If the key is already in use, `job` doesn't run.
+    ///
+    /// # Errors
+    ///
+    /// As for [`commit_keyed`](Self::commit_keyed).
+    pub async fn commit_with(
+        &mut self,
+        job: impl FnOnce(&mut M::Epoch) -> Step<M::Reply> + Send + 'static,
+        key: Option<&IdempotencyKey>,
+        wait_max: Duration,
+    ) -> Result<Written<M::Reply>, WriteError> {
+        match self.propose(Some(Box::new(job)), key, wait_max).await? {
             CommitOutcome::Done(written) => Ok(written),
-            CommitOutcome::Open(_) => unreachable!("a request always ends the transaction"),
+            CommitOutcome::Open(_) => unreachable!("a job always ends the transaction"),
         }
     }
 
     async fn propose(
         &mut self,
-        request: Option<M::Request>,
+        job: Option<CommitJob<M>>,
         key: Option<&IdempotencyKey>,
         wait_max: Duration,
     ) -> Result<CommitOutcome<M::Reply>, WriteError> {
@@ -335,7 +361,7 @@ impl<M: StateMachine> Reserved<M> {
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
-        let call = CommitCall { request, key, to };
+        let call = CommitCall { job, key, to };
         // If the proposer no longer accepts calls, report why the reservation ended.
         let proposed = match self.grant.commits.send(call).await {
             Ok(()) => response.await.ok(),

@@ -7,7 +7,7 @@ use crate::state::keys::KeyOutcome;
 use crate::state::{Key, epochs};
 use crate::write::proposer::Proposer;
 use crate::write::queue::{Exclusive, ExclusiveRequest};
-use crate::write::requests::{CommitCall, Grant, GrantOf, Proposed, Revocation, Waiting};
+use crate::write::requests::{CommitCall, CommitJob, Grant, Proposed, Revocation, Waiting};
 use crate::{
     CommitStep, Epoch, EpochEnd, EpochId, Interactive, Interrupt, StateMachine, WriteError,
 };
@@ -20,7 +20,6 @@ use tokio::time::Instant;
 /// doubling intervals.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
-type CallOf<M> = CommitCall<<M as StateMachine>::Request, <M as StateMachine>::Reply>;
 type Begun = Result<Option<Arc<dyn Interrupt>>, WriteError>;
 
 /// The result of a step, and the reason why the epoch ended, if it did.
@@ -38,7 +37,7 @@ enum Closed<M: StateMachine> {
 /// The proposer's state for the transaction that holds the writer.
 struct Reservation<M: StateMachine> {
     number: u64,
-    commits: mpsc::Receiver<CallOf<M>>,
+    commits: mpsc::Receiver<CommitCall<M>>,
     revocation: Arc<Revocation>,
     since: Instant,
     /// The duration after which the transaction is logged next.
@@ -52,7 +51,7 @@ impl<M: StateMachine> Proposer<M> {
         slots: &Arc<Semaphore>,
         slot: OwnedSemaphorePermit,
         epoch: EpochId,
-        first: (u64, Exclusive<GrantOf<M>>),
+        first: (u64, Exclusive<Grant<M>>),
     ) {
         let mut group = Group::new(slots, slot, epoch);
         let mut next = Some(first);
@@ -76,7 +75,7 @@ impl<M: StateMachine> Proposer<M> {
         &mut self,
         group: &mut Group<M>,
         number: u64,
-        exclusive: Exclusive<GrantOf<M>>,
+        exclusive: Exclusive<Grant<M>>,
     ) {
         let epoch = group.epoch;
         let Exclusive { request, to } = exclusive;
@@ -143,9 +142,9 @@ impl<M: StateMachine> Proposer<M> {
         reservation: &mut Reservation<M>,
     ) -> Result<(), WriteError> {
         loop {
-            let CommitCall { request, key, to } = self.next_commit(group, reservation).await?;
+            let CommitCall { job, key, to } = self.next_commit(group, reservation).await?;
             let (client, outcome) = oneshot::channel();
-            let closed = self.close(group, request, (client, key)).await;
+            let closed = self.close(group, job, (client, key)).await;
             if !matches!(closed, Ok(Closed::Open(_))) {
                 reservation.revocation.revoke();
                 self.queue.release(reservation.number);
@@ -177,7 +176,7 @@ impl<M: StateMachine> Proposer<M> {
         &mut self,
         group: &mut Group<M>,
         reservation: &mut Reservation<M>,
-    ) -> Result<CallOf<M>, WriteError> {
+    ) -> Result<CommitCall<M>, WriteError> {
         let epoch = group.epoch;
         loop {
             let log_at = reservation.since + reservation.log_after;
@@ -186,7 +185,7 @@ impl<M: StateMachine> Proposer<M> {
                 error = self.wait_for_abort(epoch) => return Err(error),
                 // The channel closes when the client rolls back or a step ends the transaction.
                 call = reservation.commits.recv() => return call.ok_or(WriteError::NotDone),
-                () = Group::<M>::wait_until_due(group.due()) => {
+                () = group.wait_until_due() => {
                     self.propose_during(group, &reservation.revocation).await;
                 }
                 () = tokio::time::sleep_until(log_at) => {
@@ -229,7 +228,7 @@ impl<M: StateMachine> Proposer<M> {
     async fn close(
         &self,
         group: &mut Group<M>,
-        request: Option<M::Request>,
+        job: Option<CommitJob<M>>,
         client: Waiting<M>,
     ) -> Result<Closed<M>, WriteError> {
         let epoch = group.epoch;
@@ -242,13 +241,13 @@ impl<M: StateMachine> Proposer<M> {
             return Err(WriteError::DiskFull);
         }
         let claims = self.claim_key(client.1.as_ref())?;
-        let defers = request.is_none()
+        let defers = job.is_none()
             && group.has_room()
             && self
                 .queue
                 .is_exclusive_next(ExclusiveRequest::may_join_group);
-        let job = move |it: &mut M::Epoch| commit::<M>(it, request, client, defers);
-        let closed = self.state.epochs.within(epoch, job).await.flatten();
+        let close = move |it: &mut M::Epoch| commit::<M>(it, job, client, defers);
+        let closed = self.state.epochs.within(epoch, close).await.flatten();
         let closed = closed.ok_or_else(|| self.not_leader_error())?;
         if !matches!(closed, Closed::Open(_)) {
             group.add_claims(claims);
@@ -316,24 +315,21 @@ impl<M: StateMachine> Proposer<M> {
     }
 }
 
-/// Runs `request`, or commits the open transaction if there is no request. Then seals the command,
+/// Runs `job`, or commits the open transaction if there is no job. Then seals the command,
 /// unless the commit `defers` that.
 fn commit<M: StateMachine>(
     epoch: &mut M::Epoch,
-    request: Option<M::Request>,
+    job: Option<CommitJob<M>>,
     client: Waiting<M>,
     defers: bool,
 ) -> Option<Closed<M>> {
-    let step = match request {
-        Some(request) => {
+    let step = match job {
+        Some(job) => {
             // A transaction that was open by mistake must not become part of the command.
             if let Some(transaction) = epoch.interactive() {
                 transaction.roll_back();
             }
-            match client.1 {
-                Some(_) => epoch.run_keyed(request),
-                None => epoch.run(request),
-            }
+            job(epoch)
         }
         None => match epoch.interactive()?.commit() {
             CommitStep::Open(reply) => return Some(Closed::Open(reply)),

@@ -59,7 +59,7 @@ pub(crate) fn alter_database(disk: &SimulatedDisk) {
 }
 
 /// Flips a bit in the middle of the live base file.
-fn corrupt_page(disk: &SimulatedDisk) {
+pub(crate) fn corrupt_page(disk: &SimulatedDisk) {
     corrupt_at(disk, |size| size / 2);
 }
 

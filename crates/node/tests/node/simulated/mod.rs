@@ -15,6 +15,7 @@ mod locking_transactions;
 mod lost_log;
 mod mode;
 mod optimistic_transactions;
+mod pages;
 mod schema;
 mod sessions;
 mod settings;

@@ -1,0 +1,105 @@
+//! The `--mount*` flags, which let applications open the cluster's database as a file.
+
+use super::arguments::NodeArguments;
+use crate::text::from_text;
+use clap::ValueEnum;
+use serde::Deserialize;
+use sqlrep_server::{BeginMode, Mount, MountReads};
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// The value of `--mount-reads`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Reads {
+    /// A read sees every write that has completed on any node
+    Linearizable,
+    /// A read sees this node's database, without a round trip
+    Local,
+}
+
+/// The value of `--mount-begin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Begin {
+    /// At its first write, as in SQLite
+    Deferred,
+    /// At its first statement, as with BEGIN IMMEDIATE
+    Immediate,
+}
+
+/// The value of `--mount-mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct FileMode(u32);
+
+impl FromStr for FileMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        // Connecting to a socket requires the permission to write, even for a read-only mount.
+        match u32::from_str_radix(text, 8) {
+            Ok(mode @ (0o600 | 0o660 | 0o666)) => Ok(Self(mode)),
+            _ => Err(format!(
+                "invalid mode {text:?}: expected 0600, 0660 or 0666"
+            )),
+        }
+    }
+}
+
+from_text!(FileMode);
+
+pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
+    let timeout = arguments.mount_writer_timeout.map(|period| period.0);
+    if timeout.is_some_and(|timeout| timeout.is_zero()) {
+        return Err("--mount-writer-timeout is 0; it must be positive".to_owned());
+    }
+    let mount = |path: &PathBuf, read_only: bool| {
+        let mut mount = Mount::new(path);
+        mount.read_only = read_only;
+        if arguments.mount_reads == Some(Reads::Local) {
+            mount.reads = MountReads::Local;
+        }
+        if arguments.mount_begin == Some(Begin::Immediate) && !read_only {
+            mount.begin = BeginMode::Immediate;
+        }
+        mount.permissions = arguments
+            .mount_mode
+            .map_or(mount.permissions, |mode| mode.0);
+        mount.writer_timeout = timeout.unwrap_or(mount.writer_timeout);
+        mount
+    };
+    let writable = arguments.mount.iter().map(|path| mount(path, false));
+    let read_only = arguments.mount_read_only.iter();
+    let read_only = read_only.map(|path| mount(path, true));
+    Ok(writable.chain(read_only).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_only_mount_shares_the_options_but_never_takes_the_writer() {
+        let arguments = NodeArguments {
+            mount: Some("a".into()),
+            mount_read_only: Some("b".into()),
+            mount_reads: Some(Reads::Local),
+            mount_begin: Some(Begin::Immediate),
+            mount_mode: "660".parse().ok(),
+            ..NodeArguments::default()
+        };
+        let summary = |it: Mount| (it.read_only, it.reads, it.begin, it.permissions);
+        assert_eq!(
+            Vec::from_iter(mounts(&arguments).unwrap().into_iter().map(summary)),
+            [
+                (false, MountReads::Local, BeginMode::Immediate, 0o660),
+                (true, MountReads::Local, BeginMode::Deferred, 0o660),
+            ]
+        );
+        assert!(mounts(&NodeArguments::default()).unwrap().is_empty());
+        for invalid in ["0644", "rw", "", "4660"] {
+            assert!(invalid.parse::<FileMode>().is_err(), "{invalid}");
+        }
+    }
+}

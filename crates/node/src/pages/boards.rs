@@ -1,0 +1,257 @@
+//! Keeps the boards of all sockets up to date, and owns the pins of the connections that have a
+//! slot on a board. `sqlrep_pages_wire::board` specifies the layout and the client's part.
+//!
+//! Invariant: the counter is written before a newer state is returned to any connection, under the
+//! same lock. A client that sees an unchanged counter has therefore missed nothing that another
+//! client has seen.
+
+use super::stopped;
+use crate::service::NodeService;
+use sqlrep_core::LogIndex;
+use sqlrep_pages_wire::board;
+use sqlrep_store::{Checksum, Pin, PinKind, Store};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Interval at which the outdated pins of idle connections are dropped.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The file of a board, which clients map into their memory.
+pub trait BoardFile: Send + Sync {
+    /// Fills `into` with the bytes at `offset`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the operating system's error.
+    fn read_at(&self, offset: usize, into: &mut [u8]) -> io::Result<()>;
+
+    /// Writes `bytes` at `offset`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the operating system's error.
+    fn write_at(&self, offset: usize, bytes: &[u8]) -> io::Result<()>;
+}
+
+/// The random ID in a board's header.
+pub(super) type BoardId = u64;
+
+struct Board {
+    file: Arc<dyn BoardFile>,
+    /// The counter in the file, or `None` if writing it has failed.
+    written: Option<u64>,
+    /// The assigned slots, and the pins of their connections.
+    slots: BTreeMap<u32, Option<Arc<Pin>>>,
+}
+
+#[derive(Default)]
+struct State {
+    boards: BTreeMap<BoardId, Board>,
+    /// The generation and checksum that `counter` stands for, or `None` if pins must not be reused.
+    current: Option<(u64, Checksum)>,
+    counter: u64,
+    /// The newest commit that has been reported to a client.
+    required: LogIndex,
+}
+
+pub(super) struct Boards {
+    store: Arc<Store>,
+    state: Mutex<State>,
+}
+
+fn identity(pin: &Pin) -> (u64, Checksum) {
+    (pin.generation(), pin.end().checksum)
+}
+
+impl Board {
+    fn write_counter(&mut self, counter: u64) {
+        if self.written != Some(counter) {
+            // After a failure, clients notice a change only when their leases expire.
+            let written = (self.file).write_at(board::COUNTER_OFFSET, &counter.to_le_bytes());
+            self.written = written.ok().map(|()| counter);
+        }
+    }
+}
+
+impl State {
+    /// Writes the counter for `current` to all boards. Returns the value for clients.
+    fn publish(&mut self, current: Option<(u64, Checksum)>) -> u64 {
+        if self.current != current {
+            (self.current, self.counter) = (current, self.counter + 1);
+        }
+        let counter = current.map_or(0, |_| self.counter);
+        let mut is_written = true;
+        for board in self.boards.values_mut() {
+            board.write_counter(counter);
+            is_written &= board.written.is_some();
+        }
+        if is_written { counter } else { 0 }
+    }
+
+    fn slot(&mut self, board: BoardId, slot: u32) -> Option<&mut Option<Arc<Pin>>> {
+        self.boards.get_mut(&board)?.slots.get_mut(&slot)
+    }
+}
+
+impl Boards {
+    pub(super) fn new(store: Arc<Store>) -> Self {
+        let state = Mutex::default();
+        Self { store, state }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Initializes an empty file as a board.
+    pub(super) fn attach(&self, file: Arc<dyn BoardFile>, id: BoardId) -> io::Result<BoardId> {
+        file.write_at(0, &board::initial_contents(id))?;
+        let board = Board {
+            file,
+            written: Some(0),
+            slots: BTreeMap::new(),
+        };
+        self.state().boards.insert(id, board);
+        Ok(id)
+    }
+
+    fn detach(&self, id: BoardId) {
+        if let Some(mut board) = self.state().boards.remove(&id) {
+            board.write_counter(0);
+        }
+    }
+
+    /// Pins the newest state, and returns the counter that stands for it.
+    pub(super) fn pin_newest(&self) -> (Arc<Pin>, u64) {
+        let mut state = self.state();
+        let pin = self.store.pin(PinKind::Sql);
+        let index = pin.end().position.map_or(0, |position| position.index);
+        let current = (index >= state.required.0).then(|| identity(&pin));
+        (Arc::new(pin), state.publish(current))
+    }
+
+    /// Stops clients from reusing their pins if the pages have changed. The next pin gets a new
+    /// counter, so a board is written only as often as its clients begin to read.
+    fn invalidate_if_outdated(&self) {
+        let mut state = self.state();
+        let (generation, newest) = (self.store.generation(), self.store.committed());
+        let index = newest.position.map_or(0, |position| position.index);
+        if state.current != Some((generation, newest.checksum)) || index < state.required.0 {
+            state.publish(None);
+        }
+    }
+
+    /// Records that no transaction may begin before `index` any more.
+    pub(super) fn require(&self, index: LogIndex) {
+        let mut state = self.state();
+        state.required = state.required.max(index);
+        drop(state);
+        self.invalidate_if_outdated();
+    }
+
+    pub(super) fn required(&self) -> LogIndex {
+        self.state().required
+    }
+
+    /// Assigns the lowest free slot, if there is one.
+    pub(super) fn take_slot(&self, board: BoardId) -> Option<u32> {
+        let mut state = self.state();
+        let board = state.boards.get_mut(&board)?;
+        let mut taken = board.slots.keys().copied();
+        let slot = (0..board::SLOTS).find(|slot| taken.next() != Some(*slot))?;
+        // The slot's previous client may have died in a transaction.
+        board
+            .file
+            .write_at(board::slot_offset(slot), &[0; 8])
+            .ok()?;
+        board.slots.insert(slot, None);
+        Some(slot)
+    }
+
+    pub(super) fn free_slot(&self, board: BoardId, slot: u32) {
+        if let Some(board) = self.state().boards.get_mut(&board) {
+            board.slots.remove(&slot);
+        }
+    }
+
+    pub(super) fn slot_pin(&self, board: BoardId, slot: u32) -> Option<Arc<Pin>> {
+        self.state().slot(board, slot)?.clone()
+    }
+
+    pub(super) fn set_slot_pin(&self, board: BoardId, slot: u32, pin: Option<Arc<Pin>>) {
+        if let Some(kept) = self.state().slot(board, slot) {
+            *kept = pin;
+        }
+    }
+
+    /// Drops the outdated pins of the connections that aren't in a transaction. Returns whether any
+    /// outdated pin remains.
+    fn sweep(&self, board: BoardId) -> bool {
+        let mut state = self.state();
+        let current = state.current;
+        let Some(Board { file, slots, .. }) = state.boards.get_mut(&board) else {
+            return false;
+        };
+        let mut remains = false;
+        for (slot, pin) in slots {
+            if pin
+                .as_ref()
+                .is_some_and(|pin| Some(identity(pin)) != current)
+            {
+                let mut word = [0; 8];
+                let read = file.read_at(board::slot_offset(*slot), &mut word);
+                pin.take_if(|_| read.is_ok() && word == [0; 8]);
+                remains |= pin.is_some();
+            }
+        }
+        remains
+    }
+}
+
+/// Keeps a board up to date until the node stops.
+pub(super) async fn maintain(
+    service: Arc<NodeService>,
+    board: BoardId,
+    mut stopping: watch::Receiver<bool>,
+) {
+    tokio::select! {
+        biased;
+        () = stopped(&mut stopping) => {}
+        () = follow_changes(&service, board) => {}
+        () = follow_quarantines(&service, board) => {}
+    }
+    service.pages.boards.detach(board);
+}
+
+async fn follow_changes(service: &NodeService, board: BoardId) {
+    let (boards, mut applied) = (&service.pages.boards, service.member.applied());
+    let mut sweep_at = None;
+    loop {
+        tokio::select! {
+            biased;
+            () = sleep_until(sweep_at.unwrap_or_else(Instant::now)), if sweep_at.is_some() => {
+                sweep_at = boards.sweep(board).then(|| Instant::now() + SWEEP_INTERVAL);
+            }
+            changed = applied.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                boards.invalidate_if_outdated();
+                sweep_at.get_or_insert_with(|| Instant::now() + SWEEP_INTERVAL);
+            }
+        }
+    }
+}
+
+async fn follow_quarantines(service: &NodeService, board: BoardId) {
+    loop {
+        service.member.wait_until_out_of_service().await;
+        service.pages.boards.state().publish(None);
+        service.pages.boards.sweep(board);
+        sleep(SWEEP_INTERVAL).await;
+    }
+}

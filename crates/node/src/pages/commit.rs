@@ -1,0 +1,226 @@
+//! Collects the pages of a commit, sends them to the leader, and determines the outcome of a commit
+//! whose response was lost.
+
+use super::claim::{Claim, HoldAt, Turn, back_off, is_transient};
+use super::messages::{Chunk, CommitHeader, Progress, WriterCall, commit_key};
+use super::unavailable;
+use crate::service::NodeService;
+use crate::session::{Recorded, settle};
+use sqlrep_core::{EntryId, LogIndex, WriteError};
+use sqlrep_pages_wire::{Commit, CommitKey, Failure, FailureKind, Pages, Response, State};
+use sqlrep_wal_sm::{PageChunk, StagedPages};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of chunks in one call to the leader, which makes at most 2 MiB.
+const CHUNKS_PER_CALL: usize = 8;
+
+/// The pages that a client has sent for its next commit.
+#[derive(Default)]
+pub(super) struct Written {
+    staged: Option<StagedPages>,
+    /// The first error. A write has no response, so the commit reports it.
+    error: Option<WriteError>,
+    count: u64,
+    digest: u64,
+}
+
+impl Written {
+    pub(super) async fn add(&mut self, service: &NodeService, pages: Pages) {
+        if self.error.is_some() {
+            return;
+        }
+        self.count += pages.numbers.len() as u64;
+        self.digest = self.digest.wrapping_add(pages.digest());
+        let (numbers, images) = (pages.numbers, pages.images.into());
+        let chunk = PageChunk { numbers, images };
+        match service.stage_pages(self.staged.take(), chunk).await {
+            Ok(staged) => self.staged = Some(staged),
+            Err(error) => self.error = Some(error),
+        }
+    }
+
+    /// Returns the pages if they are the pages that `commit` describes.
+    fn verify(self, commit: &Commit) -> Result<StagedPages, WriteError> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        let is_intact = (self.count, self.digest) == (commit.written.into(), commit.digest);
+        let staged = self.staged.filter(|_| is_intact && self.count > 0);
+        staged.ok_or_else(|| WriteError::Unsupported {
+            what: "the transaction was rejected: its pages are missing or don't match their digest"
+                .to_owned(),
+        })
+    }
+}
+
+/// Converts the error of a commit, or of a request for the writer.
+pub(super) fn write_failure(error: &WriteError) -> Failure {
+    match error {
+        // A key expires only after many other writes, and before anything is proposed under it.
+        WriteError::Conflict | WriteError::KeyExpired => {
+            Failure::new(FailureKind::Conflict, WriteError::Conflict.to_string())
+        }
+        WriteError::TooLarge { limit_bytes, .. } => Failure::new(
+            FailureKind::TooLarge,
+            format!(
+                "the transaction changes more than {limit_bytes} bytes (transaction_pages_max)"
+            ),
+        ),
+        WriteError::DiskFull => Failure::new(FailureKind::TooLarge, error.to_string()),
+        WriteError::Unsupported { what } => Failure::new(FailureKind::Rejected, what),
+        WriteError::KeyReused => Failure::new(FailureKind::Unknown, error.to_string()),
+        _ if error.is_rejection() => unavailable(error),
+        _ => Failure::new(FailureKind::Unknown, error.to_string()),
+    }
+}
+
+impl NodeService {
+    /// Commits the written pages, and waits until this node has applied them.
+    pub(super) async fn commit_pages(
+        self: &Arc<Self>,
+        claim: &mut Claim,
+        (commit, written): (Commit, Written),
+        wait_max: Duration,
+    ) -> Result<Response, Failure> {
+        let header = CommitHeader {
+            key: commit.key.0,
+            base_index: LogIndex(commit.base.index),
+            base_checksum: commit.base.checksum,
+            size: commit.size,
+        };
+        let committed = async {
+            let pages = Arc::new(written.verify(&commit)?);
+            self.replicate_pages(claim, header, &pages, wait_max).await
+        };
+        let at = committed.await.map_err(|error| write_failure(&error))?;
+        self.pages.commits.fetch_add(1, Ordering::Relaxed);
+        self.expose_commit(at.index, wait_max).await;
+        Ok(Response::Committed(self.state_after(at, commit.size)))
+    }
+
+    /// Makes attempts until one of them may have taken effect, or fails for a lasting reason.
+    async fn replicate_pages(
+        self: &Arc<Self>,
+        claim: &mut Claim,
+        header: CommitHeader,
+        pages: &Arc<StagedPages>,
+        wait_max: Duration,
+    ) -> Result<EntryId, WriteError> {
+        let deadline = Instant::now() + wait_max;
+        loop {
+            if !claim.has_writer() {
+                while let Turn::Queued = claim.wait(deadline).await? {
+                    if Instant::now() >= deadline {
+                        return Err(WriteError::Expired { waited: wait_max });
+                    }
+                }
+            }
+            let at = claim.take().ok_or(WriteError::NotDone)?;
+            let error = match self.send_commit(at, header, pages).await {
+                Ok(entry) => return Ok(entry),
+                Err(error) => error,
+            };
+            self.abandon_hold(at);
+            if !is_transient(&error) {
+                return Err(error);
+            }
+            back_off(error, deadline).await?;
+        }
+    }
+
+    async fn send_commit(
+        &self,
+        HoldAt { leader, hold }: HoldAt,
+        commit: CommitHeader,
+        pages: &Arc<StagedPages>,
+    ) -> Result<EntryId, WriteError> {
+        let progress = if leader == self.info.node {
+            self.commit_hold(hold, commit, pages.clone()).await?
+        } else {
+            let (mut first, count) = (0, pages.chunk_count());
+            while count - first > CHUNKS_PER_CALL {
+                let chunks = self
+                    .read_chunks(pages, first..first + CHUNKS_PER_CALL)
+                    .await?;
+                let staged = self.call_writer(leader, WriterCall::Stage { hold, chunks });
+                // Nothing is proposed before the last call, whatever happened to this one.
+                staged.await.map_err(|error| match error.is_rejection() {
+                    true => error,
+                    false => WriteError::NotDone,
+                })?;
+                first += CHUNKS_PER_CALL;
+            }
+            let chunks = self.read_chunks(pages, first..count).await?;
+            let call = WriterCall::Commit {
+                hold,
+                chunks,
+                commit,
+            };
+            self.call_writer(leader, call).await?
+        };
+        match progress {
+            Progress::Committed(at) => Ok(at),
+            other => Err(WriteError::Unknown {
+                cause: format!("the leader responded to a commit with {other:?}"),
+            }),
+        }
+    }
+
+    async fn read_chunks(
+        &self,
+        pages: &Arc<StagedPages>,
+        positions: Range<usize>,
+    ) -> Result<Vec<Chunk>, WriteError> {
+        let (has_spilled, pages) = (pages.has_spilled(), pages.clone());
+        let read = move || {
+            let chunks = positions.map(|position| pages.chunk(position));
+            let chunks = chunks.map(|chunk| chunk.map(|chunk| (chunk.numbers, chunk.images)));
+            let chunks = chunks.collect::<Result<_, _>>();
+            chunks.map_err(|error| WriteError::Failed {
+                what: format!("failed to read the transaction's pages: {error}"),
+            })
+        };
+        match has_spilled {
+            true => self.on_page_worker(read).await?,
+            false => read(),
+        }
+    }
+
+    /// Determines whether a commit took effect, and ensures that it can't take effect later.
+    pub(super) async fn settle_commit(
+        &self,
+        (key, base): (CommitKey, State),
+        wait_max: Duration,
+    ) -> Result<Response, Failure> {
+        let key = commit_key(key.0, LogIndex(base.index));
+        // The look-up doesn't wait for the writer, and a commit that is found needs no fence.
+        let recorded = match Box::pin(self.member.find_key(&key)).await {
+            Ok(Some((at, None))) => Ok(Some(Recorded::Committed(at.index))),
+            Ok(_) => settle(&self.member, &key, wait_max).await,
+            Err(error) => return Err(unavailable(error)),
+        };
+        match recorded {
+            Ok(Some(Recorded::Committed(index))) => {
+                self.expose_commit(index, wait_max).await;
+                Ok(Response::Committed(None))
+            }
+            Ok(None | Some(Recorded::Failed)) => Ok(Response::NotCommitted),
+            Ok(Some(Recorded::Nothing)) | Err(WriteError::KeyExpired) => Err(Failure::new(
+                FailureKind::Unknown,
+                "the outcome is unknown: the record of the commit has expired",
+            )),
+            Err(error) => Err(unavailable(error)),
+        }
+    }
+
+    /// Ensures that every later transaction on this node sees the commit at `index` (invariant 3).
+    async fn expose_commit(&self, index: LogIndex, wait_max: Duration) {
+        // The commit has succeeded even if this node can't apply it now. Reads then wait for it.
+        drop(self.wait_for_index(index, wait_max).await);
+        self.pages.boards.require(index);
+    }
+}

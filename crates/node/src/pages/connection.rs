@@ -1,0 +1,376 @@
+//! One connection of `libsqlrep`: handles its requests in order, and owns its pin, its claim on the
+//! writer and its written pages.
+
+use super::boards::BoardId;
+use super::claim::{Claim, Client, Turn};
+use super::commit::{Written, write_failure};
+use super::frames::Frames;
+use super::reading::snapshot_lost;
+use super::{Mount, stopped};
+use crate::service::NodeService;
+use sqlrep_core::{ClusterId, LogIndex};
+use sqlrep_pages_wire::{
+    Failure, FailureKind, Hello, Level, OFFER_TIME, Request, Response, State, Welcome, WireError,
+};
+use sqlrep_store::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// Maximum time until a new connection sends its first request.
+const HELLO_WAIT_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Connection {
+    mount: Arc<Mount>,
+    service: Arc<NodeService>,
+    client: Arc<Client>,
+    /// The cluster that the client expects, until this node knows its own cluster.
+    expected_cluster: Option<String>,
+    pin: PinOwner,
+    claim: Claim,
+    written: Written,
+}
+
+enum PinOwner {
+    Connection(Option<Arc<Pin>>),
+    /// The board drops the pin when it is outdated and the connection is idle.
+    Slot(BoardId, u32),
+}
+
+/// The reason why a request doesn't get its regular response.
+enum Halt {
+    Failed(Failure),
+    /// The client is gone, or the node is stopping.
+    Closed,
+}
+
+impl From<Failure> for Halt {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<WireError> for Halt {
+    fn from(error: WireError) -> Self {
+        incompatible(error.to_string())
+    }
+}
+
+fn incompatible(message: impl Into<String>) -> Halt {
+    Halt::Failed(Failure::new(FailureKind::Incompatible, message))
+}
+
+/// Runs `work`, unless the node is stopping.
+async fn unless_stopped<T>(
+    stopping: &mut watch::Receiver<bool>,
+    work: impl Future<Output = Result<T, Halt>>,
+) -> Result<T, Halt> {
+    tokio::select! {
+        biased;
+        () = stopped(stopping) => Err(Halt::Closed),
+        result = work => result,
+    }
+}
+
+async fn receive(frames: &mut Frames) -> Result<Request, Halt> {
+    frames.receive().await?.ok_or(Halt::Closed)
+}
+
+/// Sends the response to a request. Returns whether the connection stays open.
+async fn respond(frames: &mut Frames, result: Result<Option<Response>, Halt>) -> bool {
+    match result {
+        Ok(None) => true,
+        Ok(Some(response)) => frames.send(&response).await.is_ok(),
+        Err(Halt::Failed(failure)) => {
+            let is_final = failure.kind == FailureKind::Incompatible;
+            frames.send(&Response::Failed(failure)).await.is_ok() && !is_final
+        }
+        Err(Halt::Closed) => false,
+    }
+}
+
+impl Connection {
+    pub(super) async fn run(
+        mount: Arc<Mount>,
+        mut frames: Frames,
+        mut stopping: watch::Receiver<bool>,
+    ) {
+        let first = unless_stopped(&mut stopping, receive(&mut frames));
+        let opened = match timeout(HELLO_WAIT_MAX, first).await {
+            Ok(Ok(Request::Hello(hello))) => Ok(Self::open(mount, hello)),
+            Ok(Ok(_)) => Err(incompatible("the first request must be Hello")),
+            Ok(Err(halt)) => Err(halt),
+            Err(_) => Err(Halt::Closed),
+        };
+        let mut connection = match opened {
+            Ok(connection) => connection,
+            Err(halt) => {
+                respond(&mut frames, Err(halt)).await;
+                return;
+            }
+        };
+        let mut result = connection.welcome().map(Some);
+        while respond(&mut frames, result).await {
+            result = connection.handle_next(&mut frames, &mut stopping).await;
+        }
+        connection.claim.release().await;
+    }
+
+    fn open(mount: Arc<Mount>, hello: Hello) -> Self {
+        let service = mount.service.clone();
+        service.pages.connections.fetch_add(1, Ordering::Relaxed);
+        let client = Arc::new(Client::new(&hello, service.info.node));
+        let board = mount.board.filter(|_| hello.wants_slot);
+        let slot = board.and_then(|board| Some((board, service.pages.boards.take_slot(board)?)));
+        Self {
+            claim: Claim::new(service.clone(), client.clone()),
+            mount,
+            service,
+            client,
+            expected_cluster: Some(hello.cluster).filter(|cluster| !cluster.is_empty()),
+            pin: match slot {
+                Some((board, slot)) => PinOwner::Slot(board, slot),
+                None => PinOwner::Connection(None),
+            },
+            written: Written::default(),
+        }
+    }
+
+    fn welcome(&mut self) -> Result<Response, Halt> {
+        if self.service.member.cluster() != ClusterId(0) {
+            self.check_cluster()?;
+        }
+        let settings = self.service.shared_settings.get();
+        Ok(Response::Welcome(Welcome {
+            read_only: self.mount.options.read_only,
+            page_size: self.service.info.store.page_size().bytes(),
+            transaction_pages_max: settings.sql.transaction_pages_max,
+            board_id: self.mount.board.unwrap_or(0),
+            slot: match self.pin {
+                PinOwner::Slot(_, slot) => Some(slot),
+                PinOwner::Connection(_) => None,
+            },
+        }))
+    }
+
+    fn check_cluster(&mut self) -> Result<(), Halt> {
+        let Some(expected) = &self.expected_cluster else {
+            return Ok(());
+        };
+        let ours = self.service.member.cluster();
+        if ours == ClusterId(0) {
+            return Err(super::unavailable("the node hasn't joined its cluster yet").into());
+        }
+        if ours.to_string() != *expected {
+            return Err(incompatible(format!(
+                "the database was opened in cluster {expected}, but the node now belongs to \
+                 cluster {ours}; reopen the database"
+            )));
+        }
+        self.expected_cluster = None;
+        Ok(())
+    }
+
+    async fn handle_next(
+        &mut self,
+        frames: &mut Frames,
+        stopping: &mut watch::Receiver<bool>,
+    ) -> Result<Option<Response>, Halt> {
+        let wait_max = self.client.wait_max;
+        match unless_stopped(stopping, receive(frames)).await? {
+            Request::Hello(_) => return Err(incompatible("the connection is already open")),
+            Request::End => self.set_pin(None),
+            Request::Write(_) if self.mount.options.read_only => {}
+            Request::Write(pages) => self.written.add(&self.service, pages).await,
+            Request::Release => return Ok(Some(self.release().await)),
+            Request::Status => return Ok(Some(self.status())),
+            Request::Begin { level, since } => {
+                return unless_stopped(stopping, self.begin(level, since))
+                    .await
+                    .map(Some);
+            }
+            Request::Read {
+                state,
+                first,
+                count,
+            } => {
+                let read = self.read(state, first, count);
+                return unless_stopped(stopping, read).await.map(Some);
+            }
+            Request::Reserve { base, offer } => {
+                let reserve = Box::pin(self.reserve(frames, base, offer));
+                return unless_stopped(stopping, reserve).await.map(Some);
+            }
+            // A stopping node completes a commit, so that the client learns the outcome.
+            Request::Commit(commit) => {
+                let written = std::mem::take(&mut self.written);
+                self.check_writable()?;
+                let (service, claim) = (&self.service, &mut self.claim);
+                let committed = service.commit_pages(claim, (commit, written), wait_max);
+                let committed = Box::pin(committed).await;
+                self.claim.release().await;
+                return Ok(Some(committed?));
+            }
+            Request::Settle { key, base } => {
+                self.check_writable()?;
+                // Settling may need the writer.
+                self.release().await;
+                let settled = self.service.settle_commit((key, base), wait_max);
+                return Ok(Some(Box::pin(settled).await?));
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_writable(&mut self) -> Result<(), Halt> {
+        if self.mount.options.read_only {
+            let message = "the database is mounted read-only";
+            return Err(Failure::new(FailureKind::ReadOnly, message).into());
+        }
+        self.check_cluster()
+    }
+
+    fn pin(&self) -> Option<Arc<Pin>> {
+        match self.pin {
+            PinOwner::Connection(ref pin) => pin.clone(),
+            PinOwner::Slot(board, slot) => self.service.pages.boards.slot_pin(board, slot),
+        }
+    }
+
+    fn set_pin(&mut self, pin: Option<Arc<Pin>>) {
+        match self.pin {
+            PinOwner::Connection(ref mut kept) => *kept = pin,
+            PinOwner::Slot(board, slot) => self.service.pages.boards.set_slot_pin(board, slot, pin),
+        }
+    }
+
+    async fn begin(&mut self, level: Level, since: Option<State>) -> Result<Response, Halt> {
+        self.set_pin(None);
+        self.check_cluster()?;
+        let (pin, counter) = self.service.pin_newest(level, self.client.wait_max).await?;
+        self.set_pin(Some(pin.clone()));
+        let pinned = self.service.describe_pin((&pin, counter), since).await;
+        Ok(Response::Pinned(
+            pinned.inspect_err(|_| self.set_pin(None))?,
+        ))
+    }
+
+    async fn read(&mut self, state: State, first: u32, count: u32) -> Result<Response, Halt> {
+        self.check_cluster()?;
+        let (service, wait_max) = (self.service.clone(), self.client.wait_max);
+        let fits =
+            |pin: &Arc<Pin>| !pin.is_revoked() && service.pinned_state(pin).has_same_pages(&state);
+        let pin = match self.pin().filter(fits) {
+            Some(pin) => pin,
+            None => {
+                service
+                    .wait_for_index(LogIndex(state.index), wait_max)
+                    .await?;
+                let (newest, _) = service.pages.boards.pin_newest();
+                let pin = Some(newest).filter(fits).ok_or_else(snapshot_lost)?;
+                self.set_pin(Some(pin.clone()));
+                pin
+            }
+        };
+        let pages = service.read_range(&pin, first, count).await?;
+        service.check_in_service(wait_max).await?;
+        Ok(Response::Pages(pages))
+    }
+
+    async fn reserve(
+        &mut self,
+        frames: &mut Frames,
+        base: Option<State>,
+        offer: bool,
+    ) -> Result<Response, Halt> {
+        self.check_writable()?;
+        let service = self.service.clone();
+        let is_outdated = |newest: State| base.is_some_and(|base| !base.has_same_pages(&newest));
+        let newest = service.newest_state();
+        let is_hopeless =
+            !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
+        if !is_hopeless && !self.claim.has_writer() {
+            let granted = self.wait_for_writer(frames).await;
+            if !matches!(granted, Ok(true)) {
+                let released = self.release().await;
+                return granted.map(|_| released);
+            }
+        }
+        if !is_outdated(service.newest_state()) {
+            self.claim.keep(self.mount.options.writer_timeout, true);
+            return Ok(Response::Granted);
+        }
+        match offer {
+            true => self.claim.keep(OFFER_TIME, false),
+            false => self.claim.release().await,
+        }
+        Ok(Response::Outdated)
+    }
+
+    /// Waits until the connection has the writer, and this node has the writer's base. Returns
+    /// `false` if the client gives up first.
+    async fn wait_for_writer(&mut self, frames: &mut Frames) -> Result<bool, Halt> {
+        let (wait_max, mut is_queued) = (self.client.wait_max, false);
+        let (index, checksum) = loop {
+            let turn = tokio::select! {
+                biased;
+                turn = self.claim.wait(Instant::now() + wait_max) => turn,
+                request = receive(frames) => return match request? {
+                    Request::Release => Ok(false),
+                    _ => Err(incompatible("only Release may follow a pending Reserve")),
+                },
+            };
+            match turn.map_err(|error| write_failure(&error))? {
+                Turn::Granted { index, checksum } => break (index, checksum),
+                Turn::Queued if is_queued => {}
+                Turn::Queued => {
+                    is_queued = true;
+                    let sent = frames.send(&Response::Queued).await;
+                    sent.map_err(|_| Halt::Closed)?;
+                }
+            }
+        };
+        // The hold isn't renewed in the meantime, so a node that lags far behind loses the writer.
+        if self.service.newest_state().checksum != checksum {
+            self.service.wait_for_index(index, wait_max).await?;
+        }
+        Ok(true)
+    }
+
+    async fn release(&mut self) -> Response {
+        self.written = Written::default();
+        self.claim.release().await;
+        Response::Released
+    }
+
+    fn status(&self) -> Response {
+        let status = self.service.member.status();
+        let leader = status.leader.map(|leader| leader.name().to_string());
+        let writer = self.service.member.writer_holder();
+        let lines = [
+            ("node", Some(status.node.name().to_string())),
+            ("cluster", Some(self.service.member.cluster().to_string())),
+            ("leader", leader.or_else(|| Some("none".to_owned()))),
+            (
+                "applied_index",
+                Some(self.service.newest_state().index.to_string()),
+            ),
+            ("writer", writer.map(|writer| writer.client)),
+            ("out_of_service", status.out_of_service),
+        ];
+        let line = |(name, value): (&str, Option<String>)| Some(format!("{name}: {}\n", value?));
+        Response::Status(lines.into_iter().filter_map(line).collect())
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let pages = &self.service.pages;
+        pages.connections.fetch_sub(1, Ordering::Relaxed);
+        if let PinOwner::Slot(board, slot) = self.pin {
+            pages.boards.free_slot(board, slot);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The leader's side of a claim on the writer, which is called a hold.
+//!
+//! ```text
+//!   Reserve ─► write queue ─► earlier writes are applied ─► granted ─► Stage… ─► Commit
+//!      └─────────── Release, or no call for the duration of the lease ─► the queue continues
+//! ```
+//!
+//! The client's node keeps renewing the lease, so a node that has died blocks writes only briefly.
+
+use super::messages::{
+    Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
+};
+use crate::WRITE_WAIT_MAX;
+use crate::machine::{Machine, Member, ModeEpoch};
+use crate::service::NodeService;
+use sqlrep_core::{LogIndex, ReserveOptions, Reserved, Step, WriteError};
+use sqlrep_store::{Checksum, PageCount, Store};
+use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Time after the last call at which a hold ends.
+pub(super) const LEASE: Duration = Duration::from_secs(3);
+
+/// Maximum time for which one call waits for the writer.
+const POLL_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(super) struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
+
+/// Dropping a hold releases the writer and aborts its task.
+struct Hold {
+    progress: watch::Receiver<WriterResult>,
+    writer: Option<Reserved<Machine>>,
+    staged: Option<StagedPages>,
+    expires: Instant,
+    task: JoinSet<()>,
+}
+
+impl Holds {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<HoldId, Hold>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Extends the lease of a hold, and calls `access` with the hold.
+    fn renew<T>(&self, id: HoldId, access: impl FnOnce(&mut Hold) -> T) -> Result<T, WriteError> {
+        let mut holds = self.lock();
+        let hold = holds.get_mut(&id).ok_or(WriteError::NotDone)?;
+        hold.expires = Instant::now() + LEASE;
+        Ok(access(hold))
+    }
+
+    fn remove(&self, id: HoldId) -> Option<Hold> {
+        self.lock().remove(&id)
+    }
+}
+
+/// The task of a hold, which waits for the writer and enforces the lease.
+struct HoldTask {
+    id: HoldId,
+    client: String,
+    holds: Weak<Holds>,
+    member: Member,
+    store: Arc<Store>,
+    progress: watch::Sender<WriterResult>,
+}
+
+impl HoldTask {
+    async fn run(self) {
+        let reserve = async {
+            let granted = Box::pin(self.reserve()).await;
+            self.progress.send_modify(|progress| *progress = granted);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_until_expired() => {}
+            () = reserve => {}
+        }
+        let expired = self.holds.upgrade().and_then(|holds| holds.remove(self.id));
+        if expired.is_some_and(|hold| hold.writer.is_some()) {
+            let client = &self.client;
+            tracing::warn!(%client, "released the writer, because its client's node is silent");
+        }
+    }
+
+    async fn reserve(&self) -> WriterResult {
+        // The lease limits the wait.
+        let mut options = ReserveOptions::new(Duration::MAX);
+        options.interactive = false;
+        // The client's reads have their own permits, and its commit confirms the leadership.
+        options.trusts_lease = true;
+        options.client.clone_from(&self.client);
+        let on_busy = || self.progress.send_modify(|now| *now = Ok(Progress::Queued));
+        let mut writer = self.member.reserve_notifying(options, on_busy).await?;
+        writer.wait_for_base().await?;
+        let newest = self.store.committed();
+        let holds = self.holds.upgrade().ok_or(WriteError::Stopped)?;
+        let mut holds = holds.lock();
+        holds.get_mut(&self.id).ok_or(WriteError::NotDone)?.writer = Some(writer);
+        Ok(Progress::Granted {
+            index: LogIndex(newest.position.map_or(0, |position| position.index)),
+            checksum: newest.checksum.0,
+        })
+    }
+
+    async fn wait_until_expired(&self) {
+        let expires = || Some(self.holds.upgrade()?.lock().get(&self.id)?.expires);
+        while let Some(expires) = expires().filter(|expires| *expires > Instant::now()) {
+            sleep_until(expires).await;
+        }
+    }
+}
+
+impl NodeService {
+    /// Serves a call as the leader.
+    pub(crate) async fn serve_writer_call(&self, call: WriterCall) -> WriterResult {
+        match call {
+            WriterCall::Reserve { hold, client } => {
+                self.start_hold(hold, client);
+                self.wait_for_hold(hold, |now| now != Progress::Waiting)
+                    .await
+            }
+            WriterCall::Renew { hold } => {
+                let is_granted = |now| matches!(now, Progress::Granted { .. });
+                self.wait_for_hold(hold, is_granted).await
+            }
+            WriterCall::Release { hold } => {
+                if let Some(mut hold) = self.pages.holds.remove(hold) {
+                    // The task owns the position in the queue.
+                    hold.task.shutdown().await;
+                }
+                Ok(Progress::Released)
+            }
+            WriterCall::Stage { hold, chunks } => {
+                let staged = self.stage_chunks(hold, chunks).await?;
+                self.pages.holds.renew(hold, |hold| {
+                    hold.staged = Some(staged);
+                    hold.progress.borrow().clone()
+                })?
+            }
+            WriterCall::Commit {
+                hold,
+                chunks,
+                commit,
+            } => {
+                let staged = self.stage_chunks(hold, chunks).await?;
+                self.commit_hold(hold, commit, Arc::new(staged)).await
+            }
+        }
+    }
+
+    fn start_hold(&self, id: HoldId, client: String) {
+        let (sender, progress) = watch::channel(Ok(Progress::Waiting));
+        let task = HoldTask {
+            id,
+            client,
+            holds: Arc::downgrade(&self.pages.holds),
+            member: self.member.clone(),
+            store: self.info.store.clone(),
+            progress: sender,
+        };
+        let mut hold = Hold {
+            progress,
+            writer: None,
+            staged: None,
+            expires: Instant::now() + LEASE,
+            task: JoinSet::new(),
+        };
+        // The lock keeps the task from looking for the hold before it has been inserted.
+        let mut holds = self.pages.holds.lock();
+        hold.task.spawn(task.run());
+        holds.insert(id, hold);
+    }
+
+    async fn wait_for_hold(&self, id: HoldId, is_due: fn(Progress) -> bool) -> WriterResult {
+        let mut progress = self.pages.holds.renew(id, |hold| hold.progress.clone())?;
+        let due = progress.wait_for(|now| now.as_ref().map_or(true, |now| is_due(*now)));
+        if let Ok(Err(_)) = timeout(POLL_MAX, due).await {
+            return Err(WriteError::NotDone);
+        }
+        let progress = progress.borrow().clone();
+        progress.inspect_err(|_| drop(self.pages.holds.remove(id)))
+    }
+
+    /// Takes the pages that a hold has received, and adds `chunks` to them. If this call fails or
+    /// is cancelled, the hold lacks page 1 and can't commit.
+    async fn stage_chunks(
+        &self,
+        id: HoldId,
+        chunks: Vec<Chunk>,
+    ) -> Result<StagedPages, WriteError> {
+        let mut staged = self.pages.holds.renew(id, |hold| hold.staged.take())?;
+        for (numbers, images) in chunks {
+            let chunk = PageChunk { numbers, images };
+            staged = Some(self.stage_pages(staged, chunk).await?);
+        }
+        staged.ok_or(WriteError::NotDone)
+    }
+
+    /// Commits `pages` and ends the hold.
+    pub(super) async fn commit_hold(
+        &self,
+        id: HoldId,
+        header: CommitHeader,
+        pages: Arc<StagedPages>,
+    ) -> WriterResult {
+        let writer = self.pages.holds.remove(id).and_then(|hold| hold.writer);
+        let mut writer = writer.ok_or(WriteError::NotDone)?;
+        let commit = PageCommit {
+            base_index: header.base_index,
+            base_checksum: Checksum(header.base_checksum),
+            count: PageCount(header.size),
+        };
+        let job = move |epoch: &mut ModeEpoch| match epoch {
+            ModeEpoch::Page(epoch) => epoch.commit_pages(&commit, &pages),
+            ModeEpoch::Statement(_) => Step::Refused(WriteError::Unsupported {
+                what: "pages can't be committed in statement mode".to_owned(),
+            }),
+        };
+        let key = commit_key(header.key, header.base_index);
+        let written = Box::pin(writer.commit_with(job, Some(&key), WRITE_WAIT_MAX)).await?;
+        Ok(Progress::Committed(written.at))
+    }
+}

@@ -1,0 +1,192 @@
+//! Pins states for connections, and reads their pages.
+
+use super::unavailable;
+use crate::service::{NodeService, handle_read_failure, inline_writes_max};
+use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
+use sqlrep_pages_wire::{
+    CHANGED_PAGES_MAX, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Pages, Pinned, State,
+};
+use sqlrep_store::{Checksum, EntryEnd, PageNumber, Pin, StoreError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Maximum number of pages that are sent without a request, or read on the connection's thread.
+const FEW_PAGES_MAX: usize = 16;
+
+pub(super) fn snapshot_lost() -> Failure {
+    Failure::new(
+        FailureKind::SnapshotLost,
+        "the node no longer has the transaction's snapshot, because it has restarted or needed \
+         the memory",
+    )
+}
+
+fn read_images(pin: &Pin, numbers: Vec<u32>) -> Result<Pages, StoreError> {
+    let page_bytes = pin.page_size().bytes() as usize;
+    let mut images = vec![0; numbers.len() * page_bytes];
+    let pages = numbers.iter().copied().filter_map(PageNumber::new);
+    for (page, image) in pages.zip(images.chunks_mut(page_bytes)) {
+        pin.read(page, 0, image)?;
+    }
+    Ok(Pages { numbers, images })
+}
+
+impl NodeService {
+    fn describe_state(&self, generation: u64, end: &EntryEnd) -> State {
+        let position = end.position.unwrap_or_default();
+        State {
+            generation: self.pages.boot.wrapping_add(generation),
+            term: position.term,
+            index: position.index,
+            checksum: end.checksum.0,
+            pages: end.pages.0,
+            page_size: self.info.store.page_size().bytes(),
+        }
+    }
+
+    pub(super) fn pinned_state(&self, pin: &Pin) -> State {
+        self.describe_state(pin.generation(), pin.end())
+    }
+
+    /// Returns the newest applied state, whose generation is only valid for comparing pages.
+    pub(super) fn newest_state(&self) -> State {
+        self.describe_state(0, &self.info.store.committed())
+    }
+
+    /// Returns the state after the entry `at`, if this node has applied that entry recently.
+    pub(super) fn state_after(&self, at: EntryId, pages: u32) -> Option<State> {
+        let store = &self.info.store;
+        let generation = store.generation();
+        let state = State {
+            term: at.term.0,
+            index: at.index.0,
+            checksum: store.checksum_at(at.index.0)?.0,
+            pages,
+            ..self.describe_state(generation, &store.committed())
+        };
+        (store.generation() == generation).then_some(state)
+    }
+
+    /// Waits until this node has applied `index`. Fails if the node is quarantined.
+    pub(super) async fn wait_for_index(
+        &self,
+        index: LogIndex,
+        wait_max: Duration,
+    ) -> Result<(), Failure> {
+        self.permit_pages(ReadLevel::None, index, wait_max).await
+    }
+
+    async fn permit_pages(
+        &self,
+        level: ReadLevel,
+        index: LogIndex,
+        wait_max: Duration,
+    ) -> Result<(), Failure> {
+        let is_applied = self.newest_state().index >= index.0;
+        let bound = ReadBound {
+            at_least: (!is_applied).then(|| (self.member.cluster(), index)),
+            wait_max: Some(wait_max),
+            ..ReadBound::default()
+        };
+        let permit = self.member.permit(level, bound).await;
+        permit.map(drop).map_err(unavailable)
+    }
+
+    /// Pins the newest state once it satisfies `level`. Also returns the board's counter.
+    pub(super) async fn pin_newest(
+        &self,
+        level: Level,
+        wait_max: Duration,
+    ) -> Result<(Arc<Pin>, u64), Failure> {
+        // After a restart or a repair, this node may lack entries that it has served before.
+        let current = &self.pages.current_generation;
+        let generation = self.info.store.generation() + 1;
+        let level = match level {
+            Level::Local if current.load(Ordering::Acquire) == generation => ReadLevel::None,
+            _ => ReadLevel::Linearizable,
+        };
+        let required = self.pages.boards.required();
+        self.permit_pages(level, required, wait_max).await?;
+        current.fetch_max(generation, Ordering::AcqRel);
+        let pinned = self.pages.boards.pin_newest();
+        self.check_in_service(wait_max).await?;
+        Ok(pinned)
+    }
+
+    /// Fails if this node must not expose its state (safety rule 16: repair below Raft).
+    pub(super) async fn check_in_service(&self, wait_max: Duration) -> Result<(), Failure> {
+        self.wait_for_index(LogIndex(0), wait_max).await
+    }
+
+    /// Describes a new pin to a client whose cache has the state `since`.
+    pub(super) async fn describe_pin(
+        &self,
+        (pin, counter): (&Arc<Pin>, u64),
+        since: Option<State>,
+    ) -> Result<Pinned, Failure> {
+        let state = self.pinned_state(pin);
+        let changed: Option<Vec<u32>> = since
+            .filter(|since| since.generation == state.generation)
+            .and_then(|since| match since.has_same_pages(&state) {
+                true => Some(Vec::new()),
+                false => pin.changed_after(since.index, Checksum(since.checksum)),
+            })
+            .filter(|changed| changed.len() <= CHANGED_PAGES_MAX)
+            .map(|changed| changed.into_iter().map(PageNumber::get).collect());
+        let few_max = FEW_PAGES_MAX.min(IMAGE_BYTES_MAX / state.page_size as usize);
+        let likely = match &changed {
+            Some(changed) if changed.len() <= few_max => changed.clone(),
+            _ => Vec::from_iter(1..=state.pages.min(1)),
+        };
+        Ok(Pinned {
+            state,
+            counter,
+            changed,
+            pages: self.read_pages(pin, likely).await?,
+        })
+    }
+
+    /// Reads at most `count` consecutive pages.
+    pub(super) async fn read_range(
+        &self,
+        pin: &Arc<Pin>,
+        first: u32,
+        count: u32,
+    ) -> Result<Pages, Failure> {
+        let (size, last) = (pin.page_size(), pin.end().pages.0);
+        let count = (count as usize).min(IMAGE_BYTES_MAX / size.bytes() as usize);
+        let is_stored = |page: &u32| *page != 0 && *page != size.lock_page().get();
+        let numbers = Vec::from_iter((first..=last).take(count).take_while(is_stored));
+        if numbers.is_empty() {
+            let message = format!("page {first} doesn't exist in a database of {last} pages");
+            return Err(Failure::new(FailureKind::Rejected, message));
+        }
+        self.read_pages(pin, numbers).await
+    }
+
+    async fn read_pages(&self, pin: &Arc<Pin>, numbers: Vec<u32>) -> Result<Pages, Failure> {
+        if numbers.is_empty() {
+            return Ok(Pages::default());
+        }
+        // A few pages take less time than the switch to a worker, unless the disk hangs.
+        let (running, order) = (&self.pages.inline_reads, Ordering::Relaxed);
+        let enter = |running: usize| (running < inline_writes_max()).then_some(running + 1);
+        let is_few = numbers.len() <= FEW_PAGES_MAX;
+        let read = if is_few && running.fetch_update(order, order, enter).is_ok() {
+            let read = read_images(pin, numbers);
+            running.fetch_sub(1, order);
+            read
+        } else {
+            let pin = pin.clone();
+            let read = self.on_page_worker(move || read_images(&pin, numbers));
+            read.await.map_err(unavailable)?
+        };
+        read.map_err(|error| match error {
+            StoreError::PinEnded => snapshot_lost(),
+            // An error in a database that has been replaced says nothing about the live database.
+            _ if pin.generation() != self.info.store.generation() => snapshot_lost(),
+            error => unavailable(handle_read_failure(&self.member, error.into())),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Mounts, through which applications open the cluster's database as if it were a local file.
+//!
+//! ```text
+//!   PATH                the marker, which the application opens
+//!   PATH-socket         the socket, on which `sqlrep_node::PageService` serves the pages
+//!   PATH-socket.board   the board, if reads are local
+//! ```
+//!
+//! Invariant: a mount replaces only its own kinds of files, and the marker stays when the server
+//! stops. An application would otherwise create an empty local database in its place.
+
+#[cfg(unix)]
+mod files;
+#[cfg(unix)]
+mod listener;
+
+#[cfg(unix)]
+pub(crate) use listener::Mounts;
+pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
+
+use crate::{Mode, ServerError, ServerOptions};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A path at which applications with `libsqlrep` open the cluster's database. It requires page
+/// mode. Anyone who can open its socket has full access, regardless of the server's users.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Mount {
+    /// The path that applications open. Its directory must exist.
+    pub path: PathBuf,
+    /// Whether applications can only read. Default: false.
+    pub read_only: bool,
+    /// The consistency level of reads. Default: linearizable.
+    pub reads: MountReads,
+    /// When a transaction that starts with a plain BEGIN acquires the writer. Default: at its first
+    /// write.
+    pub begin: BeginMode,
+    /// The permission bits of the mount's files. If they grant access to the group, the files get
+    /// the group of their directory. Default: `0o600`.
+    pub permissions: u32,
+    /// Maximum time for which one transaction may hold the cluster's writer. Default: 30 s.
+    pub writer_timeout: Duration,
+}
+
+impl Mount {
+    /// Returns a writable mount with the default options.
+    #[must_use]
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self {
+            path: path.into(),
+            read_only: false,
+            reads: MountReads::default(),
+            begin: BeginMode::default(),
+            permissions: 0o600,
+            writer_timeout: sqlrep_node::PageServiceOptions::default().writer_timeout,
+        }
+    }
+
+    fn error(&self, why: impl std::fmt::Display) -> ServerError {
+        ServerError::Options(format!("failed to mount {}: {why}", self.path.display()))
+    }
+
+    /// Rejects options that can't work, before any file is created.
+    fn check(&self, options: &ServerOptions) -> Result<(), ServerError> {
+        if options.node.mode == Some(Mode::Statement) {
+            return Err(self.error("a mount requires page mode, and the mode is statement"));
+        }
+        if options.node.mirror.as_ref() == Some(&self.path) {
+            return Err(self.error("the mirror has the same path"));
+        }
+        match cfg!(unix) {
+            true => Ok(()),
+            false => Err(self.error("mounts require Unix sockets")),
+        }
+    }
+}
+
+/// Rejects all mounts on a platform without Unix sockets.
+#[cfg(not(unix))]
+pub(crate) struct Mounts;
+
+#[cfg(not(unix))]
+impl Mounts {
+    pub(crate) fn bind(options: &ServerOptions) -> Result<Self, ServerError> {
+        let checked = options.mounts.iter().try_for_each(|it| it.check(options));
+        checked.map(|()| Self)
+    }
+
+    pub(crate) fn serve(
+        &mut self,
+        _: &sqlrep_node::Node,
+        _: &tokio::runtime::Handle,
+    ) -> Result<(), ServerError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! The files and the socket of a mount.
+#![cfg(target_os = "linux")]
+
+use super::{options, startup_error, with_server};
+use sqlrep_page_client::{Client, hello};
+use sqlrep_pages_wire::{Level, Marker, board};
+use sqlrep_server::{Mode, Mount, MountReads, ServerOptions};
+use std::fs;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tokio::net::UnixStream;
+
+fn mounting(directory: &Path, mount: Mount) -> ServerOptions {
+    let mut options = options(directory);
+    options.mounts.push(mount);
+    options
+}
+
+fn permissions(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn mount_in_a_long_path_is_private_and_survives_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let long = directory.path().join("long".repeat(40));
+    fs::create_dir(&long).unwrap();
+    let (mut mount, opened) = (
+        Mount::new(long.join("app.db")),
+        fs::File::open(&long).unwrap(),
+    );
+    let socket = format!("/proc/self/fd/{}/app.db-socket", opened.as_raw_fd());
+    let read_marker = || Marker::parse(&fs::read(long.join("app.db")).unwrap()).unwrap();
+    mount.reads = MountReads::Local;
+    for (rows, mode) in [(0, 0o600), (1, 0o660)] {
+        with_server(mounting(directory.path(), mount.clone()), async |_| {
+            let marker = read_marker();
+            let files = [&marker.path, &marker.socket, &board::path(&marker.socket)];
+            assert_eq!(files.map(|file| permissions(file)), [mode; 3]);
+            assert_eq!(
+                (marker.level, marker.cache_mib),
+                (Level::Local, [64, 5][rows])
+            );
+            let stream = UnixStream::connect(&socket).await.unwrap();
+            let mut client = Client::connect(stream, hello(1)).await.unwrap();
+            client.begin_writing().await.unwrap();
+            let sql = "CREATE TABLE IF NOT EXISTS t (x); INSERT INTO t VALUES (1)";
+            let change = client.image.execute(sql).unwrap();
+            client.commit(&change, rows as u128).await.unwrap();
+            client.begin(Level::Local).await.unwrap();
+            assert_eq!(
+                client.image.integers("SELECT x FROM t").unwrap().len(),
+                rows + 1
+            );
+
+            let second = mounting(&directory.path().join("other"), mount.clone());
+            let error = tokio::task::spawn_blocking(|| startup_error(second)).await;
+            assert!(error.unwrap().to_string().contains("already mounted"));
+        });
+        let mut marker = read_marker();
+        assert!(!marker.socket.exists());
+        marker.cache_mib = 5;
+        fs::write(&marker.path, marker.to_text().unwrap()).unwrap();
+        mount.permissions = 0o660;
+    }
+    assert_eq!(
+        fs::read_dir(&long).unwrap().count(),
+        2,
+        "the marker and the board"
+    );
+}
+
+#[test]
+fn mount_never_replaces_another_file() {
+    for (name, contents, reason) in [
+        ("app.db", &b"SQLite format 3\0..."[..], "--init-from"),
+        ("app.db", b"", "is not a marker"),
+        ("app.db-socket", b"notes", "is not a socket"),
+        ("app.db-socket.board", b"notes", "is not a board"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, file) = (directory.path(), directory.path().join(name));
+        fs::write(&file, contents).unwrap();
+        let error = startup_error(mounting(directory, Mount::new(directory.join("app.db"))));
+        assert!(error.to_string().contains(reason), "{error}");
+        assert_eq!(fs::read(&file).unwrap(), contents);
+        assert_eq!(fs::read_dir(directory).unwrap().count(), 1);
+    }
+}
+
+#[test]
+fn mount_needs_page_mode_and_an_existing_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let error = startup_error(mounting(directory, Mount::new(directory.join("no/app.db"))));
+    assert!(error.to_string().contains("No such file"), "{error}");
+    let mut options = mounting(directory, Mount::new(directory.join("app.db")));
+    options.node.mode = Some(Mode::Statement);
+    assert!(
+        startup_error(options)
+            .to_string()
+            .contains("mode is statement")
+    );
+    assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
+}

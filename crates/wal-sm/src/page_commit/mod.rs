@@ -1,0 +1,218 @@
+//! Commits a transaction that ran in an application's own SQLite, and that arrives as pages instead
+//! of SQL (safety rule 46: page commits).
+//!
+//! ```text
+//!   check the base, the size and the header ─► publish one version ─► the next page set
+//!                                                └ schema changed: parse it, or drop the version
+//! ```
+//!
+//! Invariant: a rejected transaction leaves no version, and doesn't end the epoch.
+
+mod header;
+mod schema_pages;
+mod staged;
+
+pub use staged::{PageChunk, StagedPages};
+
+use crate::PageEpoch;
+use crate::epoch::{next_context, next_timestamp};
+use header::HEADER_BYTES;
+use sqlrep_core::{LogIndex, Step, WriteError};
+use sqlrep_sql::{Counters, Outcome, Reply, Request, SqlFailure};
+use sqlrep_store::{Checksum, Delta, Image, PageCount, PageNumber, StoreError};
+use sqlrep_vfs::rusqlite::version as sqlite_version;
+use std::collections::BTreeSet;
+
+const FIRST_PAGE: PageNumber = PageNumber::new(1).expect("1 is a page number");
+
+/// The state on which a transaction ran, and the size that it leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageCommit {
+    /// The log index of the state that the transaction has read.
+    pub base_index: LogIndex,
+    /// The checksum of that state, on the node that served it.
+    pub base_checksum: Checksum,
+    /// The size of the database after the transaction.
+    pub count: PageCount,
+}
+
+/// The pages of `sqlite_schema` while the schema cookie has a given value.
+pub(crate) struct SchemaPages {
+    cookie: u32,
+    pages: BTreeSet<u32>,
+}
+
+/// The reason why a transaction isn't committed.
+enum Halt {
+    Rejected(WriteError),
+    /// A failure of this node, which ends the epoch.
+    Failed(SqlFailure),
+}
+
+impl From<WriteError> for Halt {
+    fn from(error: WriteError) -> Self {
+        Self::Rejected(error)
+    }
+}
+
+impl From<StoreError> for Halt {
+    fn from(source: StoreError) -> Self {
+        Self::Failed(SqlFailure::Store { source })
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> WriteError {
+    let what = format!("the transaction was rejected: {why}");
+    WriteError::Unsupported { what }
+}
+
+impl PageEpoch {
+    /// Adds a transaction's pages to the next page set. No interactive transaction may be open.
+    ///
+    /// The transaction is rejected with [`WriteError::Conflict`] if its base is no longer the
+    /// newest state, with [`WriteError::TooLarge`] above the page limit, and with
+    /// [`WriteError::Unsupported`] if the resulting database is invalid.
+    pub fn commit_pages(&mut self, commit: &PageCommit, pages: &StagedPages) -> Step<Reply> {
+        if let Some(error) = self.rejection() {
+            return Step::Refused(error);
+        }
+        match self.publish_pages(commit, pages) {
+            Ok(()) => {
+                self.needs_set = true;
+                let (reply, key_reply) = (Reply::default(), None);
+                Step::Executed { reply, key_reply }
+            }
+            Err(Halt::Rejected(error)) => Step::Refused(error),
+            Err(Halt::Failed(failure)) => Step::Refused(self.fail_request(failure)),
+        }
+    }
+
+    fn publish_pages(&mut self, commit: &PageCommit, pages: &StagedPages) -> Result<(), Halt> {
+        let replica = self.lead.replica.clone();
+        let store = replica.store();
+        let newest = store.delta(self.version);
+        self.check_base(commit, &newest)?;
+        self.check_size(commit.count, newest.count, pages)?;
+        let new = match pages.pages().next().transpose()? {
+            Some((FIRST_PAGE, image)) => image,
+            _ => return Err(invalid("it doesn't include page 1").into()),
+        };
+        let old = (newest.count.0 > 0).then(|| store.image_at(FIRST_PAGE, newest.version));
+        let old = old.transpose()?;
+        header::check(&new, old.as_deref(), commit.count).map_err(invalid)?;
+        let changes_schema = match &old {
+            Some(old) => self.changes_schema(&newest, (old, &new), pages)?,
+            None => true,
+        };
+        // The writer detects other changes by the change counter, but it also caches facts about
+        // the schema, which only its own statements invalidate.
+        if changes_schema {
+            (self.writer, self.schema_pages) = (None, None);
+        }
+        store.publish_pages(commit.count, pages.pages())?;
+        if changes_schema && let Err(halt) = self.parse_schema() {
+            self.writer = None;
+            store.abort_above(newest.version);
+            return Err(halt);
+        }
+        next_timestamp(replica.env(), &mut self.last_stamp);
+        Ok(())
+    }
+
+    fn check_base(&self, commit: &PageCommit, newest: &Delta) -> Result<(), WriteError> {
+        let PageCommit {
+            base_index: index,
+            base_checksum: theirs,
+            ..
+        } = *commit;
+        match self.lead.replica.store().checksum_at(index.0) {
+            Some(ours) if ours != theirs => Err(invalid(format!(
+                "it ran on a database with the checksum {theirs} at log index {index}, where the \
+                 leader has {ours}"
+            ))),
+            _ if newest.post != theirs => Err(WriteError::Conflict),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_size(
+        &self,
+        count: PageCount,
+        before: PageCount,
+        pages: &StagedPages,
+    ) -> Result<(), WriteError> {
+        if let Some(last) = pages.numbers().next_back().filter(|last| *last > count.0) {
+            return Err(invalid(format!(
+                "page {last} is beyond the end of the database"
+            )));
+        }
+        // New pages count even if they weren't written, because they are replicated as zeros.
+        let rewritten = pages.numbers().take_while(|page| *page <= before.0).count() as u64;
+        let changed = rewritten + u64::from(count.0.saturating_sub(before.0));
+        let page_size = self.lead.replica.store().page_size();
+        staged::check_page_limit(changed, self.lead.settings.transaction_pages_max, page_size)
+    }
+
+    /// Returns whether a transaction may have changed the schema of the `newest` version.
+    fn changes_schema(
+        &mut self,
+        newest: &Delta,
+        (old, new): (&Image, &Image),
+        pages: &StagedPages,
+    ) -> Result<bool, StoreError> {
+        let cookie = header::schema_cookie(old);
+        if cookie != header::schema_cookie(new) || old[HEADER_BYTES..] != new[HEADER_BYTES..] {
+            return Ok(true);
+        }
+        let schema = match &mut self.schema_pages {
+            Some(known) if known.cookie == cookie => known,
+            outdated => {
+                let store = self.lead.replica.store();
+                let read = |page| {
+                    let is_stored = page != store.page_size().lock_page();
+                    let image = is_stored.then(|| store.image_at(page, newest.version));
+                    image.transpose()
+                };
+                let usable = old.len() - header::reserved_bytes(old);
+                let pages = schema_pages::find((newest.count, usable), read)?;
+                outdated.insert(SchemaPages { cookie, pages })
+            }
+        };
+        let shrinks = schema.pages.last() > Some(&header::page_count(new));
+        let mut others = pages.numbers().skip(1);
+        Ok(shrinks || others.any(|page| schema.pages.contains(&page)))
+    }
+
+    /// Checks that this node's SQLite can read the schema of the newest version. An application
+    /// with a newer SQLite could otherwise make every statement on the cluster fail.
+    fn parse_schema(&mut self) -> Result<(), Halt> {
+        let context = next_context(self.lead.replica.env(), &mut self.last_stamp);
+        let memory_limit = self.lead.replica.sql_memory().write_limit();
+        let request = Request::query("SELECT count(*) FROM sqlite_schema");
+        let result = self.writer().and_then(|writer| {
+            writer.set_memory_limit(memory_limit);
+            writer.begin_entry();
+            let reply = writer.run(&request, context, &mut Counters::default())?;
+            Ok((
+                writer.take_internal_error(),
+                reply.outcomes.into_iter().next(),
+            ))
+        });
+        if self.stop.is_stopped() {
+            return Err(WriteError::NotDone.into());
+        }
+        let why = match result {
+            Ok((Some(what), _)) => what,
+            Ok((None, Some(Outcome::Failed(error)))) => error.message,
+            Ok(_) => return Ok(()),
+            Err(SqlFailure::Sqlite { message, .. }) => message,
+            Err(SqlFailure::Store { source }) => return Err(source.into()),
+            Err(failure) => failure.to_string(),
+        };
+        let version = sqlite_version();
+        Err(invalid(format!(
+            "the leader's SQLite {version} can't read its schema: {why}"
+        ))
+        .into())
+    }
+}
