@@ -9,6 +9,7 @@
 //! | --- | --- | --- |
 //! | [`dump`] | one snapshot, which older SQLite versions also read back exactly | one row |
 //! | [`Script`] | splits statements as the SQLite shell does | one statement |
+//! | [`Lines`] | returns the lines of any file that [`Script`] reads | one line |
 //! | [`run()`] | atomic; rejects access to anything outside the database | one statement |
 //! | [`Table`] | returns the rows that a spreadsheet shows, with line numbers | one row |
 //!
@@ -18,6 +19,8 @@
 
 mod dump;
 mod error;
+mod lines;
+mod raw;
 mod run;
 mod script;
 mod source;
@@ -26,6 +29,8 @@ mod text;
 
 pub use dump::{Dumped, dump};
 pub use error::ScriptError;
+pub use lines::Lines;
+pub use raw::cast_invalid_text;
 pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
-pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table};
+pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table, TableOptions};

@@ -3,9 +3,10 @@
 //! Only the current statement and one chunk of the file are held in memory. Comments and extra
 //! semicolons between statements are skipped.
 
-use crate::ScriptError;
 use crate::text::{More, Text, newlines};
+use crate::{ScriptError, cast_invalid_text};
 use sqlrep_lexer::{Boundary, StatementSplitter};
+use std::borrow::Cow;
 use std::io::Read;
 use std::ops::Range;
 
@@ -25,7 +26,8 @@ pub struct Statement {
 }
 
 /// An iterator over the statements of an SQL script. The script may be UTF-8 or UTF-16, with or
-/// without a byte-order mark, and may be compressed with gzip.
+/// without a byte-order mark, and may be compressed with gzip. A string literal that isn't valid
+/// UTF-8 is returned as a CAST of its bytes.
 ///
 /// ```
 /// let text = "-- two statements\nCREATE TABLE t (a);\nINSERT INTO t VALUES (';')";
@@ -56,6 +58,8 @@ pub struct Script<R: Read> {
 pub(crate) struct StatementSpan {
     pub(crate) line: u64,
     bytes: Range<usize>,
+    /// The text of the statement, if it differs from the buffer.
+    rewritten: Option<String>,
 }
 
 impl<R: Read> Script<R> {
@@ -63,7 +67,7 @@ impl<R: Read> Script<R> {
     #[must_use]
     pub fn new(input: R) -> Self {
         Self {
-            text: Text::new(input, false),
+            text: Text::for_sql(input),
             more: More::Maybe,
             splitter: StatementSplitter::for_script(),
             buffer: String::new(),
@@ -99,7 +103,7 @@ impl<R: Read> Script<R> {
                 .next_boundary(self.buffer.as_bytes(), &mut self.at)
             {
                 Some(Boundary::Start(begin)) => self.begin_at(begin)?,
-                Some(Boundary::End(end)) if self.begin.is_some() => return Ok(self.end_at(end)),
+                Some(Boundary::End(end)) if self.begin.is_some() => return self.end_at(end),
                 Some(Boundary::End(_)) => {}
                 None if self.more == More::Maybe => self.read_more()?,
                 None => return self.finish(),
@@ -107,8 +111,9 @@ impl<R: Read> Script<R> {
         }
     }
 
-    pub(crate) fn sql(&self, found: &StatementSpan) -> &str {
-        &self.buffer[found.bytes.clone()]
+    pub(crate) fn sql<'a>(&'a self, found: &'a StatementSpan) -> &'a str {
+        let original = &self.buffer[found.bytes.clone()];
+        found.rewritten.as_deref().unwrap_or(original)
     }
 
     fn begin_at(&mut self, begin: usize) -> Result<(), ScriptError> {
@@ -120,12 +125,19 @@ impl<R: Read> Script<R> {
         }
     }
 
-    fn end_at(&mut self, end: usize) -> Option<StatementSpan> {
-        let bytes = self.begin.take()?..end;
-        Some(StatementSpan {
+    fn end_at(&mut self, end: usize) -> Result<Option<StatementSpan>, ScriptError> {
+        let Some(begin) = self.begin.take() else {
+            return Ok(None);
+        };
+        let rewritten = match cast_invalid_text(&self.buffer[begin..end], self.line)? {
+            Cow::Borrowed(_) => None,
+            Cow::Owned(sql) => Some(sql),
+        };
+        Ok(Some(StatementSpan {
             line: self.line,
-            bytes,
-        })
+            bytes: begin..end,
+            rewritten,
+        }))
     }
 
     fn count_to(&mut self, to: usize) {
@@ -164,7 +176,7 @@ impl<R: Read> Script<R> {
                 what: "the statement",
                 quote,
             }),
-            None => Ok(self.end_at(self.buffer.len())),
+            None => self.end_at(self.buffer.len()),
         }
     }
 

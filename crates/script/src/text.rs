@@ -3,9 +3,11 @@
 //! A CSV or TSV file may also be in Windows-1252, which has no marker. That encoding is assumed if
 //! the first non-ASCII bytes, and most of the later ones, are invalid UTF-8. Input that is not text
 //! causes an error with its line number.
+//!
+//! An SQL script without a byte-order mark may contain invalid UTF-8, which is marked (see `raw`).
 
-use crate::ScriptError;
 use crate::source::Source;
+use crate::{ScriptError, raw};
 use encoding_rs::{Decoder, DecoderResult, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use std::io::Read;
 
@@ -43,6 +45,8 @@ pub(crate) struct Text<R> {
     encoding: Encoding,
     /// Whether the file may be Windows-1252. This is possible only while all text so far is ASCII.
     maybe_windows: bool,
+    /// Whether invalid UTF-8 is marked instead of rejected.
+    marks_invalid: bool,
     /// The line number of the next character.
     line: u64,
     /// An error to return once the valid text before it has been returned.
@@ -75,9 +79,18 @@ impl<R: Read> Text<R> {
             ended: false,
             encoding: Encoding::Unknown,
             maybe_windows,
+            marks_invalid: false,
             line: 1,
             error: None,
             finished: false,
+        }
+    }
+
+    /// Creates a decoder for an SQL script.
+    pub(crate) fn for_sql(input: R) -> Self {
+        Self {
+            marks_invalid: true,
+            ..Self::new(input, false)
         }
     }
 
@@ -115,12 +128,16 @@ impl<R: Read> Text<R> {
 
     fn decode_more(&mut self, into: &mut String) -> More {
         let before = into.len();
-        let good = self.decode(into);
-        let nul = match into.as_bytes()[before..].contains(&0) {
-            true => into[before..].find('\0'),
-            false => None,
+        let (nul, good) = if self.marks_invalid {
+            let nul = find_nul(&self.raw);
+            self.decode_and_mark(nul, into);
+            (nul, true)
+        } else {
+            let good = self.decode(into);
+            let nul = find_nul(&into.as_bytes()[before..]);
+            into.truncate(nul.map_or(into.len(), |at| before + at));
+            (nul, good)
         };
-        into.truncate(nul.map_or(into.len(), |at| before + at));
         let text = &into[before..];
         self.line += newlines(text);
         self.maybe_windows &= text.is_ascii();
@@ -140,18 +157,19 @@ impl<R: Read> Text<R> {
     }
 
     fn fetch(&mut self) -> Result<(), ScriptError> {
-        if self.ended {
-            return Ok(());
-        }
-        let before = self.raw.len();
-        let min_len = match self.encoding {
-            Encoding::Unknown => HEADER_BYTES,
-            _ => 1,
-        };
-        self.source.read(&mut self.raw, min_len, CHUNK_BYTES)?;
-        self.ended = self.raw.len() < before + min_len;
-        if let Encoding::Unknown = self.encoding {
-            self.detect_encoding()?;
+        while !self.ended {
+            let before = self.raw.len();
+            self.source.read(&mut self.raw, 1, CHUNK_BYTES)?;
+            self.ended = self.raw.len() == before;
+            if !matches!(self.encoding, Encoding::Unknown) {
+                break;
+            }
+            // A program that writes to a pipe may wait for the result of a short first line. No
+            // magic number contains a line feed.
+            let has_line = self.raw.len() > 1 && self.raw.contains(&b'\n');
+            if self.ended || has_line || self.raw.len() >= HEADER_BYTES {
+                return self.detect_encoding();
+            }
         }
         Ok(())
     }
@@ -174,6 +192,7 @@ impl<R: Read> Text<R> {
             _ => (Encoding::Utf8, 0),
         };
         self.maybe_windows &= mark == 0;
+        self.marks_invalid &= mark == 0 && matches!(encoding, Encoding::Utf8);
         self.encoding = encoding;
         self.raw.drain(..mark);
         Ok(())
@@ -195,6 +214,24 @@ impl<R: Read> Text<R> {
         }
     }
 
+    /// Decodes `raw` as UTF-8, up to the NUL at offset `nul`, and marks invalid bytes.
+    fn decode_and_mark(&mut self, nul: Option<usize>, into: &mut String) {
+        let mut rest = &self.raw[..nul.unwrap_or(self.raw.len())];
+        while let Err(error) = std::str::from_utf8(rest).map(|text| into.push_str(text)) {
+            let (valid, after) = rest.split_at(error.valid_up_to());
+            into.push_str(std::str::from_utf8(valid).unwrap_or_default());
+            if error.error_len().is_none() && !self.ended && nul.is_none() {
+                // The next read may complete the character.
+                self.raw = after.to_vec();
+                return;
+            }
+            let (invalid, after) = after.split_at(error.error_len().unwrap_or(after.len()));
+            raw::mark(invalid, into);
+            rest = after;
+        }
+        self.raw.clear();
+    }
+
     fn decode_utf8(&mut self, into: &mut String) -> bool {
         let Err(error) = std::str::from_utf8(&self.raw).map(|text| into.push_str(text)) else {
             self.raw.clear();
@@ -213,6 +250,14 @@ impl<R: Read> Text<R> {
         }
         self.encoding = Encoding::Decoded(WINDOWS_1252.new_decoder_without_bom_handling());
         self.decode(into)
+    }
+}
+
+fn find_nul(bytes: &[u8]) -> Option<usize> {
+    // `contains` is much faster than `position`, and a NUL is rare.
+    match bytes.contains(&0) {
+        true => bytes.iter().position(|byte| *byte == 0),
+        false => None,
     }
 }
 

@@ -44,6 +44,16 @@ pub struct Row {
     pub missing: usize,
 }
 
+/// Options of [`Table::with_options`].
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct TableOptions {
+    /// Rows that begin in this many lines at the start of the file are skipped.
+    pub skip_lines: u64,
+    /// The field delimiter. By default it is detected.
+    pub delimiter: Option<u8>,
+}
+
 /// A table, read row by row.
 ///
 /// ```
@@ -57,6 +67,12 @@ pub struct Row {
 pub struct Table<R: Read> {
     records: Records<R>,
     header: Vec<String>,
+    /// The header as it is in the file.
+    first_row: Row,
+    /// Whether `first_row` is data that has yet to be returned.
+    repeats_first_row: bool,
+    /// Number of fields in a complete row.
+    columns: usize,
     blanks: Blanks,
     /// A row that has been read, and is returned after the held-back blank rows.
     next: Option<Row>,
@@ -71,14 +87,24 @@ impl<R: Read> Table<R> {
     /// [`ScriptError::NoHeader`] if there are no rows, [`ScriptError::Columns`] if there are too
     /// many columns, and any error that reading a row can return.
     pub fn new(input: R) -> Result<Self, ScriptError> {
-        let mut records = Records::new(input)?;
-        let mut header = loop {
+        Self::with_options(input, TableOptions::default())
+    }
+
+    /// Like [`Table::new`], with options.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`Table::new`].
+    pub fn with_options(input: R, options: TableOptions) -> Result<Self, ScriptError> {
+        let mut records = Records::new(input, options.delimiter)?;
+        let first_row = loop {
             match records.next()? {
-                Some(row) if row.is_blank() => {}
+                Some(row) if row.is_blank() || row.line <= options.skip_lines => {}
                 Some(row) => break row,
                 None => return Err(ScriptError::NoHeader),
             }
         };
+        let mut header = first_row.clone();
         header.trim_empty_fields(0);
         if header.fields.len() > COLUMNS_MAX {
             return Err(ScriptError::Columns {
@@ -94,6 +120,9 @@ impl<R: Read> Table<R> {
                 .iter()
                 .map(|name| name.trim().to_owned())
                 .collect(),
+            first_row,
+            repeats_first_row: false,
+            columns: header.fields.len(),
             blanks: Blanks::default(),
             next: None,
             finished: false,
@@ -104,6 +133,18 @@ impl<R: Read> Table<R> {
     #[must_use]
     pub fn header(&self) -> &[String] {
         &self.header
+    }
+
+    /// Makes the header the first row of data, in a table with this many columns. Call this method
+    /// before reading any row. Returns false, and has no effect, if the header has a different
+    /// number of fields.
+    #[must_use]
+    pub fn treat_header_as_data(&mut self, columns: usize) -> bool {
+        let fits = (self.header.len()..=self.first_row.fields.len()).contains(&columns);
+        if fits {
+            (self.repeats_first_row, self.columns) = (true, columns);
+        }
+        fits
     }
 
     /// Returns the field delimiter.
@@ -126,19 +167,23 @@ impl<R: Read> Table<R> {
 
     fn find(&mut self) -> Result<Option<Row>, ScriptError> {
         while self.next.is_none() {
-            let Some(mut row) = self.records.next()? else {
+            let record = match std::mem::take(&mut self.repeats_first_row) {
+                true => Some(self.first_row.clone()),
+                false => self.records.next()?,
+            };
+            let Some(mut row) = record else {
                 return Ok(None);
             };
-            row.trim_empty_fields(self.header.len());
-            if row.fields.len() > self.header.len() {
+            row.trim_empty_fields(self.columns);
+            if row.fields.len() > self.columns {
                 return Err(ScriptError::Fields {
                     line: row.line,
                     found: row.fields.len(),
-                    expected: self.header.len(),
+                    expected: self.columns,
                     delimiter: self.delimiter(),
                 });
             }
-            row.missing = self.header.len() - row.fields.len();
+            row.missing = self.columns - row.fields.len();
             let only_space = row.fields.len() == 1 && row.fields[0].trim().is_empty();
             if only_space && row.missing > 0 {
                 continue;
@@ -196,7 +241,7 @@ struct Records<R> {
 }
 
 impl<R: Read> Records<R> {
-    fn new(input: R) -> Result<Self, ScriptError> {
+    fn new(input: R, delimiter: Option<u8>) -> Result<Self, ScriptError> {
         let mut records = Self {
             text: Text::new(input, true),
             more: More::Maybe,
@@ -217,7 +262,8 @@ impl<R: Read> Records<R> {
             records.take(bytes);
         } else {
             let whole = records.more == More::None;
-            records.delimiter = delimiter::find(&records.buffer, whole);
+            let detect = || delimiter::find(&records.buffer, whole);
+            records.delimiter = delimiter.unwrap_or_else(detect);
         }
         let mut parser = csv_core::ReaderBuilder::new();
         records.parser = parser.delimiter(records.delimiter).build();

@@ -368,6 +368,31 @@ impl Read for Parts<'_> {
     }
 }
 
+#[test]
+fn string_literals_keep_bytes_that_are_not_utf8() {
+    let script = b"CREATE TABLE t (v); -- caf\xe9\n\
+        INSERT INTO t VALUES /* \xe9 */ ('caf\xe9'), ('\xc3''\xc3\xa9\n\xe2\x82');";
+    for sizes in [[1], [3], [1000]] {
+        let mut sqlite = memory();
+        run(&mut sqlite, Parts(script, sizes.iter().cycle()), |_| {}).unwrap();
+        let sql = "SELECT group_concat(typeof(v) || hex(v)) FROM t";
+        let stored: String = sqlite.query_row(sql, [], |row| row.get(0)).unwrap();
+        assert_eq!(stored, "text636166E9,textC327C3A90AE282");
+    }
+    for script in [
+        &b"SELECT 1,\n\"caf\xe9\";"[..],
+        b"SELECT 1 AS\ncaf\xe9;",
+        b"CREATE TABLE t\n(v DEFAULT 'caf\xe9');",
+        b"\xef\xbb\xbfSELECT\n'caf\xe9';",
+    ] {
+        let error = run(&mut memory(), script, |_| {}).unwrap_err();
+        assert!(
+            matches!(error, ScriptError::Encoding { line: 2, .. }),
+            "{error}"
+        );
+    }
+}
+
 fn describe(script: impl Iterator<Item = Result<Statement, ScriptError>>) -> Vec<String> {
     script.map(|one| format!("{one:?}")).collect()
 }

@@ -9,17 +9,15 @@ use std::process::{Command, Output, Stdio};
 
 /// Databases that the shell's own dump does not preserve in version 3.40. It loses NUL characters,
 /// the sign of -0.0, rowids, and whitespace after an index definition.
-const LOSSY_DATABASES: [&str; 6] = [
+const LOSSY_DATABASES: [&str; 7] = [
     "values",
     "control characters",
+    "no characters",
     "comments",
     "row numbers",
     "FTS and R-trees",
     "UTF-16le",
 ];
-
-/// The database with invalid text, which the shell dumps as raw bytes.
-const INVALID_TEXT: &str = "no characters";
 
 /// Runs the shell. Returns `None` if it is not installed.
 fn shell(file: &Path, arguments: &[&str], input: &str) -> Option<Output> {
@@ -69,10 +67,9 @@ fn dumps_of_the_shell_load() {
             return;
         };
         let mut second = memory();
-        match sqlrep_script::run(&mut second, &output.stdout[..], |_| {}) {
-            Ok(_) if LOSSY_DATABASES.contains(&name) => {}
-            Ok(_) => assert_eq!(contents(&second), contents(&first), "{name}"),
-            Err(error) => assert!(name == INVALID_TEXT && error.is_input(), "{name}: {error}"),
+        sqlrep_script::run(&mut second, &output.stdout[..], |_| {}).expect(name);
+        if !LOSSY_DATABASES.contains(&name) {
+            assert_eq!(contents(&second), contents(&first), "{name}");
         }
     }
 }
