@@ -2,13 +2,56 @@
 //!
 //! A closed pipe, as in `sqlrep shell … | head`, is not an error. The remaining output is
 //! discarded.
+//!
+//! Invariant: no control character other than a line feed or a tab reaches a terminal, because
+//! stored text could otherwise inject escape sequences. Results in a file or a pipe are unchanged.
 
 use crate::exit::Exit;
 use crate::secrets;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
-    ignore_broken_pipe(write(&mut io::stdout().lock(), text))
+    ignore_broken_pipe(write(&mut stdout(), text))
+}
+
+/// Returns standard output, which escapes control characters if it is a terminal.
+pub(crate) fn stdout() -> Box<dyn Write> {
+    match io::stdout().is_terminal() {
+        true => Box::new(Escaping::new(io::stdout())),
+        false => Box::new(io::stdout()),
+    }
+}
+
+/// A writer that escapes control characters and replaces invalid UTF-8.
+struct Escaping<W> {
+    to: W,
+    /// The start of a character that the next write may complete.
+    pending: Vec<u8>,
+}
+
+impl<W> Escaping<W> {
+    const fn new(to: W) -> Self {
+        Self {
+            to,
+            pending: Vec::new(),
+        }
+    }
+}
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.pending.extend_from_slice(bytes);
+        let last = self.pending.utf8_chunks().last();
+        let complete = self.pending.len() - last.map_or(0, |chunk| chunk.invalid().len());
+        let text = escape_control(&String::from_utf8_lossy(&self.pending[..complete]));
+        self.pending.drain(..complete);
+        self.to.write_all(text.as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
 }
 
 /// Prints a command's output or its error, and returns the exit code.
@@ -26,7 +69,12 @@ pub(crate) fn print_result<E: std::fmt::Display>(text: Result<String, E>) -> Exi
 
 /// Writes a message to standard error. A failure is ignored, because there is nowhere to report it.
 pub(crate) fn note(text: &str) {
-    write(&mut io::stderr().lock(), text).ok();
+    write(&mut io::stderr().lock(), &escape_control(text)).ok();
+}
+
+/// Writes a line to standard error that the next output overwrites.
+pub(crate) fn transient_note(line: &str) {
+    write(&mut io::stderr().lock(), &(escape_control(line) + "\r")).ok();
 }
 
 /// Prints an error in the same format as clap, with any secrets from the command line redacted.
@@ -68,6 +116,18 @@ mod tests {
     fn control_characters_are_escaped() {
         assert_eq!(escape_control("a\u{1b}[2Jb\n"), "a\\u{1b}[2Jb\n");
         assert_eq!(escape_control("grüße"), "grüße");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_across_writes() {
+        let bytes = b"\xc3\xa9\xc2\x9b2J\x9b\x1b\xe2\x82\xac\n";
+        for size in 1..=bytes.len() {
+            let mut escaping = Escaping::new(Vec::new());
+            for chunk in bytes.chunks(size) {
+                escaping.write_all(chunk).unwrap();
+            }
+            assert_eq!(escaping.to, "é\\u{9b}2J\u{fffd}\\u{1b}€\n".as_bytes());
+        }
     }
 
     #[test]

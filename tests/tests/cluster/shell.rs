@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::command::{Run, sqlrep};
+use crate::load::Load;
 use crate::mode::test_in_both_modes;
 use rusqlite::Connection;
 use rusqlite::types::Value;
@@ -13,6 +14,7 @@ test_in_both_modes!(
     a_script_prints_what_sqlite_returns,
     a_failed_script_leaves_nothing_behind,
     lost_responses_write_nothing_twice,
+    an_import_beyond_the_limits_succeeds_beside_writers,
 );
 
 fn shell(address: &str, script: &str) -> Run {
@@ -100,6 +102,56 @@ fn a_failed_script_leaves_nothing_behind() {
     // This write would time out if a transaction still held the writer.
     node.execute_ok("INSERT INTO t VALUES (2)");
     assert_eq!(cluster.query_all("SELECT x FROM t"), json!([[2]]));
+}
+
+fn an_import_beyond_the_limits_succeeds_beside_writers() {
+    let mut cluster = Cluster::with_flags(1, &["--request-limit=1MiB", "--transaction-limit=200"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    node.execute_ok("CREATE TABLE ledger (id)");
+    node.execute_ok("CREATE TABLE old (text, id INTEGER PRIMARY KEY)");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("my rows.csv");
+    let import = |rows: u32, last: &str, table: &str| {
+        let rows: Vec<String> = (1..=rows).map(|id| format!("{id},{id:0200}\n")).collect();
+        std::fs::write(&path, format!("id,text\n{}{last}", rows.concat())).unwrap();
+        shell(&node.http, &format!(".import '{}' {table}", path.display()))
+    };
+    let load = Load::start(&cluster);
+    let failed = import(2000, "7,again", "old");
+    assert!(failed.err.contains("line 2002: UNIQUE"), "{failed:?}");
+    assert_eq!(cluster.query_all("SELECT count(*) FROM old"), json!([[0]]));
+    for (table, warns) in [("old", true), ("\"new one\"", false)] {
+        let run = import(8000, "", table);
+        assert_eq!(run.code, Some(0), "{run:?}");
+        assert_eq!(run.err.contains("several transactions"), warns, "{run:?}");
+        let sql = format!("SELECT count(*) FROM {table} WHERE id + 0 = text + 0");
+        assert_eq!(cluster.query_all(&sql), json!([[8000]]));
+    }
+    let (done, rejected) = load.finish();
+    cluster.check_ledger(&done, &rejected);
+    let tables = shell(&node.http, ".tables").out;
+    assert!(!tables.contains("_import"), "{tables}");
+}
+
+#[test]
+fn read_restores_what_dump_prints() {
+    let cluster = Cluster::start(1);
+    let address = &cluster.nodes[0].http;
+    let create = "CREATE VIRTUAL TABLE \"my notes\" USING fts5(text);
+        INSERT INTO \"my notes\" VALUES ('a pear');
+        .dump \"my notes\"";
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("dump.sql");
+    std::fs::write(&path, shell(address, create).out).unwrap();
+    let missing = shell(address, "DROP TABLE \"my notes\"; .dump 'my notes'");
+    assert_eq!(missing.err, "error: no such table: my notes\n");
+    let read = format!(
+        ".read {}\nSELECT * FROM \"my notes\"('pear')",
+        path.display()
+    );
+    let run = shell(address, &read);
+    assert_eq!((&*run.out, &*run.err), ("text\na pear\n", ""));
 }
 
 /// Reads one HTTP message, or returns `None` at the end of the stream.

@@ -117,3 +117,29 @@ fn interactive_shell_supports_editing_history_and_errors() {
     let mut terminal = Terminal::start(node, home.path());
     terminal.enter(UP, "5005");
 }
+
+#[test]
+fn stored_escape_codes_reach_a_pipe_but_not_a_terminal() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    node.execute_ok("CREATE TABLE t AS SELECT char(27, 91) || '35m' || char(155) AS v");
+    let address = format!("--addr={}", node.http);
+    let csv = ["shell", "--format=csv", "-cSELECT v FROM t"];
+    for arguments in [
+        &csv[..],
+        &["shell", "--format=json", "-cSELECT v FROM t"],
+        &["shell", "-cSELECT json_extract('{}', v) FROM t"],
+        &["shell", "-c.dump"],
+        &["backup", "-"],
+    ] {
+        let mut command = program();
+        command.args(arguments).arg(&address);
+        let limit = u64::try_from(LIMIT.as_millis()).unwrap();
+        let mut terminal = spawn_with_options(command, Options::new().timeout_ms(Some(limit)));
+        let shown = terminal.as_mut().unwrap().exp_eof().unwrap();
+        assert!(shown.contains("[35m\\u{9b}"), "{arguments:?}: {shown:?}");
+        assert!(!shown.contains('\x1b'), "{arguments:?}: {shown:?}");
+    }
+    let piped = program().args(csv).arg(&address).output().unwrap();
+    assert_eq!(piped.stdout, "v\n\x1b[35m\u{9b}\n".as_bytes());
+}

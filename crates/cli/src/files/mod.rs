@@ -1,14 +1,13 @@
 //! File transfers to and from a node: `sqlrep backup`, `sqlrep load`, and the shell's `.backup`,
-//! `.dump`, `.restore` and `.import`.
+//! `.dump` and `.restore`.
 //!
 //! Invariant: a downloaded file appears complete or not at all. An uploaded database is a
 //! consistent snapshot, even if another program is writing to it.
 
-mod import;
 mod paced;
 mod progress;
 
-pub(crate) use import::import;
+pub(crate) use progress::Progress;
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
@@ -16,7 +15,6 @@ use crate::remote::NodeAddress;
 use crate::terminal;
 use clap::Args;
 use paced::Paced;
-use progress::Progress;
 use sqlrep_server::LocalFile;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -59,11 +57,6 @@ pub(crate) struct LoadArguments {
 pub(crate) enum FileError {
     #[error("{file}: {source}")]
     File { file: String, source: io::Error },
-    #[error("{file}: {source}")]
-    Table {
-        file: String,
-        source: sqlrep_script::ScriptError,
-    },
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -122,7 +115,7 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         path.push_str("&vacuum");
     }
     if file == Path::new(STDIO) {
-        return download(client, &path, &mut io::stdout().lock(), file);
+        return download(client, &path, &mut terminal::stdout(), file);
     }
     let directory = file
         .parent()
@@ -160,7 +153,7 @@ pub(crate) fn download(
             ClientError::Malformed(format!("the download was interrupted: {error}"))
         };
         match from.read(&mut chunk).map_err(broken)? {
-            0 => return Ok(()),
+            0 => return to.flush().map_err(file_error(file)),
             read => {
                 to.write_all(&chunk[..read]).map_err(file_error(file))?;
                 progress.add(read);

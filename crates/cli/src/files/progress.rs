@@ -12,7 +12,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// The update intervals for a terminal and for other output.
 const INTERVALS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-pub(super) struct Progress {
+pub(crate) struct Progress {
     verb: &'static str,
     bytes: u64,
     /// The total size in bytes, if it is known.
@@ -25,7 +25,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(verb: &'static str, total: Option<u64>) -> Self {
+    pub(crate) fn new(verb: &'static str, total: Option<u64>) -> Self {
         let (is_terminal, clock) = (io::stderr().is_terminal(), SystemClock::start());
         Self {
             verb,
@@ -44,13 +44,20 @@ impl Progress {
     }
 
     pub(super) fn add(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
+        self.advance_to(self.bytes + bytes as u64);
+    }
+
+    pub(crate) fn advance_to(&mut self, bytes: u64) {
+        self.bytes = bytes;
         let now = self.clock.now();
         if now >= self.next {
             self.next = now.after(self.interval);
             self.has_printed = true;
-            let end = if self.is_terminal { "\r" } else { "\n" };
-            terminal::note(&format!("{}{end}", line(self.verb, self.bytes, self.total)));
+            let line = line(self.verb, self.bytes, self.total);
+            match self.is_terminal {
+                true => terminal::transient_note(&line),
+                false => terminal::note(&format!("{line}\n")),
+            }
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Dot commands: lines that start with `.` and are handled by the shell itself.
 
 use super::format::Format;
+use super::import::Import;
 use super::level::Level;
+use super::words::Words;
 use clap::ValueEnum;
 use std::path::PathBuf;
 
@@ -11,6 +13,7 @@ pub(super) const HELP: &str = "\
 .dump [TABLE …]       Print the database, or the given tables, as SQL
 .help                 Show this help
 .import FILE TABLE    Import the rows of a CSV or TSV file into a table
+                      Options: --csv, --skip LINES, --no-header
 .mode [FORMAT]        Show or set the output format: table, csv, json, line
 .nodes                List the members of the cluster
 .quit                 Exit the shell (or press Ctrl-D)
@@ -21,7 +24,7 @@ pub(super) const HELP: &str = "\
 .tables               List the tables and views
 .timer on|off         Show the time that each statement takes
 End SQL statements with a semicolon. BEGIN [IMMEDIATE|READ] opens a transaction, and the prompt
-changes to sqlrep*> until the transaction ends.
+changes to sqlrep*> until the transaction ends. Quote a name that contains spaces.
 ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +32,7 @@ pub(super) enum DotCommand {
     Backup(PathBuf),
     /// Dumps these tables, or all tables if the list is empty.
     Dump(Vec<String>),
-    Import(PathBuf, String),
+    Import(Import),
     Restore(PathBuf),
     /// Sets the consistency level. `None` shows the current level.
     Consistency(Option<Level>),
@@ -53,23 +56,20 @@ impl DotCommand {
     ///
     /// Fails with a message that describes the valid input.
     pub(super) fn parse(line: &str) -> Result<Self, String> {
-        let line = line.trim();
-        let (name, argument) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        let argument = Some(argument.trim()).filter(|argument| !argument.is_empty());
+        let line = line.trim().trim_end_matches(';');
+        let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
+        let words = Words::split(rest)?;
+        match name {
+            ".dump" => return Ok(Self::Dump(words.into_texts())),
+            ".import" => return parse_import(words).map(Self::Import),
+            _ => {}
+        }
+        let argument = words.into_name()?;
+        let argument = argument.as_deref();
         match (name, argument) {
             (".backup", Some(file)) => Ok(Self::Backup(file.into())),
             (".restore", Some(file)) => Ok(Self::Restore(file.into())),
             (".backup" | ".restore", None) => Err(format!("{name} needs a file")),
-            (".dump", tables) => {
-                let tables = tables.unwrap_or_default().split_whitespace();
-                Ok(Self::Dump(tables.map(str::to_owned).collect()))
-            }
-            (".import", files) => {
-                let both = files.and_then(|files| files.rsplit_once(char::is_whitespace));
-                let both =
-                    both.map(|(file, table)| Self::Import(file.trim().into(), table.to_owned()));
-                both.ok_or_else(|| ".import needs a file and a table".to_owned())
-            }
             (".consistency", level) => choice(level).map(Self::Consistency),
             (".mode", format) => choice(format).map(Self::Mode),
             (".read", Some(file)) => Ok(Self::Read(file.into())),
@@ -98,6 +98,29 @@ impl DotCommand {
     }
 }
 
+fn parse_import(mut words: Words<'_>) -> Result<Import, String> {
+    let mut import = Import::default();
+    while let Some((option, position)) = words.take_option() {
+        match option.trim_start_matches('-') {
+            "csv" => import.is_csv = true,
+            "no-header" => import.no_header = true,
+            "skip" => {
+                let lines = words.take(position).and_then(|lines| lines.parse().ok());
+                import.skip = lines.ok_or("--skip needs a number of lines")?;
+            }
+            _ => {
+                let known = "--csv, --skip or --no-header";
+                return Err(format!("unknown option {option}: expected {known}"));
+            }
+        }
+    }
+    let (Some(table), Some(file)) = (words.take_last(), words.into_name()?) else {
+        return Err(".import needs a file and a table".to_owned());
+    };
+    (import.file, import.table) = (file.into(), table);
+    Ok(import)
+}
+
 fn choice<T: ValueEnum>(text: Option<&str>) -> Result<Option<T>, String> {
     let Some(text) = text else { return Ok(None) };
     let one = T::from_str(text, true).map_err(|_| {
@@ -113,6 +136,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn import(file: &str, table: &str) -> DotCommand {
+        DotCommand::Import(Import {
+            file: file.into(),
+            table: table.to_owned(),
+            ..Import::default()
+        })
+    }
+
     #[test]
     fn commands_are_parsed_with_their_arguments() {
         for (line, command) in [
@@ -124,9 +155,26 @@ mod tests {
             (".consistency", DotCommand::Consistency(None)),
             (".mode csv ", DotCommand::Mode(Some(Format::Csv))),
             (".read a b.sql", DotCommand::Read("a b.sql".into())),
+            (".import a b.csv t", import("a b.csv", "t")),
+            (r#".import "a b.csv" 'c d'"#, import("a b.csv", "c d")),
+            (r#".import it's.csv "t";"#, import("it's.csv", "t")),
             (
-                ".import a b.csv t",
-                DotCommand::Import("a b.csv".into(), "t".to_owned()),
+                ".import --skip 2 --csv --no-header a t",
+                DotCommand::Import(Import {
+                    file: "a".into(),
+                    table: "t".to_owned(),
+                    skip: 2,
+                    is_csv: true,
+                    no_header: true,
+                }),
+            ),
+            (
+                r#".read "C:\new\a.sql""#,
+                DotCommand::Read(r"C:\new\a.sql".into()),
+            ),
+            (
+                r#".dump "a b" 'it''s' "c\"d" "e""f";"#,
+                DotCommand::Dump(["a b", "it's", "c\"d", "e\"f"].map(str::to_owned).into()),
             ),
             (
                 ".dump a b",
@@ -149,6 +197,11 @@ mod tests {
             (".read", "needs a file"),
             (".backup", "needs a file"),
             (".import a.csv", "a file and a table"),
+            (".import --skip a t", "number of lines"),
+            (".import --ascii a t", "unknown option --ascii"),
+            (".read 'a.sql", "closing '"),
+            (".read 'a' b", "one name"),
+            (".dump 'a'b", "space after"),
             (".tables x", "takes no argument"),
             (".", ".help lists the commands"),
         ] {

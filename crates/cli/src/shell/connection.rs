@@ -4,7 +4,7 @@
 //! next. A request that is sent again with the same baton writes nothing twice. The shell uses that
 //! to recover a lost response, and to wait for a write that outlasts the node's timeout.
 //!
-//! Invariant: a baton is used for only one statement. The node would take a second statement for a
+//! Invariant: a baton is used for only one statement. The node would treat a second statement as a
 //! retry of the first.
 //!
 //! Invariant: once an attempt has an unknown outcome, the rejection of a later attempt is never
@@ -12,6 +12,7 @@
 
 use super::format::Rows;
 use super::hrana::{self, Failure, Reply};
+use super::import::Database;
 use super::level::Level;
 use super::session::ShellError;
 use super::stateless;
@@ -31,8 +32,8 @@ const TOTAL_MS: u64 = 3_600_000;
 /// The time for which a node waits for a write before it responds that the outcome is unknown.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time for which the shell retries if there is no sign that its write is still running. It is
-/// long enough for an election or a restart.
+/// The time for which the shell retries after the last response that showed its write to be still
+/// running. It is long enough for an election or a restart.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -193,7 +194,8 @@ impl<L: Link> Connection<L> {
                 Ok(Ok(rows)) => return Ok(Ok(rows)),
                 Ok(Err(failure)) if failure.is_outcome() => return Ok(Err(failure)),
                 Ok(Err(failure)) if failure.is_unknown() || failure.is_busy() => {
-                    // A retry that times out under a leader is queued behind the first attempt.
+                    // If a retry times out although there is a leader, it was waiting for the first
+                    // attempt, which is therefore still running.
                     let now = self.env.clock.now();
                     let timed_out = now.since(sent) >= ATTEMPT_TIMEOUT / 2;
                     if timed_out && !failure.message().contains(NO_LEADER) {
@@ -240,6 +242,28 @@ impl<L: Link> Connection<L> {
         self.stream = Stream::Ready(reply.baton);
         self.in_transaction = reply.in_transaction;
         Ok(reply.result)
+    }
+}
+
+impl<L: Link> Database for Connection<L> {
+    fn run(&mut self, sql: &str, parameters: &[&str]) -> Result<Rows, ShellError> {
+        self.execute(sql, parameters, Level::Weak)
+    }
+
+    fn supports_transactions(&self) -> bool {
+        !matches!(self.stream, Stream::Unsupported)
+    }
+
+    fn is_autocommit(&self) -> bool {
+        !self.in_transaction
+    }
+
+    fn random(&self) -> u64 {
+        self.env.entropy.next()
+    }
+
+    fn warn(&self, text: &str) {
+        self.link.warn(text);
     }
 }
 

@@ -9,10 +9,13 @@ mod command;
 mod connection;
 mod format;
 mod hrana;
+mod import;
 mod level;
+mod read;
 mod session;
 mod stateless;
 mod statements;
+mod words;
 
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
@@ -59,7 +62,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
     };
     let target = client.target().clone();
     let env = Env::real();
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     let mut session = Session {
         node: Connection::new(client.unlimited(), env.clone()),
         clock: &*env.clock,
@@ -77,6 +80,9 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
     } else {
         session.script(io::stdin().lock()).map(drop)
     };
+    if done.is_ok() && session.node.in_transaction() {
+        terminal::note("warning: rolling back the open transaction\n");
+    }
     let closed = session.close();
     exit_code(done.and(closed))
 }
@@ -132,7 +138,7 @@ fn prompt<N: Node>(
             Err(error) => return Err(error),
         };
         editor.add_history_entry(&line)?;
-        match session.line(&line, &mut pending) {
+        match session.line(&line, 1, &mut pending) {
             Ok(Next::Quit) => return Ok(()),
             Ok(Next::Continue) => {}
             Err(error) => {

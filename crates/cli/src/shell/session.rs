@@ -6,19 +6,19 @@
 use super::command::{DotCommand, HELP};
 use super::connection::Connection;
 use super::format::{Format, Rows};
+use super::import::Import;
 use super::level::Level;
+use super::read;
 use super::statements::{Part, Statements};
 use crate::client::{Client, ClientError};
 use crate::files::{self, FileError};
 use crate::status;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
+use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
-
-/// Maximum length of a line in a script. It bounds the memory used for a file without line breaks.
-const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum nesting depth of `.read`. It stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
@@ -38,7 +38,10 @@ pub(super) enum ShellError {
     /// A file transfer failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Writing the results or reading a script failed.
+    /// A script isn't valid text.
+    #[error(transparent)]
+    Script(#[from] ScriptError),
+    /// Writing the results or opening a file failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -61,9 +64,9 @@ pub(super) trait Node {
     /// Writes the database to a file.
     fn save(&self, file: &Path) -> Result<(), FileError>;
     /// Writes these tables as SQL, or all tables if the list is empty.
-    fn dump(&self, tables: &[String], out: &mut dyn Write) -> Result<(), FileError>;
+    fn dump(&mut self, tables: &[String], out: &mut dyn Write) -> Result<(), ShellError>;
     fn restore(&self, file: &Path) -> Result<(), FileError>;
-    fn import(&self, file: &Path, table: &str) -> Result<(), FileError>;
+    fn import(&mut self, import: &Import) -> Result<(), ShellError>;
 }
 
 impl Node for Connection<Client> {
@@ -92,20 +95,35 @@ impl Node for Connection<Client> {
         files::save(self.link(), file, false)
     }
 
-    fn dump(&self, tables: &[String], mut out: &mut dyn Write) -> Result<(), FileError> {
+    fn dump(&mut self, tables: &[String], mut out: &mut dyn Write) -> Result<(), ShellError> {
+        for table in tables {
+            if table.contains(',') || table.trim() != table || table.is_empty() {
+                return Err(ShellError::Command(format!(
+                    "can't select the table {table:?}, because the name is empty, or has a comma \
+                     or outer white space; dump the whole database instead"
+                )));
+            }
+            // The node ignores unknown names. The lookup fails for a user who may only make
+            // backups, and the download reports any other failure.
+            let found = Self::execute(self, SCHEMA_OF, &[table], Level::Weak);
+            if found.is_ok_and(|rows| rows.values.is_empty()) {
+                return Err(ShellError::Command(format!("no such table: {table}")));
+            }
+        }
         let path = format!(
             "/db/backup?fmt=sql&tables={}",
             percent_encode(&tables.join(","))
         );
-        files::download(self.link(), &path, &mut out, Path::new("the dump"))
+        let name = Path::new("the dump");
+        Ok(files::download(self.link(), &path, &mut out, name)?)
     }
 
     fn restore(&self, file: &Path) -> Result<(), FileError> {
         files::restore(self.link(), file)
     }
 
-    fn import(&self, file: &Path, table: &str) -> Result<(), FileError> {
-        files::import(self.link(), file, table)
+    fn import(&mut self, import: &Import) -> Result<(), ShellError> {
+        import.run(self)
     }
 }
 
@@ -132,26 +150,42 @@ pub(super) struct Session<'a, N> {
 }
 
 impl<N: Node> Session<'_, N> {
-    /// Adds a line of input, and runs the statements and dot commands that it completes.
+    /// Adds the line of input that has this number, and runs the statements and dot commands that
+    /// it completes.
     pub(super) fn line(
         &mut self,
         line: &str,
+        number: u64,
         pending: &mut Statements,
     ) -> Result<Next, ShellError> {
-        pending.push(line);
-        pending.push("\n");
-        while let Some(part) = pending.pop() {
-            match part {
-                Part::Statement(statement) => self.run(&statement)?,
-                Part::Command(command) => {
-                    let command = DotCommand::parse(&command).map_err(ShellError::Command)?;
-                    if self.command(command)? == Next::Quit {
-                        return Ok(Next::Quit);
-                    }
+        // Taking a statement moves the pending input after it, so a long line is added in chunks.
+        for chunk in line.split_inclusive(';').chain(["\n"]) {
+            pending.push(chunk);
+            while let Some(part) = pending.pop() {
+                if self.part(&part, number)? == Next::Quit {
+                    return Ok(Next::Quit);
                 }
             }
         }
         Ok(Next::Continue)
+    }
+
+    /// Runs a statement or dot command that ends in this line.
+    fn part(&mut self, part: &Part, last_line: u64) -> Result<Next, ShellError> {
+        match part {
+            Part::Command(command) => {
+                self.command(DotCommand::parse(command).map_err(ShellError::Command)?)
+            }
+            Part::Statement(sql) => {
+                let line = last_line.saturating_sub(sql.matches('\n').count() as u64);
+                match self.run(&cast_invalid_text(sql, line)?) {
+                    Err(ShellError::Sql(message)) if self.depth > 0 => {
+                        Err(ShellError::Sql(format!("line {last_line}: {message}")))
+                    }
+                    result => result.map(|()| Next::Continue),
+                }
+            }
+        }
     }
 
     /// Runs each text as a separate script, until the first error or `.quit`.
@@ -165,18 +199,18 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Runs a script until its first error. The last statement needs no semicolon.
-    pub(super) fn script(&mut self, mut script: impl BufRead) -> Result<Next, ShellError> {
-        let mut pending = Statements::default();
-        let mut line = String::new();
-        while read_line(&mut script, &mut line)? {
-            if self.line(line.trim_end_matches(['\n', '\r']), &mut pending)? == Next::Quit {
+    pub(super) fn script(&mut self, script: impl Read) -> Result<Next, ShellError> {
+        let (mut pending, mut number) = (Statements::default(), 0);
+        for line in Lines::new(script) {
+            number += 1;
+            if self.line(&line?, number, &mut pending)? == Next::Quit {
                 return Ok(Next::Quit);
             }
         }
-        if let Some(rest) = pending.rest() {
-            self.run(&rest)?;
+        match pending.rest() {
+            Some(rest) => self.part(&Part::Statement(rest), number),
+            None => Ok(Next::Continue),
         }
-        Ok(Next::Continue)
     }
 
     /// Runs a statement and prints its results.
@@ -212,7 +246,7 @@ impl<N: Node> Session<'_, N> {
             DotCommand::Backup(file) => self.node.save(&file)?,
             DotCommand::Dump(tables) => self.node.dump(&tables, self.out)?,
             DotCommand::Restore(file) => self.outside_transaction()?.restore(&file)?,
-            DotCommand::Import(file, table) => self.outside_transaction()?.import(&file, &table)?,
+            DotCommand::Import(import) => self.outside_transaction()?.import(&import)?,
             DotCommand::Consistency(None) => self.print(&format!("{}\n", self.level.name()))?,
             DotCommand::Consistency(Some(level)) => self.level = level,
             DotCommand::Mode(None) => self.print(&format!("{}\n", self.format.name()))?,
@@ -234,9 +268,9 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Returns the node for an operation that can't run in a transaction. Fails if one is open.
-    fn outside_transaction(&self) -> Result<&N, ShellError> {
+    fn outside_transaction(&mut self) -> Result<&mut N, ShellError> {
         match self.node.in_transaction() {
-            false => Ok(&self.node),
+            false => Ok(&mut self.node),
             true => {
                 let text = "a transaction is open; COMMIT or ROLLBACK first";
                 Err(ShellError::Command(text.to_owned()))
@@ -255,17 +289,25 @@ impl<N: Node> Session<'_, N> {
     }
 
     fn read(&mut self, path: &Path) -> Result<Next, ShellError> {
-        let invalid = |error| ShellError::Command(format!("{}: {error}", path.display()));
+        let invalid = |cause: String| ShellError::Command(format!("{}: {cause}", path.display()));
         if self.depth >= READ_DEPTH_MAX {
-            return Err(invalid(io::Error::other(
-                ".read commands are nested too deeply",
-            )));
+            return Err(invalid(".read commands are nested too deeply".to_owned()));
         }
-        let file = File::open(path).map_err(invalid)?;
+        if !self.node.in_transaction() && read::needs_load(path) {
+            self.node.restore(path)?;
+            return Ok(Next::Continue);
+        }
+        let file = File::open(path).map_err(|error| invalid(error.to_string()))?;
         self.depth += 1;
-        let done = self.script(BufReader::new(file));
+        let done = self.script(file);
         self.depth -= 1;
-        done
+        done.map_err(|error| match error {
+            ShellError::Script(ScriptError::NotText { what }) if what.contains("SQLite") => {
+                invalid(format!("{error}; .restore replaces the database with it"))
+            }
+            ShellError::Sql(_) | ShellError::Script(_) => invalid(error.to_string()),
+            other => other,
+        })
     }
 }
 
@@ -277,16 +319,6 @@ const SCHEMA: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL
 
 const SCHEMA_OF: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL \
                          AND lower(tbl_name) = lower(?) ORDER BY type DESC, name";
-
-/// Reads the next line into `line`. Returns false at the end of the input.
-fn read_line(from: &mut impl BufRead, line: &mut String) -> io::Result<bool> {
-    line.clear();
-    let length = Read::take(&mut *from, LINE_BYTES_MAX).read_line(line)?;
-    if length as u64 == LINE_BYTES_MAX {
-        return Err(io::Error::other("a line is longer than 64 MiB"));
-    }
-    Ok(length > 0)
-}
 
 #[cfg(test)]
 mod tests;

@@ -56,7 +56,7 @@ impl Node for &MockNode {
         self.record("save", file)
     }
 
-    fn dump(&self, tables: &[String], out: &mut dyn Write) -> Result<(), FileError> {
+    fn dump(&mut self, tables: &[String], out: &mut dyn Write) -> Result<(), ShellError> {
         writeln!(out, "dump of {tables:?}").unwrap();
         Ok(())
     }
@@ -65,8 +65,8 @@ impl Node for &MockNode {
         self.record("restore", file)
     }
 
-    fn import(&self, file: &Path, table: &str) -> Result<(), FileError> {
-        self.record(&format!("import into {table}"), file)
+    fn import(&mut self, import: &Import) -> Result<(), ShellError> {
+        Ok(self.record(&format!("import into {}", import.table), &import.file)?)
     }
 }
 
@@ -185,6 +185,42 @@ fn a_file_that_reads_itself_fails() {
     std::fs::write(&path, &line).unwrap();
     let (_, end, _) = shell(&line);
     assert!(end.unwrap_err().to_string().contains("too deep"));
+}
+
+/// Runs `.read` on a file, and returns its error and the requests to the node.
+fn read_file(bytes: &[u8]) -> (String, Vec<String>) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("my file.sql");
+    std::fs::write(&path, bytes).unwrap();
+    let (_, end, requests) = shell(&format!(".read '{}'", path.display()));
+    let error = end.err().map(|error| error.to_string()).unwrap_or_default();
+    (error, requests.into_iter().map(|(text, _)| text).collect())
+}
+
+#[test]
+fn read_decodes_files_as_a_load_does() {
+    let wide = "\u{feff}SELECT 'é';\r\n".encode_utf16();
+    let wide: Vec<u8> = wide.flat_map(u16::to_le_bytes).collect();
+    for (bytes, request) in [
+        (&wide[..], r#"["SELECT 'é';"]"#),
+        (b"SELECT'\xe9';", r#"["SELECT CAST(X'E9' AS TEXT) ;"]"#),
+        (b"PRAGMA writable_schema=ON; INSERT INTO x;", "restore"),
+    ] {
+        assert_eq!(read_file(bytes), (String::new(), vec![request.to_owned()]));
+    }
+}
+
+#[test]
+fn errors_of_read_name_the_file() {
+    for (bytes, cause) in [
+        (&b"-- tables\rCREATE TABLE t (x);\r"[..], "the file uses CR"),
+        (b"\nSELECT bad;", "line 2: no such table"),
+        (b"\nSELECT caf\xe9\n;", "line 2: invalid UTF-8"),
+        (b"SQLite format 3\0", "expected a text file"),
+    ] {
+        let (error, _) = read_file(bytes);
+        assert!(error.contains(&format!("file.sql: {cause}")), "{error}");
+    }
 }
 
 #[test]

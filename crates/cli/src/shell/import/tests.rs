@@ -1,0 +1,237 @@
+//! Tests of `.import` against plain SQLite, with one batch and with many.
+
+use super::*;
+use rusqlite::types::Value;
+use std::cell::RefCell;
+use std::fmt::Write;
+
+/// A plain SQLite database that can limit the rows that a transaction inserts into `t`.
+struct Sqlite {
+    connection: rusqlite::Connection,
+    rows_max: u64,
+    warnings: RefCell<Vec<String>>,
+}
+
+impl Database for Sqlite {
+    fn run(&mut self, sql: &str, parameters: &[&str]) -> Result<Rows, ShellError> {
+        let run = || {
+            let mut statement = self.connection.prepare(sql)?;
+            let width = statement.column_count();
+            let row = |row: &rusqlite::Row<'_>| (0..width).map(|at| row.get(at)).collect();
+            let rows = statement.query_map(rusqlite::params_from_iter(parameters), row)?;
+            rows.collect::<rusqlite::Result<_>>()
+        };
+        if sql.starts_with("INSERT INTO \"t\"") && self.rows_max < u64::MAX {
+            let (_, rows) = sql.split_once(" FROM ").unwrap();
+            let exceeds = format!("SELECT count(*) > {} FROM {rows}", self.rows_max);
+            if self.connection.query_row(&exceeds, [], |row| row.get(0)) == Ok(true) {
+                return Err(ShellError::Sql("too many steps (steps_max)".to_owned()));
+            }
+        }
+        let values = run().map_err(|error| ShellError::Sql(error.to_string()))?;
+        Ok(Rows {
+            columns: Vec::new(),
+            values,
+        })
+    }
+
+    fn supports_transactions(&self) -> bool {
+        true
+    }
+
+    fn is_autocommit(&self) -> bool {
+        self.connection.is_autocommit()
+    }
+
+    fn random(&self) -> u64 {
+        7
+    }
+
+    fn warn(&self, text: &str) {
+        self.warnings.borrow_mut().push(text.to_owned());
+    }
+}
+
+/// The result of an import into the table `t`.
+#[derive(Debug, PartialEq)]
+struct Imported {
+    error: String,
+    warnings: String,
+    /// The rows of `t`, or `None` if the table doesn't exist.
+    rows: Option<Vec<String>>,
+}
+
+fn import_with(schema: &str, csv: &str, import: &Import, limits: (usize, u64)) -> Imported {
+    let mut sqlite = Sqlite {
+        connection: rusqlite::Connection::open_in_memory().unwrap(),
+        rows_max: limits.1,
+        warnings: RefCell::default(),
+    };
+    sqlite.connection.execute_batch(schema).unwrap();
+    let progress = Progress::new("sent", None);
+    let result = import.run_on(&mut sqlite, csv.as_bytes(), progress, limits.0);
+    assert!(sqlite.is_autocommit());
+    let staging = "SELECT name FROM sqlite_schema WHERE name GLOB '_import*'";
+    assert_eq!(sqlite.run(staging, &[]).unwrap(), Rows::default());
+    let field = |value: &Value| match value {
+        Value::Text(text) => format!("'{text}'"),
+        Value::Integer(integer) => integer.to_string(),
+        other => format!("{other:?}"),
+    };
+    let row = |row: &Vec<Value>| row.iter().map(field).collect::<Vec<_>>().join(" ");
+    let rows = sqlite.run("SELECT * FROM t", &[]).ok();
+    Imported {
+        error: result.err().map(|it| it.to_string()).unwrap_or_default(),
+        warnings: sqlite.warnings.take().join("\n"),
+        rows: rows.map(|rows| rows.values.iter().map(row).collect()),
+    }
+}
+
+fn into_t() -> Import {
+    Import {
+        table: "t".to_owned(),
+        ..Import::default()
+    }
+}
+
+/// Imports a file as one batch and as one batch per row, which must have the same result.
+fn import_as(schema: &str, csv: &str, import: &Import) -> Imported {
+    let whole = import_with(schema, csv, import, (BATCH_BYTES, u64::MAX));
+    assert_eq!(import_with(schema, csv, import, (1, u64::MAX)), whole);
+    whole
+}
+
+fn import(schema: &str, csv: &str) -> Imported {
+    import_as(schema, csv, &into_t())
+}
+
+#[track_caller]
+fn assert_rows(imported: &Imported, rows: &[&str], warning: &str) {
+    assert_eq!(imported.error, "");
+    assert_eq!(imported.rows.as_ref().unwrap(), rows);
+    assert_eq!(
+        imported.warnings.is_empty(),
+        warning.is_empty(),
+        "{imported:?}"
+    );
+    assert!(imported.warnings.contains(warning), "{imported:?}");
+}
+
+#[test]
+fn fields_are_matched_by_the_names_in_the_header() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, n INT DEFAULT 5, twice AS (2 * n))";
+    let subset = import(schema, " Name \nAnn\n");
+    assert_rows(&subset, &["1 'Ann' 5 10"], "");
+    let reordered = import(schema, "twice;N;name;id\r\n0;4;it's;9\r\n");
+    assert_rows(&reordered, &["9 'it's' 4 8"], "");
+}
+
+#[test]
+fn a_new_table_has_text_columns_with_any_names() {
+    let csv = "rowid,line,\"a\"\"); --\"\n007,\"x\r\n\\u0041\",[1]\n1\n";
+    let rows = ["'007' 'x\r\n\\u0041' '[1]'", "'1' Null Null"];
+    // The view makes SQLite reject every rename.
+    for schema in ["", "CREATE VIEW v AS SELECT * FROM t"] {
+        assert_rows(&import(schema, csv), &rows, "as NULL; first in line 4");
+    }
+    assert_rows(&import("", "a,b\n"), &[], "");
+}
+
+#[test]
+fn a_first_row_without_column_names_is_unchanged_data() {
+    let schema = "CREATE TABLE t (a, b, c)";
+    let imported = import(schema, " x ,y,\n1,2,3\n");
+    assert_rows(&imported, &["' x ' 'y' ''", "'1' '2' '3'"], "as data");
+    let mut options = into_t();
+    options.no_header = true;
+    assert_rows(&import_as(schema, "b,a,x", &options), &["'b' 'a' 'x'"], "");
+}
+
+#[test]
+fn options_skip_lines_and_select_commas() {
+    let mut options = into_t();
+    (options.skip, options.is_csv) = (2, true);
+    let titled = import_as("CREATE TABLE t (a, b)", "Title\n\nb,a\n1,2\n", &options);
+    assert_rows(&titled, &["'2' '1'"], "");
+    assert_rows(&import_as("", "\n\na;b\n1;2\n", &options), &["'1;2'"], "");
+}
+
+#[test]
+fn a_doubtful_header_is_rejected() {
+    for (csv, cause) in [
+        ("email,name\na,b\n", "names the column \"name\""),
+        ("E-Mail,First Name\na,b\n", "names the column \"E-Mail\""),
+        ("email,EMAIL\na,b\n", "\"EMAIL\" twice"),
+        ("Report,\n,\nemail,first_name\n", "use --skip 2"),
+        ("Report\nemail,first_name\n", "1 field(s) instead of 2"),
+    ] {
+        let imported = import("CREATE TABLE t (first_name, email)", csv);
+        assert!(imported.error.contains(cause), "{imported:?}");
+        assert_eq!(imported.rows, Some(Vec::new()));
+    }
+}
+
+#[test]
+fn doubtful_numbers_cause_a_warning() {
+    let schema = "CREATE TABLE t (n int, day DATE)";
+    for (number, stored, warning) in [
+        (" +1e2 ", "100", ""),
+        (
+            "1,5",
+            "'1,5'",
+            "as text; first in line 2, column \"n\": '1,5'",
+        ),
+        ("NaN", "'NaN'", "as text"),
+        ("", "''", "as text"),
+        ("1.000", "1", "could separate thousands"),
+    ] {
+        let imported = import(schema, &format!("n;day\n{number};today\n"));
+        assert_rows(&imported, &[&format!("{stored} 'today'")], warning);
+    }
+}
+
+/// Returns a header and the numbers from 1 to 40, except that the line `wrong` repeats 1.
+fn numbers(wrong: u64) -> String {
+    let mut csv = "n\n".to_owned();
+    for line in 2..=41 {
+        writeln!(csv, "{}", if line == wrong { 1 } else { line - 1 }).unwrap();
+    }
+    csv
+}
+
+#[test]
+fn a_failed_import_changes_nothing_and_names_the_line() {
+    for conflict in ["ABORT", "FAIL"] {
+        let schema = format!("CREATE TABLE t (n INT UNIQUE ON CONFLICT {conflict})");
+        for line in [3, 4, 22, 40, 41] {
+            let imported = import(&schema, &numbers(line));
+            let error = format!("line {line}: UNIQUE constraint failed: t.n");
+            assert_eq!((imported.error, imported.rows), (error, Some(Vec::new())));
+        }
+    }
+    let rollback = import(
+        "CREATE TABLE t (n UNIQUE ON CONFLICT ROLLBACK)",
+        &numbers(9),
+    );
+    assert!(rollback.error.contains("UNIQUE"), "{rollback:?}");
+    assert_eq!(rollback.rows, Some(Vec::new()));
+    let truncated = import("", &(numbers(0) + "\"4"));
+    assert!(truncated.error.starts_with("line 42: "), "{truncated:?}");
+    assert_eq!(truncated.rows, None);
+}
+
+#[test]
+fn rows_that_exceed_one_transaction_are_imported_in_several() {
+    let schema = "CREATE TABLE t (n INT UNIQUE)";
+    let all: Vec<String> = (1..=40).map(|n| n.to_string()).collect();
+    let imported = import_with(schema, &numbers(0), &into_t(), (1, 7));
+    assert_eq!((&*imported.error, imported.rows), ("", Some(all.clone())));
+    assert!(imported.warnings.contains("several transactions"));
+
+    let failed = import_with(schema, &numbers(30), &into_t(), (1, 7));
+    let error = "line 30 (all earlier rows were imported): UNIQUE constraint failed: t.n";
+    assert_eq!(
+        (&*failed.error, failed.rows),
+        (error, Some(all[..28].to_vec()))
+    );
+}
