@@ -1,79 +1,164 @@
 // @ts-check
-// Tests the web console in headless Chromium against a cluster.
+// Tests the web console in headless Chromium.
 //
-// `cargo xtask console` passes the HTTP addresses (host:port) of all nodes, and optionally a path
-// for a screenshot. The script prints a summary on success, and fails at the first failed
-// assertion.
+// `cargo xtask console` passes the HTTP address (host:port) of a node in a cluster of three, the
+// address of a single node with the users of users.json and a continuous backup, and optionally a
+// path for a screenshot. The script fails at the first failed assertion.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { createRequire } from "node:module";
 
 const { chromium } = /** @type {typeof import("playwright-core")} */ (
   createRequire(`${process.env.NODE_PATH}/`)("playwright-core")
 );
 
-const [address, , , screenshot] = process.argv.slice(2);
-const origin = `http://${address}`;
+const [clusterAddress = "", protectedAddress = "", screenshot] = process.argv.slice(2);
 const MARKUP = "<img src=x onerror=\"document.title='taken'\">";
 
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM,
-  args: ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
+  args: [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+  ],
 });
-try {
-  const page = await browser.newPage({ viewport: { width: 1280, height: 900 } });
-  /** @type {string[]} */
-  const externalRequests = [];
-  /** @type {string[]} */
-  const failures = [];
+
+/** Uncaught errors, violations of the Content Security Policy, and requests to other hosts. */
+const failures = /** @type {string[]} */ ([]);
+
+/**
+ * Opens the console in a new browser profile, and returns the actions of its user.
+ * @param {string} address
+ * @param {string} [username]
+ */
+async function open(address, username) {
+  const origin = `http://${address}`;
+  const httpCredentials = username === undefined ? undefined : { username, password: "pw" };
+  const page = await browser.newPage({ viewport: { width: 1280, height: 800 }, httpCredentials });
   page.on("request", (request) => {
-    const url = request.url();
-    if (!url.startsWith(origin) && !url.startsWith("data:")) externalRequests.push(url);
+    if (!/^(data|blob):/.test(request.url()) && !request.url().startsWith(origin)) {
+      failures.push(request.url());
+    }
   });
   page.on("pageerror", (error) => failures.push(String(error)));
+  page.on("console", (message) => {
+    if (message.text().includes("Content Security Policy")) failures.push(message.text());
+  });
   await page.goto(`${origin}/`);
   assert.equal(page.url(), `${origin}/console/`);
 
-  /** @param {string} sql */
-  const run = async (sql) => {
+  /** @param {string} name */
+  const button = (name) => page.getByRole("button", { name, exact: true });
+
+  /** Runs SQL, and returns the text of the results. @param {string} sql */
+  async function run(sql) {
+    await page.getByRole("link", { name: "SQL", exact: true }).click();
     await page.getByLabel("Statements").fill(sql);
     await page.getByLabel("Statements").press("Control+Enter");
-    await page.waitForFunction(() => !document.querySelector("#results")?.textContent?.includes("running"));
+    await page.locator("#results[aria-busy=false]").waitFor({ state: "attached" });
     return page.locator("#results").innerText();
-  };
-  assert.match(await run("CREATE TABLE fruits (id INTEGER PRIMARY KEY, name TEXT, weight REAL)"), /rows changed/);
-  const written = await page.evaluate(async (markup) => {
-    const body = JSON.stringify([["INSERT INTO fruits (name, weight) VALUES (?, 1.5), ('apple', 0.2), (NULL, 7)", markup]]);
-    const headers = { "Content-Type": "application/json" };
-    return (await fetch("/db/execute", { method: "POST", headers, body })).status;
-  }, MARKUP);
-  assert.equal(written, 200);
-  const rows = await run("SELECT * FROM fruits ORDER BY id");
-  assert.match(rows, /3 rows/);
-  assert.ok(rows.includes(MARKUP), "markup in a value must be displayed as text");
-  assert.equal(await page.title(), "sqlrep");
-  assert.match(await run("SELEC"), /syntax error/);
-  await page.getByText("table fruits", { exact: true }).click();
-  assert.match(await page.locator("#schema").innerText(), /weight REAL/);
+  }
 
-  // The editor behaves like one SQLite connection.
-  /** @param {string} sql */
-  const cells = async (sql) => {
+  /** Runs SQL that must succeed, and returns the texts of all cells. @param {string} sql */
+  async function cells(sql) {
     await run(sql);
     assert.deepEqual(await page.locator("#results .bad").allInnerTexts(), [], sql);
     return page.locator("#results td").allInnerTexts();
-  };
+  }
+
+  /**
+   * Performs an action that changes the table view, and returns the texts of its first column.
+   * @param {() => Promise<unknown>} action
+   */
+  async function browse(action) {
+    await page.locator("#rows").evaluate((rows) => rows.removeAttribute("aria-busy"));
+    await action();
+    await page.locator("#rows[aria-busy=false]").waitFor();
+    return page.locator("#rows td:first-child").allInnerTexts();
+  }
+
+  /** @param {string} name */
+  const openTable = (name) => browse(() => page.getByRole("link", { name, exact: true }).click());
+
+  /**
+   * @param {string} column
+   * @param {string} operator
+   * @param {string} [value]
+   */
+  async function filter(column, operator, value) {
+    await page.getByLabel("Filter column").selectOption({ label: column });
+    await page.getByLabel("Filter operator").selectOption(operator);
+    if (value !== undefined) await page.getByLabel("Filter value").fill(value);
+    return browse(() => button("Add filter").click());
+  }
+
+  /** Clicks a button, and returns the file that it downloads. @param {string} name */
+  async function download(name) {
+    const [file] = await Promise.all([page.waitForEvent("download"), button(name).click()]);
+    return readFile(await file.path());
+  }
+
+  return { page, button, run, cells, browse, openTable, filter, download };
+}
+
+/** @typedef {Awaited<ReturnType<typeof open>>} User */
+
+/** @param {User} user */
+async function resultsAreExact({ page, run, cells }) {
+  assert.match(await run("CREATE TABLE fruits (id INTEGER PRIMARY KEY, name TEXT)"), /^done/);
+  const markup = MARKUP.replaceAll("'", "''");
+  const insert = `INSERT INTO fruits (name) VALUES ('${markup}'), ('apple'), (NULL)`;
+  assert.match(await run(insert), /3 rows changed/);
+  assert.match(await run("CREATE TABLE sqlitestudio_notes (x)"), /^done/);
+  await page.getByRole("link", { name: "sqlitestudio_notes" }).waitFor();
+  assert.deepEqual(await cells(`SELECT name AS '${markup}' FROM fruits`), [
+    MARKUP,
+    "apple",
+    "NULL",
+  ]);
+  assert.equal(await page.locator("img").count(), 0);
+  assert.match(
+    await run("SELECT 1; SELEC; SELECT 2"),
+    /^The run stopped .* 1 later .*: SELEC;.*syntax error/s,
+  );
   assert.deepEqual(
     await cells("SELECT 9007199254740993, x'00ff', x'', 1.0; SELECT 9e999, -9e999, ';', NULL"),
     ["9007199254740993", "X'00FF'", "X''", "1.0", "Inf", "-Inf", ";", "NULL"],
   );
+  assert.equal(await page.locator("td.blob").first().getAttribute("data-label"), "BLOB 2 B");
+
+  const long = "SELECT 'a' || char(10, 8238) || printf('%.500c', 'b') UNION ALL SELECT 'c'";
+  assert.match((await cells(long))[0] ?? "", /^a↵U\+202Eb+…$/);
+  const heights = await page
+    .locator("#results td")
+    .evaluateAll((all) => all.map((it) => it.clientHeight));
+  assert.equal(new Set(heights).size, 1, "every row must have one line");
+}
+
+/** @param {User} user */
+async function editorIsOneConnection({ page, run, cells }) {
   await cells("CREATE TABLE sales (fruit REFERENCES fruits, day DATE, paid BOOLEAN)");
   await cells("INSERT INTO sales (rowid, day, paid) VALUES (7, '2026-01-02', 5)");
-  assert.deepEqual(await cells("SELECT day, paid, last_insert_rowid() FROM sales"), ["2026-01-02", "5", "7"]);
+  assert.deepEqual(await cells("SELECT day, paid, last_insert_rowid() FROM sales"), [
+    "2026-01-02",
+    "5",
+    "7",
+  ]);
   await cells("CREATE TEMP TABLE notes (text); INSERT INTO notes VALUES ('kept')");
-  assert.deepEqual(await cells("SELECT * FROM notes; DROP TABLE notes; PRAGMA foreign_keys"), ["kept", "0"]);
+  assert.deepEqual(await cells("SELECT * FROM notes; DROP TABLE notes; PRAGMA foreign_keys"), [
+    "kept",
+    "0",
+  ]);
   await cells("PRAGMA foreign_keys=ON");
-  assert.match(await run("INSERT INTO sales (fruit) VALUES (99); DELETE FROM sales"), /FOREIGN KEY constraint failed/);
+  assert.match(
+    await run("INSERT INTO sales (fruit) VALUES (99); DELETE FROM sales"),
+    /FOREIGN KEY constraint failed/,
+  );
 
   const COUNT = "SELECT count(*) FROM sales";
   const state = page.locator("#state");
@@ -93,32 +178,216 @@ try {
   await page.getByLabel("Read consistency").selectOption("strong");
   assert.deepEqual(await cells(`INSERT INTO sales DEFAULT VALUES; ${COUNT}`), ["2"]);
 
-  // The members load automatically, and the charts appear after the second poll.
+  // After a lost response, the next statement must not be taken for a retry.
+  await page.route(
+    "**/v3/pipeline?level=*",
+    async (route) => {
+      await route.fetch();
+      await route.abort();
+    },
+    { times: 1 },
+  );
+  assert.match(await run("INSERT INTO sales DEFAULT VALUES"), /may or may not have run/);
+  assert.deepEqual(await cells(`INSERT INTO sales DEFAULT VALUES; ${COUNT}`), ["4"]);
+}
+
+/** @param {User} user */
+async function historySurvivesAReload({ page, button, cells }) {
+  await cells("SELECT 'older'");
+  await cells("SELECT 'newer'");
+  await page.reload();
+  const editor = page.getByLabel("Statements");
+  await editor.fill("draft");
+  for (const [key, text] of Object.entries({
+    "Alt+ArrowUp Alt+ArrowUp": "SELECT 'older'",
+    "Alt+ArrowDown": "SELECT 'newer'",
+    "Alt+ArrowDown Alt+ArrowDown": "draft",
+  })) {
+    for (const one of key.split(" ")) await editor.press(one);
+    assert.equal(await editor.inputValue(), text);
+  }
+  await page.locator("#history-panel summary").click();
+  await button("SELECT 'older'").click();
+  assert.equal(await editor.inputValue(), "SELECT 'older'");
+  await button("Clear history").click();
+  await page.reload();
+  assert.equal(await page.locator("#history button").count(), 0);
+}
+
+/** @param {User} user */
+async function exportsAreExactAndSafe({ cells, download }) {
+  await cells(`SELECT '=1+1' AS "@a", -9007199254740993 AS n, -9e999 AS n, x'00ff' AS b, NULL AS z
+    UNION ALL SELECT ' +é;-1', 1.0, '', 'a,"b"' || char(10), char(9)`);
+  assert.equal(
+    String(await download("Export CSV")),
+    `\ufeff'@a,n,n,b,z\r\n'=1+1,-9007199254740993,'-Inf,X'00FF',\r\n"' +é;'-1",1.0,"","a,""b""\n","'\t"\r\n`,
+  );
+  assert.equal(
+    String(await download("Export JSON")),
+    `[{"@a":"=1+1","n":-9007199254740993,"n:1":-9.0e+999,"b":{"base64":"AP8="},"z":null},\n` +
+      `{"@a":" +é;-1","n":1.0,"n:1":"","b":"a,\\"b\\"\\n","z":"\\t"}]\n`,
+  );
+}
+
+const ODD_TABLE = `it's "odd" &page=2 <b>`;
+
+const ODD_SCHEMA = `
+  CREATE TABLE "${ODD_TABLE.replaceAll('"', '""')}" (id INTEGER, "a""; --" TEXT, rowid, body);
+  INSERT INTO "${ODD_TABLE.replaceAll('"', '""')}"
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 250)
+    SELECT i, iif(i = 7, '5%_''', 'row ' || i), i % 3, iif(i = 2, unhex(printf('%.6000c', 'a')), NULL) FROM n;
+  CREATE TABLE pairs (a, b, PRIMARY KEY (b, a)) WITHOUT ROWID;
+  INSERT INTO pairs VALUES (1, 2), (2, 1);
+  CREATE VIEW flipped AS SELECT b FROM pairs ORDER BY b DESC`;
+
+/** Needs the tables of `ODD_SCHEMA`. @param {User} user */
+async function tablesCanBeBrowsed({ page, button, browse, openTable, filter, download }) {
+  const range = (/** @type {number} */ first, /** @type {number} */ length) =>
+    Array.from({ length }, (_, index) => String(first + index));
+  const removeFilter = () => browse(() => page.locator("#filters button").last().click());
+  assert.deepEqual(await openTable("pairs"), ["2", "1"]);
+  assert.deepEqual(await openTable("flipped"), ["2", "1"]);
+  assert.deepEqual(await openTable(ODD_TABLE), range(1, 100));
+  assert.match((await page.locator("#definition").textContent()) ?? "", /^CREATE TABLE/);
+  await page.getByText("1–100 of 250 rows").waitFor();
+
+  // A page has only the start of a large value, but the inspector has all of it.
+  await page.locator("#rows td").first().focus();
+  for (const key of ["ArrowDown", "End", "Enter"]) await page.keyboard.press(key);
+  await page.getByText("BLOB, 3,000 bytes").waitFor();
+  assert.deepEqual(await download("Download"), Buffer.alloc(3000, 0xaa));
+  await page.keyboard.press("Escape");
+
+  assert.deepEqual(await browse(() => button("Next").click()), range(101, 100));
+  assert.deepEqual(await browse(() => page.keyboard.press("Enter")), range(201, 50));
+  assert.ok(await button("Next").isDisabled());
+  assert.deepEqual(await browse(() => page.goBack()), range(101, 100));
+  assert.deepEqual((await browse(() => button("rowid").click())).slice(0, 2), ["3", "6"]);
+  assert.deepEqual((await browse(() => page.keyboard.press("Enter"))).slice(0, 2), ["248", "245"]);
+  assert.equal(JSON.parse(String(await download("Export JSON"))).length, 250);
+
+  assert.deepEqual(await filter('a"; --', "contains", "%_'"), ["7"]);
+  await removeFilter();
+  assert.deepEqual(await filter("any column", "starts with", "row 25"), ["250", "25"]);
+  await removeFilter();
+  assert.deepEqual(await filter("body", "is not NULL"), ["2"]);
+  await removeFilter();
+  await filter("rowid", "=", "1");
+  assert.deepEqual(await filter("id", "<", "10"), ["7", "4", "1"]);
+  assert.deepEqual(await browse(() => page.reload()), ["7", "4", "1"]);
+  assert.deepEqual(await filter("id", "=", "1' OR '1'='1"), []);
+  await removeFilter();
+  await button("Edit as SQL").click();
+  await page.getByLabel("Statements").press("Control+Enter");
+  await page.locator("#results").getByText("3 rows").waitFor();
+
+  for (const link of ["table=gone", "table=pairs&sort=1", "table=pairs&column=.a&op=OR"]) {
+    await browse(() => page.evaluate((hash) => location.assign(`#${hash}`), link));
+    assert.match(await page.locator("#rows").innerText(), /^no such /);
+  }
+}
+
+/** @param {User} user */
+async function clusterIsShown({ page }) {
+  await page.getByRole("link", { name: "Cluster" }).click();
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
   assert.equal(await page.locator("#members tbody tr").count(), 3);
-  await page.waitForFunction(() => document.querySelectorAll("#charts polyline[points]").length === 6);
-  if (screenshot !== undefined) {
-    // Generate load for the screenshot, until each chart has several points.
-    for (let points = 0; points < 15; ) {
-      await run("INSERT INTO fruits (name, weight) VALUES ('pear', random() % 100 / 10.0)");
-      const line = await page.locator("#charts polyline").first().getAttribute("points");
-      points = line?.split(" ").length ?? 0;
-    }
-    await run("SELECT name, count(*), avg(weight) FROM fruits WHERE name NOT LIKE '<%' GROUP BY name");
-    await page.screenshot({ path: screenshot, fullPage: true });
-  }
+  assert.match(await page.locator("#backups").innerText(), /Continuous backup\s+not configured/);
+  await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 6);
+  const labels = await page.locator("#charts svg").last().locator("text").allTextContents();
+  assert.ok(labels[0] === "0" && labels.includes("now") && labels.length > 5, String(labels));
 
-  // The page must fit a phone screen, and be navigable by keyboard.
+  await page.route("**/status", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.sqlrep.tasks = {
+      auto_vacuum: { successes: 0, failures: 2, succeeded_unix_ms: null, failing: MARKUP },
+    };
+    await route.fulfill({ json });
+  });
+  await page.getByRole("link", { name: /Cluster \d+ problem/ }).waitFor();
+  assert.ok((await page.locator("#backups").innerText()).includes(MARKUP));
+  await page.unrouteAll({ behavior: "wait" });
+}
+
+/** @param {User} user */
+async function pageSuitsKeyboardsAndPhones({ page, browse, cells }) {
+  const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+  const light = await background();
+  await page.getByLabel("Theme").selectOption("dark");
+  await page.reload();
+  assert.notEqual(await background(), light);
+  await page.getByLabel("Theme").selectOption("");
+
   await page.setViewportSize({ width: 360, height: 740 });
-  const overflow = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth);
-  assert.equal(overflow, 0, "the page scrolls horizontally");
-  await page.getByLabel("Statements").focus();
+  const assertFits = async () => {
+    const width = await page.evaluate(() => document.documentElement.scrollWidth);
+    assert.equal(width, 360, `${page.url()} scrolls horizontally`);
+  };
+  await page.locator("#members table").waitFor();
+  await assertFits();
+  await page.keyboard.press("/");
+  await page.keyboard.type("odd");
+  assert.equal((await browse(() => page.keyboard.press("Enter"))).length, 100);
+  await assertFits();
+  await cells("SELECT * FROM fruits; SELECT printf('%.500c', 'x')");
+  await assertFits();
   await page.keyboard.press("Tab");
   assert.equal(await page.evaluate(() => document.activeElement?.tagName), "BUTTON");
+}
 
-  assert.deepEqual(externalRequests, [], "the page must send requests only to its own node");
+async function permissionsAreRespected() {
+  const admin = await open(protectedAddress, "admin");
+  await admin.cells(ODD_SCHEMA);
+  await admin.page.close();
+
+  const viewer = await open(protectedAddress, "viewer");
+  await tablesCanBeBrowsed(viewer);
+  assert.match(await viewer.run("DELETE FROM pairs"), /execute permission/);
+  assert.deepEqual(await viewer.cells("SELECT count(*) FROM pairs"), ["2"]);
+  await viewer.page.getByRole("link", { name: "Cluster" }).click();
+  await viewer.page.locator("#backups").getByText("up to date").waitFor();
+  await viewer.page.close();
+
+  const analyst = await open(protectedAddress, "analyst");
+  assert.deepEqual(await analyst.openTable("pairs"), ["2", "1"]);
+  await analyst.page.getByRole("link", { name: "Cluster" }).click();
+  await analyst.page.getByText("needs the status permission").waitFor();
+}
+
+/**
+ * @param {User} user
+ * @param {string} path
+ */
+async function takeScreenshot({ page, cells, openTable, filter, browse }, path) {
+  await cells(`
+    DROP TABLE sales; DROP TABLE sqlitestudio_notes; DROP VIEW flipped; DROP TABLE pairs;
+    DROP TABLE "${ODD_TABLE.replaceAll('"', '""')}";
+    CREATE TABLE orders (id INTEGER PRIMARY KEY, fruit TEXT, kilograms REAL, day DATE, note TEXT, receipt BLOB);
+    INSERT INTO orders WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
+      SELECT i, '["apple","pear","quince"]' ->> (i % 3), i * 37 % 991 / 4.0, date('2026-01-01', (i % 300) || ' days'),
+        iif(i % 4 = 0, 'Ring twice.' || char(10) || 'Use the side door.', NULL), randomblob(i * 7 % 4000) FROM n;
+    CREATE VIEW totals AS SELECT fruit, sum(kilograms) FROM orders GROUP BY fruit`);
+  await openTable("orders");
+  await filter("fruit", "≠", "apple");
+  await browse(() => page.getByRole("button", { name: "kilograms" }).click());
+  await page.getByText("1–100 of").waitFor();
+  await page.screenshot({ path });
+}
+
+try {
+  const user = await open(clusterAddress);
+  await resultsAreExact(user);
+  await editorIsOneConnection(user);
+  await historySurvivesAReload(user);
+  await exportsAreExactAndSafe(user);
+  await user.cells(ODD_SCHEMA);
+  await clusterIsShown(user);
+  await pageSuitsKeyboardsAndPhones(user);
+  await user.page.close();
+  await permissionsAreRespected();
+  if (screenshot !== undefined) await takeScreenshot(await open(clusterAddress), screenshot);
   assert.deepEqual(failures, []);
-  console.log("console: SQL, connection state, schema, members, charts, escaping, phone layout and keyboard navigation");
+  console.log("console: values, connection, history, export, tables, cluster, layout, permissions");
 } finally {
   await browser.close();
 }

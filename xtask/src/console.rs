@@ -1,16 +1,24 @@
-//! `cargo xtask console`: type-checks the scripts of the web console, and runs its end-to-end test
-//! in headless Chromium against a three-node cluster.
+//! `cargo xtask console`: lints and type-checks the web console, and runs its end-to-end test in
+//! headless Chromium against a three-node cluster and against a node with users and a backup.
 //!
 //! Requires npm and `chromium` on the PATH (Debian: `apt-get install npm chromium`). If a file name
 //! is given, a screenshot is saved there.
 
 use crate::cluster::Cluster;
-use crate::task::{TaskResult, build_sqlrep, exit_code, run_command, temporary_directory};
+use crate::task::{
+    TaskResult, build_sqlrep, exit_code, read_line, run_command, temporary_directory,
+};
 use crate::tree::Tree;
+use sqlrep_launcher::{NodeCommand, Process, free_addresses};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-const PACKAGES: [&str; 3] = ["playwright-core@1.64.1", "typescript@5.9", "@types/node@20"];
+const PACKAGES: [&str; 4] = [
+    "@biomejs/biome@2.6.11",
+    "playwright-core@1.64.1",
+    "typescript@5.9",
+    "@types/node@20",
+];
 
 pub(crate) fn run(tree: &Tree, screenshot: Option<&str>) -> ExitCode {
     exit_code("console", run_test(&tree.root, screenshot))
@@ -22,19 +30,51 @@ fn run_test(root: &Path, screenshot: Option<&str>) -> TaskResult<()> {
     npm.args(["install", "--silent", "--no-audit", "--no-fund", "--prefix"]);
     run_command("npm install", npm.arg(directory.path()).args(PACKAGES))?;
     let modules = directory.path().join("node_modules");
+    let mut biome = Command::new(modules.join(".bin/biome"));
+    run_command(
+        "biome",
+        biome.args(["ci", "--error-on-warnings"]).current_dir(root),
+    )?;
     check_types(root, &modules)?;
     let chromium = find_on_path("chromium").ok_or(
         "chromium was not found on the PATH (Debian: apt-get install chromium)".to_owned(),
     )?;
-    let cluster = Cluster::start(&mut Command::new(build_sqlrep(root)?), directory.path())?;
+    let program = build_sqlrep(root)?;
+    let cluster = Cluster::start(&mut Command::new(&program), directory.path())?;
+    let (_node, protected) = start_protected_node(&program, root, directory.path())?;
     let mut node = Command::new("node");
     node.arg(root.join("tests/console/test_console.mjs"))
-        .args(&cluster.addresses)
+        .args([&cluster.addresses[0], &protected])
         .args(screenshot)
         .env("NODE_PATH", &modules)
         .env("CHROMIUM", chromium);
     run_command("tests/console/test_console.mjs", &mut node)?;
     cluster.stop()
+}
+
+/// Starts a node with users and a continuous backup. Returns its process, which is killed on drop,
+/// and its HTTP address.
+fn start_protected_node(
+    program: &Path,
+    root: &Path,
+    directory: &Path,
+) -> TaskResult<(Process, String)> {
+    let failed = |error| format!("failed to start sqlrep node: {error}");
+    let addresses = free_addresses(2).map_err(failed)?;
+    let mut command = NodeCommand::new(&directory.join("protected"), &addresses[0], &addresses[1])
+        .mode("page")
+        .option("auth", root.join("tests/console/users.json").display())
+        .option(
+            "backup",
+            format!("file://{}", directory.join("backup").display()),
+        )
+        .option("log-level", "error")
+        .report_ready()
+        .stop_with_stdin()
+        .build(program);
+    let mut process = Process::spawn(&mut command).map_err(failed)?;
+    read_line("sqlrep node", &mut process)?;
+    Ok((process, addresses[0].clone()))
 }
 
 /// Type-checks the scripts. The compiler finds the packages through a temporary symlink.

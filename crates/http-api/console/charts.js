@@ -1,37 +1,45 @@
 // @ts-check
-// Line charts of this node's activity over the last few minutes.
+// Line charts of this node's activity since the page was opened, for up to five minutes.
 
 import { metrics } from "./node.js";
 import { at, element } from "./page.js";
 
-/** Number of samples in a chart. */
-const POINTS = 120;
+/** The shortest and the longest time that a chart spans, in seconds. */
+const [SPAN_MIN, SPAN_MAX] = [60, 300];
 
-const SVG = "http://www.w3.org/2000/svg";
+/** Samples that are further apart, as after the tab was in the background, aren't connected. */
+const GAP_SECONDS = 15;
+
+/** The size of a chart, and the edges of the area between its axes. */
+const [WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [340, 140, 46, 324, 10, 118];
 
 /** @typedef {Map<string, number>} Metrics */
+/** @typedef {(now: Metrics, before: Metrics, seconds: number) => number} Measure */
 
 /**
  * Returns a function that computes a counter's increase per second.
  * @param {string} name
+ * @returns {Measure}
  */
-const rate = (name) => (/** @type {Metrics} */ now, /** @type {Metrics} */ before, /** @type {number} */ seconds) =>
+const rate = (name) => (now, before, seconds) =>
   ((now.get(name) ?? 0) - (before.get(name) ?? 0)) / seconds;
 
 /**
  * Returns a function that computes a histogram's mean between two samples, in milliseconds.
  * @param {string} name
+ * @returns {Measure}
  */
-const mean = (name) => (/** @type {Metrics} */ now, /** @type {Metrics} */ before) => {
-  const increase = (/** @type {string} */ part) => (now.get(`${name}_${part}`) ?? 0) - (before.get(`${name}_${part}`) ?? 0);
+const mean = (name) => (now, before) => {
+  const increase = (/** @type {string} */ part) =>
+    (now.get(`${name}_${part}`) ?? 0) - (before.get(`${name}_${part}`) ?? 0);
   const count = increase("count");
   return count > 0 ? (increase("sum") / count) * 1000 : 0;
 };
 
-/** @type {{ title: string, unit: string, value: (now: Metrics, before: Metrics, seconds: number) => number }[]} */
+/** @type {{ title: string, unit: string, value: Measure }[]} */
 const CHARTS = [
-  { title: "Writes", unit: "/s", value: rate("write_seconds_count") },
-  { title: "Reads", unit: "/s", value: rate("query_seconds_count") },
+  { title: "Writes", unit: "per second", value: rate("write_seconds_count") },
+  { title: "Reads", unit: "per second", value: rate("query_seconds_count") },
   { title: "Write latency", unit: "ms", value: mean("write_seconds") },
   { title: "Read latency", unit: "ms", value: mean("query_seconds") },
   { title: "Log sync latency", unit: "ms", value: mean("log_sync_seconds") },
@@ -39,45 +47,95 @@ const CHARTS = [
     title: "Database and log size",
     unit: "MB",
     value: (now) =>
-      ((now.get("database_pages") ?? 0) * (now.get("database_page_bytes") ?? 0) + (now.get("raft_log_bytes") ?? 0)) / 1e6,
+      ((now.get("database_pages") ?? 0) * (now.get("database_page_bytes") ?? 0) +
+        (now.get("raft_log_bytes") ?? 0)) /
+      1e6,
   },
 ];
 
-/** Formats a number with about three significant digits. @param {number} value */
-function formatNumber(value) {
-  return value >= 100 ? Math.round(value).toLocaleString("en") : value.toFixed(value >= 10 ? 1 : 2);
+const NUMBER = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+/**
+ * @param {string} name
+ * @param {Record<string, string | number>} attributes
+ * @param {string} [text]
+ */
+function shape(name, attributes, text = "") {
+  const created = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [key, value] of Object.entries(attributes)) created.setAttribute(key, String(value));
+  created.textContent = text;
+  return created;
 }
 
-/** Creates a line chart that shows its latest value. @param {string} title @param {string} unit */
-function chart(title, unit) {
-  const line = document.createElementNS(SVG, "polyline");
-  const svg = document.createElementNS(SVG, "svg");
-  svg.setAttribute("viewBox", `0 0 ${POINTS - 1} 100`);
-  svg.setAttribute("preserveAspectRatio", "none");
-  svg.setAttribute("aria-hidden", "true");
-  svg.append(line);
-  const newest = element("strong", "–");
-  const figure = element("figure", [element("figcaption", [`${title}: `, newest, ` ${unit}`])]);
-  figure.prepend(svg);
-  /** @type {number[]} */
-  const values = [];
+/**
+ * Returns round values for an axis, from zero to at least `largest`.
+ * @param {number} largest
+ */
+function ticks(largest) {
+  const top = largest > 0 ? largest : 1;
+  const magnitude = 10 ** Math.floor(Math.log10(top / 4));
+  const step = magnitude * ([1, 2, 5].find((factor) => factor * magnitude >= top / 4) ?? 10);
+  return Array.from({ length: Math.ceil(top / step) + 1 }, (_, index) => index * step);
+}
+
+/**
+ * Returns the axes and the line of a chart.
+ * @param {{ time: number, value: number }[]} samples The samples, with times in seconds.
+ * @param {number} now
+ */
+function draw(samples, now) {
+  const span = now - (samples[0]?.time ?? now) > SPAN_MIN ? SPAN_MAX : SPAN_MIN;
+  const values = ticks(Math.max(0, ...samples.map(({ value }) => value)));
+  const x = (/** @type {number} */ age) => RIGHT - (age / span) * (RIGHT - LEFT);
+  const y = (/** @type {number} */ value) =>
+    BOTTOM - (value / (values.at(-1) ?? 1)) * (BOTTOM - TOP);
+  const shapes = values.flatMap((value) => [
+    shape("line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
+    shape("text", { x: LEFT - 6, y: y(value) + 4, class: "y" }, NUMBER.format(value)),
+  ]);
+  for (let age = 0; age <= span; age += span === SPAN_MIN ? 20 : 60) {
+    const label = span === SPAN_MIN ? `−${age} s` : `−${age / 60} min`;
+    shapes.push(shape("line", { x1: x(age), x2: x(age), y1: TOP, y2: BOTTOM + 4 }));
+    shapes.push(shape("text", { x: x(age), y: HEIGHT - 4, class: "x" }, age ? label : "now"));
+  }
+  const steps = samples.map(({ time, value }, index) => {
+    const isConnected = time - (samples[index - 1]?.time ?? Number.NEGATIVE_INFINITY) < GAP_SECONDS;
+    return `${isConnected ? "L" : "M"}${x(now - time).toFixed(1)},${y(value).toFixed(1)}`;
+  });
+  return steps.length === 0 ? shapes : [...shapes, shape("path", { d: steps.join("") })];
+}
+
+/**
+ * Creates a line chart that also shows its latest value.
+ * @param {(typeof CHARTS)[number]} definition
+ */
+function chart({ title, unit, value: measure }) {
+  const label = `${title} (${unit}) over time`;
+  const svg = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": label });
+  svg.append(...draw([], 0));
+  const latest = element("strong", "–");
+  const caption = element("figcaption", [title, element("span", [latest, ` ${unit}`])]);
+  /** @type {{ time: number, value: number }[]} */
+  let samples = [];
   return {
-    figure,
-    /** @param {number} value */
-    add(value) {
-      values.push(value);
-      if (values.length > POINTS) values.shift();
-      const top = Math.max(...values, 1e-9);
-      const left = POINTS - values.length;
-      const points = values.map((sample, index) => `${left + index},${100 - (sample / top) * 95}`);
-      line.setAttribute("points", points.join(" "));
-      newest.textContent = formatNumber(value);
+    figure: element("figure", [caption, svg]),
+    /**
+     * @param {{ metrics: Metrics, time: number }} now
+     * @param {{ metrics: Metrics, time: number }} before
+     */
+    add({ metrics, time }, before) {
+      // Counters start again at zero when the node restarts.
+      const value = Math.max(0, measure(metrics, before.metrics, time - before.time));
+      samples = [...samples.filter((sample) => time - sample.time <= SPAN_MAX), { time, value }];
+      svg.replaceChildren(...draw(samples, time));
+      latest.textContent = NUMBER.format(value);
     },
   };
 }
 
-const charts = CHARTS.map(({ title, unit }) => chart(title, unit));
-/** @type {{ metrics: Metrics, at: number } | undefined} */
+const charts = CHARTS.map(chart);
+
+/** @type {{ metrics: Metrics, time: number } | undefined} */
 let before;
 
 export function init() {
@@ -85,12 +143,11 @@ export function init() {
 }
 
 export async function update() {
-  const now = { metrics: await metrics(), at: performance.now() };
+  const now = { metrics: await metrics(), time: performance.now() / 1000 };
   if (before !== undefined) {
-    const seconds = Math.max((now.at - before.at) / 1000, 0.001);
-    for (const [index, { value }] of CHARTS.entries()) {
-      charts[index]?.add(value(now.metrics, before.metrics, seconds));
-    }
+    // A rate over a very short time would be mostly noise.
+    if (now.time - before.time < 1) return;
+    for (const { add } of charts) add(now, before);
   }
   before = now;
 }

@@ -1,35 +1,93 @@
 // @ts-check
-// The table of cluster members and their replication lag.
+// The cluster view, and the summary of the node in the page header.
 
-import { members, status } from "./node.js";
-import { at, element, table } from "./page.js";
+import * as backups from "./backups.js";
+import * as charts from "./charts.js";
+import { members, PermissionError, status } from "./node.js";
+import { at, element, errorMessage, errorNotice, plural } from "./page.js";
+
+const POLL_INTERVAL_MS = 2000;
 
 /** @param {import("./node.js").Member} member */
 function role(member) {
-  if (!member.reachable) return "unreachable";
-  if (member.leader) return "leader";
-  return member.voter ? "follower" : "read replica";
+  if (!member.reachable) return element("span", "unreachable", "badge bad");
+  if (member.leader) return element("span", "leader", "badge good");
+  return element("span", member.voter ? "follower" : "read replica", "badge");
 }
 
-export async function update() {
+/**
+ * @param {import("./node.js").Member[]} all
+ * @param {import("./node.js").Status} own
+ */
+function renderMembers(all, { store, sqlrep }) {
+  const rows = all.map((member) => {
+    const isOwn = member.id === store.node_id;
+    const position = isOwn ? store.db_applied_index : sqlrep.positions[member.id];
+    const lag = position === undefined ? undefined : store.raft.last_log_index - position;
+    const cells = [
+      isOwn ? `${member.id} (this node)` : member.id,
+      role(member),
+      member.api_addr ?? member.addr ?? "",
+      String(position ?? ""),
+      lag === undefined ? "shown on the leader" : String(Math.max(0, lag)),
+    ].map((content) => element("td", [content]));
+    return element("tr", cells);
+  });
+  const titles = ["Node", "Role", "Address", "Log index", "Lag (entries)"];
+  const head = element("thead", [
+    element(
+      "tr",
+      titles.map((title) => element("th", title)),
+    ),
+  ]);
   const container = at("members", HTMLDivElement);
+  container.className = "scroll";
+  container.replaceChildren(element("table", [head, element("tbody", rows)]));
+}
+
+/** @param {import("./node.js").Status} own */
+function renderSummary({ node, store, sqlrep }) {
+  const facts = [
+    `node ${store.node_id}`,
+    `${sqlrep.mode} mode`,
+    store.sqlite3.db_size_friendly,
+    `up ${node.uptime.replace(/^[\d.]+[mµn]s$/, "0s").replace(/\.\d+s$/, "s")}`,
+  ];
+  at("where", HTMLParagraphElement).textContent = facts.join(" · ");
+  const warnings = sqlrep.warnings.map((text) => element("p", text, "notice bad"));
+  at("warnings", HTMLDivElement).replaceChildren(...warnings);
+  const problems = warnings.length + backups.countFailing(sqlrep);
+  const alarm = at("alarm", HTMLSpanElement);
+  alarm.hidden = problems === 0;
+  alarm.textContent = plural(problems, "problem");
+}
+
+/** Set after a request was denied. Repeating it would make the browser ask for a password again. */
+let isDenied = false;
+
+export async function update() {
+  if (isDenied) return;
   try {
-    const [all, own] = await Promise.all([members(), status()]);
-    const last = own.store.raft.last_log_index;
-    /** @type {Record<string, number>} */
-    const positions = own.sqlrep.positions;
-    const rows = all.map((member) => {
-      const position = member.id === own.store.node_id ? own.store.db_applied_index : positions[member.id];
-      const lag = position === undefined ? "shown on the leader" : Math.max(0, last - position);
-      return [member.id, role(member), member.api_addr ?? member.addr ?? "", position ?? "", lag];
-    });
-    container.replaceChildren(table(["node", "role", "address", "log index", "lag (entries)"], rows));
-    const warnings = own.sqlrep.warnings.map((/** @type {string} */ text) => element("p", text, "bad"));
-    container.append(...warnings);
-    at("where", HTMLParagraphElement).replaceChildren(
-      `node ${own.store.node_id}, ${own.sqlrep.mode} mode, ${own.store.sqlite3.db_size_friendly}, up ${own.node.uptime.replace(/(\.\d+)?s$/, "s")}`,
-    );
+    const own = await status();
+    renderSummary(own);
+    backups.render(own);
+    await charts.update();
+    // This request makes the node contact every member.
+    if (!at("cluster-view", HTMLElement).hidden) renderMembers(await members(), own);
   } catch (error) {
-    at("where", HTMLParagraphElement).replaceChildren(String(error));
+    isDenied = error instanceof PermissionError;
+    const problem = `no status: ${errorMessage(error)}`;
+    at("where", HTMLParagraphElement).textContent = isDenied ? "" : problem;
+    at("warnings", HTMLDivElement).replaceChildren(errorNotice(error));
   }
+}
+
+async function poll() {
+  if (!document.hidden) await update();
+  setTimeout(poll, POLL_INTERVAL_MS);
+}
+
+export function init() {
+  charts.init();
+  void poll();
 }

@@ -1,23 +1,65 @@
 // @ts-check
 // Entry point of the console. All data comes from the node that serves the page.
+//
+// The fragment of the URL selects the view: `#sql`, `#cluster` or `#table=NAME&…`.
 
-import * as charts from "./charts.js";
+import * as browse from "./browse.js";
 import * as cluster from "./cluster.js";
+import { at, load, store } from "./page.js";
+import * as schema from "./schema.js";
+import { parseSelection } from "./selection.js";
 import * as sql from "./sql.js";
 
-const POLL_INTERVAL_MS = 2000;
+/** Matches while the list of tables is above the view instead of beside it, as in console.css. */
+const narrow = matchMedia("(max-width: 48rem)");
 
-async function poll() {
-  try {
-    // Skip polling while the tab is in the background.
-    if (!document.hidden) await Promise.all([cluster.update(), charts.update()]);
-  } catch (error) {
-    console.warn(error);
+/** The name of the open table. @type {string | undefined} */
+let openTable;
+
+function route() {
+  const parameters = new URLSearchParams(location.hash.slice(1));
+  const view = ["table", "cluster"].find((name) => parameters.has(name)) ?? "sql";
+  for (const name of ["sql", "table", "cluster"]) {
+    at(`${name}-view`, HTMLElement).hidden = name !== view;
+    const link = document.getElementById(`${name}-link`);
+    if (link !== null) link.ariaCurrent = name === view ? "page" : null;
   }
-  setTimeout(poll, POLL_INTERVAL_MS);
+  const table = parameters.get("table") ?? undefined;
+  schema.select(table);
+  if (table !== undefined) {
+    void browse.show(parseSelection(parameters));
+    if (table !== openTable) at("table-name", HTMLHeadingElement).focus();
+  }
+  openTable = table;
+  // On a phone, the focus would open the keyboard.
+  if (view === "sql" && !narrow.matches) at("text", HTMLTextAreaElement).focus();
+  at("sidebar", HTMLDetailsElement).open = !narrow.matches;
 }
 
+function initTheme() {
+  const theme = at("theme", HTMLSelectElement);
+  const apply = () => {
+    document.documentElement.dataset.theme = theme.value;
+  };
+  theme.value = String(load("theme") ?? "");
+  theme.addEventListener("change", () => {
+    store("theme", theme.value);
+    apply();
+  });
+  apply();
+}
+
+initTheme();
 sql.init();
-charts.init();
-void sql.updateSchema();
-void poll();
+schema.init();
+browse.init();
+route();
+cluster.init();
+void schema.update();
+window.addEventListener("hashchange", () => {
+  route();
+  if (location.hash === "#cluster") void cluster.update();
+});
+narrow.addEventListener("change", () => {
+  at("sidebar", HTMLDetailsElement).open = !narrow.matches;
+});

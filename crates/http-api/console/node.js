@@ -2,16 +2,35 @@
 // Client for the node's HTTP API.
 
 /**
- * @typedef {{ id: string, api_addr?: string, addr?: string, voter: boolean, reachable: boolean, leader: boolean, error?: string }} Member
+ * @typedef {{ id: string, api_addr?: string, addr?: string, voter: boolean, reachable: boolean,
+ *   leader: boolean }} Member
+ * @typedef {{ place: string, backed_up_index: number | null, stored_unix_ms: number | null,
+ *   behind_ms: number, proven_unix_ms: number | null, failing: string | null }} Backup
+ * @typedef {{ destination: string, stored_unix_ms: number | null,
+ *   failing: string | null }} AutoBackup
+ * @typedef {{ successes: number, failures: number, succeeded_unix_ms: number | null,
+ *   failing: string | null }} Task
+ * @typedef {object} Status
+ * @property {{ uptime: string }} node
+ * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
+ *   raft: { last_log_index: number }, sqlite3: { db_size_friendly: string } }} store
+ * @property {{ mode: string, positions: Record<string, number>, warnings: string[],
+ *   backup: Backup | null, auto_backup: AutoBackup | null, tasks?: Record<string, Task> }} sqlrep
  */
+
+/** The user lacks the permission for a request. */
+export class PermissionError extends Error {}
 
 /**
  * @param {string} path
+ * @param {string} permission The permission that the request needs.
  * @param {RequestInit} [options]
  */
-async function request(path, options) {
-  const response = await fetch(path, options);
+async function request(path, permission, options) {
+  const response = await fetch(new URL(path, location.origin), options);
   const text = await response.text();
+  if (response.status === 401)
+    throw new PermissionError(`This needs the ${permission} permission.`);
   if (!response.ok) throw new Error(text.trim() || `${response.status} ${response.statusText}`);
   return text;
 }
@@ -22,17 +41,17 @@ async function request(path, options) {
  * @returns {Promise<string[]>}
  */
 export async function split(sql) {
-  return JSON.parse(await request("/v1/split", { method: "POST", body: sql }));
+  return JSON.parse(await request("/v1/split", "query", { method: "POST", body: sql }));
 }
 
 /** @returns {Promise<Member[]>} */
 export async function members() {
-  return JSON.parse(await request("/nodes?ver=2&nonvoters&timeout=2s")).nodes;
+  return JSON.parse(await request("/nodes?ver=2&nonvoters&timeout=2s", "status")).nodes;
 }
 
-/** Fetches this node's status. */
+/** @returns {Promise<Status>} */
 export async function status() {
-  return JSON.parse(await request("/status"));
+  return JSON.parse(await request("/status", "status"));
 }
 
 /**
@@ -42,7 +61,7 @@ export async function status() {
 export async function metrics() {
   /** @type {Map<string, number>} */
   const found = new Map();
-  for (const line of (await request("/metrics")).split("\n")) {
+  for (const line of (await request("/metrics", "status")).split("\n")) {
     const [name, value] = line.split(" ");
     if (name?.startsWith("sqlrep_")) found.set(name.slice("sqlrep_".length), Number(value));
   }

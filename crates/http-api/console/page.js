@@ -2,13 +2,14 @@
 // DOM helpers. User data is always inserted as text and never parsed as HTML.
 
 /**
- * @param {string} name
+ * @template {keyof HTMLElementTagNameMap} Name
+ * @param {Name} name
  * @param {string | (Node | string)[]} [children]
  * @param {string} [className]
  */
 export function element(name, children = [], className = "") {
   const created = document.createElement(name);
-  created.append(...(typeof children === "string" ? [children] : children));
+  for (const child of typeof children === "string" ? [children] : children) created.append(child);
   if (className !== "") created.className = className;
   return created;
 }
@@ -25,23 +26,75 @@ export function at(id, type) {
   return found;
 }
 
-/** @param {unknown} value A value, or a finished cell. */
-function cell(value) {
-  if (value instanceof HTMLTableCellElement) return value;
-  if (value === null || value === undefined) return element("td", "NULL", "nothing");
-  const text = typeof value === "string" ? value : JSON.stringify(value);
-  return element("td", text, typeof value === "number" ? "number" : "");
+/**
+ * @param {string | (Node | string)[]} label
+ * @param {() => void} onClick
+ * @param {string} [className]
+ */
+export function button(label, onClick, className = "") {
+  const created = element("button", label, className);
+  created.type = "button";
+  created.addEventListener("click", onClick);
+  return created;
+}
+
+/** @param {unknown} error */
+export function errorMessage(error) {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/** @param {unknown} error */
+export function errorNotice(error) {
+  const notice = element("p", errorMessage(error), "notice bad");
+  notice.role = "alert";
+  return notice;
 }
 
 /**
- * @param {string[]} columns
- * @param {unknown[][]} rows
+ * Formats a count with its noun, as in "1 row" and "2,000 rows".
+ * @param {number} count
+ * @param {string} noun
  */
-export function table(columns, rows) {
-  const head = element("tr", columns.map((column) => element("th", column)));
-  const body = rows.map((row) => element("tr", row.map(cell)));
-  const tableElement = element("table", [element("thead", [head]), element("tbody", body)]);
-  const wrapper = element("div", [tableElement], "scroll");
-  wrapper.tabIndex = 0;
-  return wrapper;
+export function plural(count, noun) {
+  return `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+/**
+ * Has the browser save a file.
+ * @param {string} name
+ * @param {BlobPart[]} parts
+ */
+export function download(name, parts) {
+  const link = element("a");
+  // With this type, a browser never renders the content as a page of the node's origin.
+  link.href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  link.download = name;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+}
+
+/**
+ * Reads a value from the browser's storage, which the user may have disabled.
+ * @param {string} key
+ * @returns {unknown}
+ */
+export function load(key) {
+  try {
+    return JSON.parse(localStorage.getItem(`sqlrep.${key}`) ?? "null");
+  } catch (error) {
+    console.warn(`failed to load the ${key}`, error);
+    return null;
+  }
+}
+
+/**
+ * @param {string} key
+ * @param {unknown} value
+ */
+export function store(key, value) {
+  try {
+    localStorage.setItem(`sqlrep.${key}`, JSON.stringify(value));
+  } catch (error) {
+    console.warn(`failed to store the ${key}`, error);
+  }
 }

@@ -1,17 +1,24 @@
 // @ts-check
-// The SQL editor, its results, and the schema browser.
+// The SQL editor and its results.
 
 import { Connection, IDLE_SECONDS } from "./connection.js";
-import { at, element, table } from "./page.js";
+import { exportButtons } from "./export.js";
+import { describePage, grid, PAGE_ROWS, pager, replaceKeepingFocus } from "./grid.js";
+import * as history from "./history.js";
+import { at, element, errorNotice, plural } from "./page.js";
+import * as schema from "./schema.js";
 
-/** @typedef {import("./connection.js").Value} Value */
+/** @typedef {import("./connection.js").Result} Result */
 
-/** Maximum number of rows displayed per result. More rows would slow the page down. */
-const ROWS_MAX = 1000;
+const IN_TRANSACTION =
+  "A transaction is open. End it with COMMIT or ROLLBACK. " +
+  `It is rolled back after ${IDLE_SECONDS} s without a statement.`;
 
-const TABLES = `SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE name NOT LIKE 'sqlite_%' ORDER BY tbl_name, type DESC, name`;
+/** White space and comments before a statement. */
+const PREAMBLE = /^(?:\s|--[^\n]*|\/\*[\s\S]*?\*\/)*/;
 
-const IN_TRANSACTION = `A transaction is open. End it with COMMIT or ROLLBACK. It is rolled back after ${IDLE_SECONDS} s without a statement.`;
+/** The statements for which SQLite counts changed rows. */
+const CHANGES_ROWS = /^(?:INSERT|REPLACE|UPDATE|DELETE|WITH)\b/i;
 
 /** The editor's connection, which lasts as long as the page. */
 const connection = new Connection();
@@ -20,50 +27,44 @@ const connection = new Connection();
 let isRunning = false;
 
 /**
- * Formats a REAL so that it can't be mistaken for an INTEGER.
- * @param {number} number
+ * @param {Result} result
+ * @param {string} took
  */
-function formatReal(number) {
-  if (!Number.isFinite(number)) return number > 0 ? "Inf" : "-Inf";
-  const text = Object.is(number, -0) ? "-0" : String(number);
-  return /[.e]/.test(text) ? text : `${text}.0`;
-}
-
-/** @param {string} base64 */
-function formatBlob(base64) {
-  const digits = Array.from(atob(base64), (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0"));
-  return `X'${digits.join("").toUpperCase()}'`;
+function renderRows(result, took) {
+  const container = element("div");
+  const columns = result.cols.map(({ name }) => name);
+  const total = result.rows.length;
+  const show = (/** @type {number} */ page) => {
+    const rows = result.rows.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
+    const summary = element("span", `${describePage(page, rows.length, total)}, ${took}`, "count");
+    const steps = pager(page, (page + 1) * PAGE_ROWS < total, show);
+    const tools = element("div", [summary, steps, exportButtons("result", () => result)], "row");
+    replaceKeepingFocus(container, tools, grid(columns, rows));
+  };
+  show(0);
+  return container;
 }
 
 /**
- * Integers stay strings, because a JavaScript number can't hold 64 bits.
- * @param {Value} value
+ * @param {import("./connection.js").Outcome} outcome
+ * @param {boolean} isLabeled Whether to show which statement the outcome belongs to.
  */
-function renderValue(value) {
-  switch (value.type) {
-    case "null":
-      return null;
-    case "text":
-      return value.value;
-    case "integer":
-      return element("td", value.value, "number");
-    case "float":
-      return element("td", formatReal(value.value), "number");
-    case "blob":
-      return element("td", formatBlob(value.base64), "quiet");
+function renderOutcome(outcome, isLabeled) {
+  const sql = outcome.sql.replace(PREAMBLE, "");
+  const block = element("article", isLabeled ? [element("code", sql.slice(0, 300))] : []);
+  if ("error" in outcome) {
+    block.append(errorNotice(outcome.error));
+    return block;
   }
-}
-
-/** @param {import("./connection.js").Outcome} outcome */
-function renderOutcome(outcome) {
-  if ("error" in outcome) return element("p", outcome.error, "bad");
-  const { cols, rows, affected_row_count: changed, query_duration_ms: millis } = outcome.result;
+  const { cols, affected_row_count: changed, query_duration_ms: millis } = outcome.result;
   const took = `${millis.toFixed(1)} ms`;
-  if (cols.length === 0) return element("p", `${changed} rows changed, ${took}`, "quiet");
-  const more = rows.length > ROWS_MAX ? `, showing the first ${ROWS_MAX}` : "";
-  const count = element("p", `${rows.length} rows, ${took}${more}`, "quiet");
-  const cells = rows.slice(0, ROWS_MAX).map((row) => row.map(renderValue));
-  return element("div", [table(cols.map((column) => column.name), cells), count]);
+  const effect = CHANGES_ROWS.test(sql) ? `${plural(changed, "row")} changed` : "done";
+  block.append(
+    cols.length > 0
+      ? renderRows(outcome.result, took)
+      : element("p", `${effect}, ${took}`, "quiet"),
+  );
+  return block;
 }
 
 function updateTransactionState() {
@@ -78,45 +79,50 @@ async function submit() {
   const results = at("results", HTMLDivElement);
   const level = at("level", HTMLSelectElement).value;
   const transaction = at("transaction", HTMLInputElement).checked && !connection.inTransaction;
+  history.add(text);
+  results.ariaBusy = "true";
   results.replaceChildren(element("p", "running …", "quiet"));
   try {
-    const outcomes = await connection.run(text, { level, transaction });
-    const all = outcomes.map(renderOutcome);
-    if (outcomes.some((outcome) => "error" in outcome)) all.push(element("p", "stopped at this error", "quiet"));
-    results.replaceChildren(...(all.length > 0 ? all : [element("p", "done", "quiet")]));
+    const { outcomes, skipped } = await connection.run(text, { level, transaction });
+    const isLabeled = outcomes.length + skipped > 1;
+    const blocks = outcomes.map((outcome) => renderOutcome(outcome, isLabeled));
+    results.replaceChildren(
+      element("div", blocks.length > 0 ? blocks : "There is no statement to run."),
+    );
+    if (isLabeled && outcomes.some((outcome) => "error" in outcome)) {
+      // The error itself is last, and may be out of sight.
+      const rest = skipped > 0 ? `, and ${plural(skipped, "later statement")} didn't run` : "";
+      const failed = outcomes.at(-1)?.sql.replace(PREAMBLE, "").slice(0, 60).trim();
+      results.prepend(errorNotice(`The run stopped at an error${rest}: ${failed}`));
+    }
   } catch (error) {
-    results.replaceChildren(element("p", String(error), "bad"));
+    results.replaceChildren(errorNotice(error));
   }
   isRunning = false;
+  results.ariaBusy = "false";
   updateTransactionState();
-  await updateSchema();
+  await schema.update();
 }
 
-/** Shows the committed schema. A query on the editor's connection would join its transaction. */
-export async function updateSchema() {
-  const container = at("schema", HTMLDivElement);
-  try {
-    const [outcome] = await new Connection().run(TABLES);
-    if (outcome !== undefined && "error" in outcome) throw new Error(outcome.error);
-    const rows = outcome?.result.rows ?? [];
-    const renderObject = (/** @type {Value[]} */ row) => {
-      const [type, name, , sql] = row.map((value) => (value.type === "text" ? value.value : undefined));
-      const title = element("summary", `${type} ${name}`);
-      return element("details", [title, element("pre", sql ?? "created automatically by SQLite")]);
-    };
-    container.replaceChildren(...(rows.length > 0 ? rows.map(renderObject) : [element("p", "no tables yet", "quiet")]));
-  } catch (error) {
-    container.replaceChildren(element("p", String(error), "bad"));
-  }
+/**
+ * Shows the editor with a text, without running it.
+ * @param {string} sql
+ */
+export function edit(sql) {
+  const editor = at("text", HTMLTextAreaElement);
+  editor.value = sql;
+  editor.dispatchEvent(new Event("input"));
+  location.hash = "sql";
 }
 
 export function init() {
   const form = at("sql", HTMLFormElement);
+  history.init();
   form.addEventListener("submit", (event) => {
     event.preventDefault();
     void submit();
   });
-  at("text", HTMLTextAreaElement).addEventListener("keydown", (event) => {
+  form.addEventListener("keydown", (event) => {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
       event.preventDefault();
       form.requestSubmit();

@@ -14,36 +14,45 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The console's files: path relative to `/console/`, content type and content.
-const FILES: [(&str, &str, &str); 9] = [
-    ("", HTML, include_str!("../../console/index.html")),
-    (
-        "console.css",
-        CSS,
-        include_str!("../../console/console.css"),
-    ),
-    ("main.js", SCRIPT, include_str!("../../console/main.js")),
-    ("page.js", SCRIPT, include_str!("../../console/page.js")),
-    ("node.js", SCRIPT, include_str!("../../console/node.js")),
-    (
-        "connection.js",
-        SCRIPT,
-        include_str!("../../console/connection.js"),
-    ),
-    ("sql.js", SCRIPT, include_str!("../../console/sql.js")),
-    (
-        "cluster.js",
-        SCRIPT,
-        include_str!("../../console/cluster.js"),
-    ),
-    ("charts.js", SCRIPT, include_str!("../../console/charts.js")),
+/// Pairs the name of each file in the console's directory with its content.
+macro_rules! embed {
+    ($($name:literal),+ $(,)?) => {
+        &[$(($name, include_str!(concat!("../../console/", $name)))),+]
+    };
+}
+
+const FILES: &[(&str, &str)] = embed![
+    "backups.js",
+    "browse.js",
+    "charts.js",
+    "cluster.js",
+    "connection.js",
+    "console.css",
+    "data.css",
+    "export.js",
+    "grid.js",
+    "history.js",
+    "index.html",
+    "inspector.js",
+    "main.js",
+    "node.js",
+    "page.js",
+    "schema.js",
+    "selection.js",
+    "sql.js",
+    "values.js",
 ];
 
 pub(crate) fn handle(call: &Call<'_>) -> Result<Response, ApiError> {
     let path = call.path.strip_prefix("/console/").unwrap_or_default();
-    let path = if path == "index.html" { "" } else { path };
-    let found = FILES.iter().find(|(name, ..)| *name == path);
-    let (_, kind, text) = found.ok_or(ApiError::NoSuchPath)?;
+    let path = if path.is_empty() { "index.html" } else { path };
+    let found = FILES.iter().find(|(name, _)| *name == path);
+    let (_, text) = found.ok_or(ApiError::NoSuchPath)?;
+    let kind = match path.rsplit('.').next() {
+        Some("html") => HTML,
+        Some("css") => CSS,
+        _ => SCRIPT,
+    };
     let mut response = file(text, kind);
     let policy = HeaderValue::from_static(POLICY);
     response
@@ -58,4 +67,18 @@ pub(crate) fn redirect(status: StatusCode) -> Response {
     let location = HeaderValue::from_static("/console/");
     response.headers_mut().insert(LOCATION, location);
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_console_is_served() {
+        let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console"));
+        for entry in directory.unwrap() {
+            let name = entry.unwrap().file_name();
+            assert!(FILES.iter().any(|(served, _)| name == *served), "{name:?}");
+        }
+    }
 }

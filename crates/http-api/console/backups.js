@@ -1,0 +1,89 @@
+// @ts-check
+// The state of backups and of other scheduled tasks.
+
+import { at, element } from "./page.js";
+
+/** @typedef {import("./node.js").Status} Status */
+
+/** @type {Record<string, string | undefined>} */
+const TASK_TITLES = {
+  auto_restore: "Automatic restore",
+  auto_vacuum: "Scheduled VACUUM",
+  auto_optimize: "Scheduled PRAGMA optimize",
+};
+
+/** @param {number | null} unixMs */
+const formatTime = (unixMs) => (unixMs === null ? "not yet" : new Date(unixMs).toLocaleString());
+
+/**
+ * @param {string} title
+ * @param {{ failing: string | null, state: string }} condition
+ * @param {Record<string, string>} facts
+ */
+function card(title, { failing, state }, facts) {
+  const style = state === "OK" ? "badge good" : "badge";
+  const badge = failing ? element("span", "failing", "badge bad") : element("span", state, style);
+  const terms = Object.entries(facts).flatMap(([term, fact]) => [
+    element("dt", term),
+    element("dd", fact),
+  ]);
+  const cause = failing ? [element("p", failing, "bad")] : [];
+  return element("article", [element("h3", [title, badge]), ...cause, element("dl", terms)]);
+}
+
+/**
+ * @param {string} title
+ * @param {string} flag
+ */
+const unconfigured = (title, flag) =>
+  card(title, { failing: null, state: "not configured" }, { "Enable with": flag });
+
+/** @param {Status["sqlrep"]} status */
+export function countFailing({ backup, auto_backup, tasks }) {
+  const all = [backup, ...Object.values({ ...tasks, auto_backup })];
+  return all.filter((task) => task?.failing).length;
+}
+
+/** @param {Status} status */
+export function render({ store, sqlrep: { backup, auto_backup: full, tasks = {} } }) {
+  const isLeader = store.leader.node_id === store.node_id;
+  /**
+   * Only the leader runs the tasks, so an earlier success on another node says nothing about now.
+   * @param {string | null} failing
+   * @param {number | null} succeeded
+   */
+  const scheduled = (failing, succeeded) => {
+    const state = succeeded === null ? "waiting" : "OK";
+    return { failing, state: isLeader ? state : "see the leader" };
+  };
+  const cards = [];
+  if (backup === null) {
+    cards.push(unconfigured("Continuous backup", "--backup"));
+  } else {
+    let state = backup.backed_up_index === null ? "waiting" : "OK";
+    if (backup.behind_ms > 60_000) state = "lagging";
+    const facts = {
+      Destination: backup.place,
+      "Last upload": formatTime(backup.stored_unix_ms),
+      Lag: backup.behind_ms === 0 ? "up to date" : `${(backup.behind_ms / 1000).toFixed(1)} s`,
+      "Last verified": formatTime(backup.proven_unix_ms),
+    };
+    cards.push(card("Continuous backup", { failing: backup.failing, state }, facts));
+  }
+  if (full === null) {
+    cards.push(unconfigured("Scheduled full backups", "--auto-backup"));
+  } else {
+    const facts = { Destination: full.destination, "Last upload": formatTime(full.stored_unix_ms) };
+    cards.push(card("Scheduled full backups", scheduled(full.failing, full.stored_unix_ms), facts));
+  }
+  for (const [name, task] of Object.entries(tasks)) {
+    if (name === "auto_backup") continue;
+    const facts = {
+      "Last success": formatTime(task.succeeded_unix_ms),
+      Runs: `${task.successes} succeeded, ${task.failures} failed`,
+    };
+    const condition = scheduled(task.failing, task.succeeded_unix_ms);
+    cards.push(card(TASK_TITLES[name] ?? name, condition, facts));
+  }
+  at("backups", HTMLDivElement).replaceChildren(...cards);
+}
