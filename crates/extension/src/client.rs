@@ -316,6 +316,26 @@ impl Client {
         }
     }
 
+    /// Fails if a transaction may not write this many pages.
+    pub(crate) fn check_page_limit(&mut self, pages: usize) -> Result<()> {
+        let exceeded = |client: &Self| {
+            let limit = client.welcome.as_ref()?.transaction_pages_max;
+            (pages > limit as usize).then_some(limit)
+        };
+        if exceeded(self).is_some() {
+            // The limit may have been raised. This link has the writer, so it must stay open.
+            let mut other = Self::new(self.marker.clone(), self.sqlite_version);
+            other.connect()?;
+            self.welcome = other.welcome;
+        }
+        exceeded(self).map_or(Ok(()), |limit| {
+            Err(Error::TooLarge(format!(
+                "the transaction writes more than {limit} pages, which is the cluster's \
+                 transaction_pages_max"
+            )))
+        })
+    }
+
     /// Returns the node's status, without waiting for a node that is down.
     pub(crate) fn status(&mut self) -> Result<String> {
         // The first attempt may find a socket that has been stale since a restart.

@@ -50,6 +50,11 @@ pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
             marker.path.display()
         )));
     }
+    // Otherwise an uploaded file that an application opens could give access to the live database.
+    if marker.socket.parent() != marker.path.parent() {
+        let message = "the marker's socket must be in the same directory as the marker";
+        return Err(Error::Rejected(message.into()));
+    }
     Ok(marker)
 }
 

@@ -223,11 +223,11 @@ impl Session {
         let snapshot = self.snapshot.as_mut().ok_or_else(not_locked)?;
         let number = snapshot.whole_pages(offset + image.len() as u64)?;
         if number != 1 || image.len() != snapshot.page_size() {
-            return snapshot.write(&self.client, number, image);
+            return snapshot.write(&mut self.client, number, image);
         }
         let mut image = image.to_vec();
         self.validity.store(&mut image);
-        snapshot.write(&self.client, 1, &image)
+        snapshot.write(&mut self.client, 1, &image)
     }
 
     pub(crate) fn truncate(&mut self, bytes: u64) -> Result<()> {

@@ -153,12 +153,12 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(crate) fn write(&mut self, client: &Client, number: u32, image: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, client: &mut Client, number: u32, image: &[u8]) -> Result<()> {
         if image.len() != self.page_size() {
             return Err(self.wrong_page_size());
         }
         // The margin lets a transaction exceed the limit and return below it with ROLLBACK TO.
-        check_page_limit(client, self.overlay.written_count() / 2)?;
+        client.check_page_limit(self.overlay.written_count() / 2)?;
         self.overlay.write(number, image)?;
         self.size = self.size.max(number);
         Ok(())
@@ -197,7 +197,7 @@ impl Snapshot {
                 self.write(client, number, &image)?;
             }
         }
-        check_page_limit(client, self.overlay.written_count())?;
+        client.check_page_limit(self.overlay.written_count())?;
 
         self.base = commit::commit(client, &mut self.overlay, base, self.size)?;
         if let Some(state) = self.base {
@@ -218,16 +218,6 @@ impl Snapshot {
                 (client.database).with(|database| database.cache.insert(&state, number, image));
             }
         }
-    }
-}
-
-fn check_page_limit(client: &Client, pages: usize) -> Result<()> {
-    match client.welcome.as_ref().map(|w| w.transaction_pages_max) {
-        Some(limit) if pages > limit as usize => Err(Error::TooLarge(format!(
-            "the transaction writes more than {limit} pages, which is the cluster's \
-             transaction_pages_max"
-        ))),
-        _ => Ok(()),
     }
 }
 

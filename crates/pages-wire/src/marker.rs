@@ -32,7 +32,8 @@ pub struct Marker {
     /// `path`: the marker's own absolute path. The extension rejects a marker at any other
     /// location, because a copy would be another name for the live database instead of a backup.
     pub path: PathBuf,
-    /// `socket`: the absolute path of the node's socket.
+    /// `socket`: the absolute path of the node's socket. The extension requires it to be in the
+    /// marker's directory.
     pub socket: PathBuf,
     /// `cluster`: the cluster's ID, or an empty string to accept any cluster.
     pub cluster: String,

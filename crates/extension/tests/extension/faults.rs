@@ -129,7 +129,9 @@ fn transaction_over_the_page_limit_fails_with_full() {
         assert!(connection.status().contains("more than 50 pages"));
     }
     connection.run("INSERT INTO t VALUES (randomblob(40 * 4096))");
-    assert_eq!(connection.run("SELECT count(*) FROM t"), "1");
+    node.shared().pages_max = 600;
+    connection.run("INSERT INTO t VALUES (randomblob(500 * 4096))");
+    assert_eq!(connection.run("SELECT count(*) FROM t"), "2");
 }
 
 #[test]

@@ -247,6 +247,14 @@ fn open_options_and_copies_are_handled(c: &mut Context<'_>) {
     std::fs::copy(c.marker, path("copy")).unwrap();
     let copy = c.application.try_open(path("copy"));
     assert_eq!(copy.err(), Some(SQLITE_CANTOPEN));
+    let text = std::fs::read_to_string(c.marker).unwrap();
+    let (own_path, _) = text.split_once("\nsocket").unwrap();
+    let moved = format!("sqlrep marker 1\npath = {}", path("moved").display());
+    std::fs::write(path("moved"), text.replace(own_path, &moved)).unwrap();
+    assert_eq!(
+        c.application.try_open(path("moved")).err(),
+        Some(SQLITE_CANTOPEN)
+    );
     std::os::unix::fs::symlink(c.marker, path("link")).unwrap();
     c.application.open(path("link")).run("DELETE FROM t");
     c.expect("");
