@@ -81,7 +81,7 @@ Tests:
   replicas [--measure]    test interoperability with Litestream, or compare speed with it
   console [SCREENSHOT]    test the web console in Chromium
   pods                    test the Kubernetes manifest in network namespaces
-  upgrade [BINARY...]     test rolling upgrades from earlier releases
+  upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs
   valgrind                check cached statements for memory errors
   sim [--shared-build] --seeds N [--first S]

@@ -28,6 +28,13 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> TaskResult<()> {
         .args(["--", "upgrade::", "--ignored"]);
     for (at, release) in RELEASES.into_iter().enumerate() {
         let program = match programs.get(at) {
+            // With the wrong binary, the tests fail or hang without naming the cause.
+            Some(path) if names_other_release(path, release) => {
+                let order = RELEASES.join(", ");
+                return Err(format!(
+                    "{path}: expected the binaries in the order {order}"
+                ));
+            }
             Some(path) => fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?,
             None => build_release(root, release)?,
         };
@@ -40,6 +47,10 @@ fn test_upgrades(root: &Path, programs: &[&str]) -> TaskResult<()> {
         .args(["test", "--locked", "--test", "examples"])
         .args(["--", "--ignored"]);
     run_command("the slow examples of earlier releases", &mut programs)
+}
+
+fn names_other_release(path: &str, release: &str) -> bool {
+    !path.contains(release) && RELEASES.iter().any(|other| path.contains(other))
 }
 
 /// Builds the binary of `release`, unless it exists already.
