@@ -90,7 +90,7 @@ impl Upgrade {
         match upgrade.await {
             Ok(socket) => {
                 let mut options = RequestOptions::default();
-                options.client = format!("Hrana over WebSocket from {client}");
+                options.connection.client = format!("Hrana over WebSocket from {client}");
                 let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
                     &router.authorizer,

@@ -23,12 +23,14 @@ pub(crate) fn parse(
     let read = statements::query_options(router, call);
     let level = params.get("level").map(Value::from);
     let mut options = RequestOptions::default();
-    options.level = level.as_ref().map(sessions::level).transpose()?;
-    options.bound = read.bound;
-    options.run_max = read.run_max;
-    options.wait_max = params.duration("timeout");
-    options.idle_max = millis("idle_ms")?;
-    options.total_max = millis("total_ms")?;
+    let connection = &mut options.connection;
+    connection.client = format!("Hrana over HTTP from {client}");
+    connection.level = level.as_ref().map(sessions::level).transpose()?;
+    connection.bound = read.bound;
+    connection.run_max = read.run_max;
+    connection.wait_max = params.duration("timeout");
+    connection.idle_max = millis("idle_ms")?;
+    connection.total_max = millis("total_ms")?;
     options.sqlite_defaults = match params.get("defaults") {
         None => false,
         Some("sqlite") => true,
@@ -37,6 +39,5 @@ pub(crate) fn parse(
             return Err(ApiError::BadRequest(text.to_owned()));
         }
     };
-    options.client = format!("Hrana over HTTP from {client}");
     Ok(options)
 }
