@@ -1,4 +1,4 @@
-//! Changes the stored schema, and the connection options that stand in the way.
+//! Changes the stored schema, and overrides the connection options that would prevent that.
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Result};

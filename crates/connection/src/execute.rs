@@ -198,7 +198,7 @@ impl Connection<'_> {
         !is_write && self.connector.database.is_read_only(request).await
     }
 
-    /// Returns whether a statement writes. The answer must not depend on this node's schema, which
+    /// Returns whether a statement writes. The result must not depend on this node's schema, which
     /// lacks the changes of the open transaction and the TEMP tables.
     pub(crate) async fn writes(&self, kind: &Kind, statement: &Statement) -> bool {
         match kind {

@@ -2,7 +2,7 @@
 //! JSON Web Tokens.
 //!
 //! A JWT stands for the permission `query` and, unless it is read-only, `execute`. On a node that
-//! has JWT keys but no users, nobody has any other permission except `ready`.
+//! has JWT keys but no users, the only other permission that any client has is `ready`.
 //!
 //! Nodes trust each other: the leader doesn't authorize a request again after a follower has
 //! forwarded it.
@@ -111,7 +111,7 @@ impl Authorizer {
             return allow_if(cache.allows(users, header(call), needs).await);
         }
         if self.has_jwt_keys() {
-            // Probes have no token, and without users nobody could be granted `ready`.
+            // Probes have no token, and without users there is no way to grant `ready`.
             let is_public = needs.iter().all(|need| *need == Ready);
             return is_public.then_some(()).ok_or(ApiError::UserRequired);
         }

@@ -1,6 +1,6 @@
 //! Executes a [`Procedure`] within the limits of its request.
 //!
-//! The statements that visit rows are charged to the step budget. They are compiled anew each time,
+//! The statements that visit rows are charged to the step budget. They are recompiled each time,
 //! so their step counts are the same on every node.
 
 use super::statistics::{self, Optimization};
