@@ -43,10 +43,7 @@ impl LocalFile {
     /// Like [`open`](Self::open), but makes a temporary file in `scratch`.
     pub(crate) fn open_in(path: &Path, scratch: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
-        let mut header = Vec::new();
-        (&file).take(MAGIC.len() as u64).read_to_end(&mut header)?;
-        file.rewind()?;
-        if header != MAGIC {
+        if !is_database(&mut file)? {
             return Ok(Self { file, _lock: None });
         }
         if let lock @ Some(_) = lock_unless_wal(path).map_err(io::Error::other)? {
@@ -65,6 +62,14 @@ impl LocalFile {
     pub fn file(&self) -> &File {
         &self.file
     }
+}
+
+/// Returns whether `file` starts like a SQLite database, and rewinds it.
+pub(crate) fn is_database(file: &mut File) -> io::Result<bool> {
+    let mut header = Vec::new();
+    file.take(MAGIC.len() as u64).read_to_end(&mut header)?;
+    file.rewind()?;
+    Ok(header == MAGIC)
 }
 
 /// Returns whether `file` is the database in an rqlited data directory.

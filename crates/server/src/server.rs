@@ -12,7 +12,7 @@
 
 use crate::error::ServerError;
 use crate::join_auth::UserJoinAuthorizer;
-use crate::mount::Mounts;
+use crate::mount::{Mounts, move_in};
 use crate::options::{HTTP, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
@@ -175,6 +175,7 @@ async fn serve<E: From<ServerError>>(
     let signals = options.stop_on_signal.then(Signals::listen);
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
     let sockets = Sockets::bind(&mut options, clients).await?;
+    move_in(&mut options)?;
     let mut mounts = Mounts::bind(&options)?;
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();

@@ -13,9 +13,11 @@
 mod files;
 #[cfg(unix)]
 mod listener;
+mod move_in;
 
 #[cfg(unix)]
 pub(crate) use listener::Mounts;
+pub(crate) use move_in::move_in;
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 
 use crate::{Mode, ServerError, ServerOptions};

@@ -1,10 +1,10 @@
 //! The files and the socket of a mount.
 #![cfg(target_os = "linux")]
 
-use super::{options, startup_error, with_server};
+use super::{assert_value, options, startup_error, with_server};
 use sqlrep_page_client::{Client, hello};
 use sqlrep_pages_wire::{Level, Marker, board};
-use sqlrep_server::{Mode, Mount, MountReads, ServerOptions};
+use sqlrep_server::{Mode, Mount, MountReads, Seed, ServerOptions};
 use std::fs;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
@@ -103,4 +103,45 @@ fn mount_needs_page_mode_and_an_existing_directory() {
             .contains("mode is statement")
     );
     assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
+}
+
+fn moving_in(directory: &Path) -> ServerOptions {
+    let mut options = mounting(directory, Mount::new(directory.join("app.db")));
+    options.seed = Some(Seed::File(directory.join(".").join("app.db")));
+    options
+}
+
+#[test]
+fn database_is_moved_in_with_its_wal_once_it_is_no_longer_open() {
+    let (running, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (running, killed) = (running.path(), killed.path());
+    let application = rusqlite::Connection::open(running.join("app.db")).unwrap();
+    let sql = "PRAGMA journal_mode=WAL; CREATE TABLE t (v); INSERT INTO t VALUES (7)";
+    application.execute_batch(sql).unwrap();
+    let error = startup_error(moving_in(running)).to_string();
+    assert!(error.contains("stop the programs that use it"), "{error}");
+    assert!(!running.join("app.db.before-sqlrep").exists());
+
+    for name in ["app.db", "app.db-wal"] {
+        fs::copy(running.join(name), killed.join(name)).unwrap();
+    }
+    for _start in 0..2 {
+        with_server(moving_in(killed), async |server| {
+            assert_value(server, 7).await;
+            assert!(Marker::is_marker(&fs::read(killed.join("app.db")).unwrap()));
+        });
+    }
+    let kept = rusqlite::Connection::open(killed.join("app.db.before-sqlrep")).unwrap();
+    assert_eq!(
+        kept.query_row("SELECT v FROM t", [], |row| row.get(0)),
+        Ok(7)
+    );
+
+    // After the database has been moved out again, neither file may be replaced or ignored.
+    fs::copy(killed.join("app.db.before-sqlrep"), killed.join("app.db")).unwrap();
+    let error = startup_error(moving_in(killed)).to_string();
+    assert!(error.contains("already belongs to a cluster"), "{error}");
+    fs::remove_dir_all(killed.join("data")).unwrap();
+    let error = startup_error(moving_in(killed)).to_string();
+    assert!(error.contains("before-sqlrep exists already"), "{error}");
 }
