@@ -55,6 +55,20 @@ fn targets(run: &Run) -> Vec<String> {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
+fn the_library_is_compared_with_plain_sqlite() {
+    let wanted = [
+        "point read, local / plain SQLite >= 1",
+        "cold scan / plain SQLite <= 3",
+        "1 writer / 1 HTTP client >= 0.7",
+        "8 writers / 1 writer >= 0.6",
+        "8 writers: slowest writer / mean >= 0.5",
+        "10,000 rows / plain SQLite >= 0.5",
+    ];
+    assert_eq!(targets(&bench(&["library", "--json"])), wanted);
+}
+
+#[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn components_are_compared_with_their_baselines() {
     let log = bench(&["log", "--json"]);
     let wanted = [

@@ -35,7 +35,7 @@ pub(super) async fn bulk(bench: &HttpBench) -> Result<Report, BenchError> {
     let (mut alone, mut through) = (Vec::new(), [Vec::new(), Vec::new()]);
     for _ in 0..bench.rounds {
         let began = clock.now();
-        transaction(&mut sqlite)?;
+        insert_rows(&mut sqlite, STATEMENTS)?;
         alone.push(rate(clock, began));
         for (nodes, rates) in [&mut nodes, &mut single].into_iter().zip(&mut through) {
             rates.push(send(nodes, clock, &request).await?);
@@ -82,10 +82,11 @@ async fn send(nodes: &mut Nodes, clock: &dyn Clock, request: &[u8]) -> Result<f6
     Ok(rate)
 }
 
-fn transaction(sqlite: &mut rusqlite::Connection) -> rusqlite::Result<()> {
+/// Inserts `count` rows in one transaction.
+pub(super) fn insert_rows(sqlite: &mut rusqlite::Connection, count: i64) -> rusqlite::Result<()> {
     let transaction = sqlite.transaction()?;
     let mut insert = transaction.prepare(INSERT)?;
-    for number in 1..=STATEMENTS {
+    for number in 1..=count {
         insert.execute((number, TEXT))?;
     }
     drop(insert);

@@ -17,6 +17,8 @@
 //! | rolling | one | the longest write gap during a rolling restart |
 //! | restart | one | the restart time of a killed node, and how much log it replays |
 //!
+//! `sqlrep bench library` uses the same kind of cluster, through `libsqlrep` instead of HTTP.
+//!
 //! The nodes and the load generator share the machine. Rates therefore depend on all of them
 //! together, whereas counters and node CPU times describe only the nodes.
 
@@ -27,6 +29,8 @@ mod drivers;
 mod failover_clients;
 mod holders;
 mod kills;
+#[cfg(unix)]
+mod library;
 pub(crate) mod load;
 pub(crate) mod nodes;
 mod reads;
@@ -34,6 +38,9 @@ mod restart;
 pub(crate) mod rolling;
 mod secured;
 mod writes;
+
+#[cfg(unix)]
+pub use library::library;
 
 use crate::{BenchError, Report};
 use nodes::{Cluster, NODES, Nodes};

@@ -19,6 +19,9 @@ use std::time::Duration;
 /// Default number of nodes in a benchmark cluster.
 pub(crate) const NODES: usize = 3;
 
+/// In a flag, the placeholder for the node ID.
+pub(crate) const NODE_NUMBER: &str = "{node}";
+
 /// Timeout for nodes to become ready.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,7 +40,7 @@ pub(crate) struct Cluster {
     pub(crate) sync_floor: Option<Duration>,
     /// Latency added in each direction between nodes.
     pub(crate) delay: Option<Duration>,
-    /// Additional flags for each node.
+    /// Additional flags for each node, in which [`NODE_NUMBER`] is replaced.
     pub(crate) flags: Vec<String>,
     /// Whether the nodes and the load generator run on separate processors.
     pub(crate) separate_cpus: bool,
@@ -97,13 +100,15 @@ impl Nodes {
         let initial = &self.nodes[..self.cluster.size];
         let members: Vec<&str> = initial.iter().map(|node| &*node.at.raft).collect();
         let at = &self.nodes[node].at;
+        let number = (node + 1).to_string();
+        let flags = self.cluster.flags.iter();
         let command = NodeCommand::new(&self.directory(node), &at.http, &at.listens)
             .id(node + 1)
             .mode(self.cluster.mode)
             .option("raft-adv-addr", &at.raft)
             .option("log-level", "off")
             .stop_with_stdin()
-            .args(&self.cluster.flags);
+            .args(flags.map(|flag| flag.replace(NODE_NUMBER, &number)));
         let mut command = match node < self.cluster.size {
             true => command.bootstrap(&members),
             false => command.join(&members).args(["--non-voter"]),

@@ -17,6 +17,9 @@ pub(crate) enum Bench {
     Embedded(EmbeddedArguments),
     /// Measure three nodes over HTTP, compared with raw fsyncs and plain SQLite
     Http(HttpArguments),
+    /// Measure an application that uses libsqlrep on three nodes, compared with plain SQLite
+    #[cfg(unix)]
+    Library(MeasureArguments),
     /// Compare statement mode with page mode, plain SQLite and raw fsyncs
     Modes(ModesArguments),
     /// Measure transactions that exceed memory on three nodes: an INSERT, an UPDATE of every row

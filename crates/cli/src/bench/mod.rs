@@ -38,6 +38,8 @@ impl Bench {
     fn directory_and_json(&self) -> (&Path, bool) {
         let measure = match self {
             Self::Log(measure) | Self::Store(measure) => measure,
+            #[cfg(unix)]
+            Self::Library(measure) => measure,
             Self::Embedded(embedded) => &embedded.measure,
             Self::Http(http) => &http.measure,
             Self::Modes(modes) => &modes.measure,
@@ -186,6 +188,18 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         })?),
         Bench::Growth(growth) => run_growth(growth, directory, printer)?,
         Bench::Http(http) => run_http(http, directory, on_report)?,
+        #[cfg(unix)]
+        Bench::Library(measure) => {
+            let program = std::env::current_exe().map_err(BenchError::Runtime)?;
+            let bench = HttpBench {
+                mode: sqlrep_node::Mode::Page,
+                rounds: measure.rounds,
+                slice: measure.slice(),
+                sync_floor: measure.floor(),
+                ..HttpBench::new(program, directory.to_owned(), env)
+            };
+            sqlrep_bench::http::library(&bench, on_report)?;
+        }
         Bench::Modes(modes) => run_modes(modes, directory, printer)?,
     }
     Ok(())

@@ -1,0 +1,77 @@
+//! An application that opens the cluster's database through `libsqlrep`, compared with plain SQLite
+//! in WAL mode.
+//!
+//! The application is this process. It runs the same code on both kinds of database, with the same
+//! SQLite.
+
+mod reads;
+mod writes;
+
+use super::HttpBench;
+use super::nodes::{NODE_NUMBER, Nodes};
+use crate::{BenchError, Report};
+use sqlrep_vfs::rusqlite::Connection;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the benchmarks of `libsqlrep` on three nodes, which must use page mode. Afterwards, the
+/// library remains the default VFS of this process.
+///
+/// # Errors
+///
+/// Fails if a node, the library or plain SQLite fails.
+pub fn library(bench: &HttpBench, on_result: &mut dyn FnMut(Report)) -> Result<(), BenchError> {
+    sqlrep_extension::register().map_err(other)?;
+    let runtime = super::runtime()?;
+    on_result(reads::reads(bench, &runtime)?);
+    on_result(writes::writes(bench, &runtime)?);
+    Ok(())
+}
+
+fn other(error: impl std::error::Error + Send + Sync + 'static) -> BenchError {
+    BenchError::Runtime(std::io::Error::other(error))
+}
+
+/// A cluster in which each node has a mount.
+struct Mounted {
+    nodes: Nodes,
+    leader: usize,
+    /// The path of the leader's mount.
+    on_leader: PathBuf,
+    /// The path of a follower's mount.
+    on_follower: PathBuf,
+}
+
+impl Mounted {
+    /// Starts a cluster whose mounts use the consistency level `reads`.
+    fn start(bench: &HttpBench, runtime: &Runtime, reads: &str) -> Result<Self, BenchError> {
+        let path = |node: &str| bench.folder.join(format!("{reads}-{node}.db"));
+        let flags = vec![
+            format!("--mount={}", path(NODE_NUMBER).display()),
+            format!("--mount-reads={reads}"),
+        ];
+        let nodes = runtime.block_on(bench.nodes_with(reads, bench.sync_floor, flags))?;
+        let leader = runtime.block_on(nodes.leader())?;
+        let follower = usize::from(leader == 0);
+        Ok(Self {
+            nodes,
+            leader,
+            on_leader: path(&(leader + 1).to_string()),
+            on_follower: path(&(follower + 1).to_string()),
+        })
+    }
+
+    /// Returns whether the node that was the leader at the start is still the leader.
+    fn has_same_leader(&self, runtime: &Runtime) -> Result<bool, BenchError> {
+        Ok(runtime.block_on(self.nodes.leader())? == self.leader)
+    }
+}
+
+fn open(path: &Path) -> Result<Connection, BenchError> {
+    let connection = Connection::open(path)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    Ok(connection)
+}
