@@ -11,6 +11,7 @@
     reason = "this is a command-line program"
 )]
 
+mod apps;
 mod cargo;
 mod clients;
 mod cluster;
@@ -45,7 +46,7 @@ use tree::Tree;
 
 /// The tasks of `cargo xtask full`: everything that is too slow for each commit, including the
 /// tasks that `.ci/run` rotates through.
-const FULL: [&[&str]; 14] = [
+const FULL: [&[&str]; 16] = [
     &["e2e"],
     &["install"],
     &["clients"],
@@ -53,6 +54,8 @@ const FULL: [&[&str]; 14] = [
     &["dqlite"],
     &["replicas"],
     &["console"],
+    &["apps"],
+    &["apps", "--django-suite"],
     &["pods"],
     &["upgrade"],
     &["planted"],
@@ -80,6 +83,7 @@ Tests:
   dqlite                  run the test suites of dqlite's clients
   replicas [--measure]    test interoperability with Litestream, or compare speed with it
   console [SCREENSHOT]    test the web console in Chromium
+  apps [--django-suite]   test applications that use libsqlrep, or run Django's own tests on it
   pods                    test the Kubernetes manifest in network namespaces
   upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs
@@ -92,6 +96,7 @@ Tests:
                           compare generated SQL with plain SQLite
 
 Performance:
+  apps --measure BINARY   measure a Django page on libsqlrep and on plain SQLite
   tuned                   build a binary with profile-guided optimization
   peers [--program PATH] [--rounds N] [--slice-ms N] [--only dqlite|postgres]
         [--scale N] [--modes page,statement,pipelined]
@@ -130,6 +135,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["peers", ref words @ ..] => peers::run(&Tree::read(), words),
         ["console"] => console::run(&Tree::read(), None),
         ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),
+        ["apps", ref words @ ..] => apps::run(&Tree::read(), words),
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),

@@ -1,7 +1,7 @@
 //! A local three-node cluster for client tests. The nodes are killed when [`Nodes`] is dropped.
 
 use super::access::{Access, PASSWORD, USER};
-use crate::task::{TaskResult, read_line, wait_for_success};
+use crate::task::{TaskResult, output_of, read_line, wait_for_success};
 use serde_json::Value;
 use sqlrep_launcher::{NodeCommand, Process};
 use std::path::Path;
@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 const NODES: usize = 3;
 
 pub(crate) struct Nodes {
+    commands: Vec<Command>,
     running: Vec<Process>,
     /// The HTTP addresses of the nodes.
     pub(crate) addresses: Vec<String>,
@@ -42,7 +43,7 @@ impl Nodes {
         flags: &dyn Fn(usize) -> Vec<String>,
     ) -> TaskResult<Self> {
         let (addresses, raft) = (free_addresses(NODES)?, free_addresses(NODES)?);
-        let mut running = Vec::new();
+        let (mut commands, mut running) = (Vec::new(), Vec::new());
         for index in 0..NODES {
             let data_dir = directory.join(format!("{mode}-{index}"));
             let mut command = NodeCommand::new(&data_dir, &addresses[index], &raft[index])
@@ -56,13 +57,40 @@ impl Nodes {
                 .stop_with_stdin()
                 .args(flags(index))
                 .build(program);
-            let node = Process::spawn(&mut command);
-            running.push(node.map_err(|error| format!("failed to start sqlrep node: {error}"))?);
+            running.push(spawn(&mut command)?);
+            commands.push(command);
         }
         for node in &mut running {
             read_line("sqlrep node", node)?;
         }
-        Ok(Self { running, addresses })
+        Ok(Self {
+            commands,
+            running,
+            addresses,
+        })
+    }
+
+    /// Returns the index of the leader. The nodes must use neither TLS nor authentication.
+    pub(crate) fn leader(&self) -> TaskResult<usize> {
+        let mut curl = Command::new("curl");
+        curl.args(["--silent", "--show-error", "--fail", "--max-time", "30"])
+            .arg(format!("http://{}/leader", self.addresses[0]));
+        let response = output_of("curl", &mut curl)?;
+        let is_leader = |address: &String| response.contains(&format!("{address}\""));
+        let leader = self.addresses.iter().position(is_leader);
+        leader.ok_or_else(|| format!("/leader did not name a node: {response}"))
+    }
+
+    /// Kills a node with SIGKILL.
+    pub(crate) fn kill(&mut self, index: usize) -> TaskResult<()> {
+        let killed = self.running[index].kill();
+        killed.map_err(|error| format!("failed to kill sqlrep node: {error}"))
+    }
+
+    /// Starts a killed node again, and waits until it is ready.
+    pub(crate) fn restart(&mut self, index: usize) -> TaskResult<()> {
+        self.running[index] = spawn(&mut self.commands[index])?;
+        read_line("sqlrep node", &mut self.running[index]).map(drop)
     }
 
     /// Looks up the current leader and a follower.
@@ -93,6 +121,10 @@ impl Nodes {
         let mut nodes = self.running.iter_mut();
         nodes.try_for_each(|node| wait_for_success("sqlrep node", node))
     }
+}
+
+fn spawn(command: &mut Command) -> TaskResult<Process> {
+    Process::spawn(command).map_err(|error| format!("failed to start sqlrep node: {error}"))
 }
 
 /// Allocates `count` loopback addresses on which nothing listens.

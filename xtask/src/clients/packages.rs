@@ -34,6 +34,7 @@ require github.com/rqlite/gorqlite v0.0.0-20261020015727-7224ce2bd419
 ";
 
 /// An installed client library and its test program.
+#[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) name: &'static str,
     pub(crate) program: PathBuf,
@@ -88,13 +89,25 @@ pub(super) fn install(
 /// The name of a client, and the file name of its test.
 pub(crate) type ClientTest = (&'static str, &'static str);
 
-/// Installs Python packages into `directory`, using a virtual environment if python3 has no pip.
+/// Installs Python packages into `directory`, and returns a client for each of `scripts`.
 pub(crate) fn python(
     scripts_dir: &Path,
     directory: &Path,
     wanted: &[&str],
     scripts: &[ClientTest],
 ) -> TaskResult<Vec<Client>> {
+    let interpreter = python_tools(directory, wanted)?;
+    let client = |(name, script): &ClientTest| Client {
+        name,
+        script: Some(scripts_dir.join(script)),
+        ..interpreter.clone()
+    };
+    Ok(scripts.iter().map(client).collect())
+}
+
+/// Installs Python packages into `directory`, using a virtual environment if python3 has no pip.
+/// Returns an interpreter that finds the packages.
+pub(crate) fn python_tools(directory: &Path, wanted: &[&str]) -> TaskResult<Client> {
     let (packages_dir, own) = (directory.join("python"), directory.join("venv"));
     let install = |python: &Path, more: &[&OsStr]| {
         let mut pip = Command::new(python);
@@ -124,13 +137,12 @@ pub(crate) fn python(
             (program, None)
         }
     };
-    let client = |(name, script): &ClientTest| Client {
-        name,
-        program: program.clone(),
-        script: Some(scripts_dir.join(script)),
-        packages: packages.clone(),
-    };
-    Ok(scripts.iter().map(client).collect())
+    Ok(Client {
+        name: "python3",
+        program,
+        script: None,
+        packages,
+    })
 }
 
 pub(crate) fn javascript(
@@ -220,10 +232,32 @@ impl PendingBuild {
     /// Starts a Go build. `manifest` is the module's `go.mod`.
     pub(crate) fn go(
         scripts_dir: &Path,
+        test: ClientTest,
+        manifest: &str,
+        directory: &Path,
+        target: &Path,
+    ) -> TaskResult<Self> {
+        Self::go_with(scripts_dir, test, manifest, directory, target, false)
+    }
+
+    /// Like [`go`](Self::go), for a module that contains C code.
+    pub(crate) fn cgo(
+        scripts_dir: &Path,
+        test: ClientTest,
+        manifest: &str,
+        directory: &Path,
+        target: &Path,
+    ) -> TaskResult<Self> {
+        Self::go_with(scripts_dir, test, manifest, directory, target, true)
+    }
+
+    fn go_with(
+        scripts_dir: &Path,
         (name, script): ClientTest,
         manifest: &str,
         directory: &Path,
         target: &Path,
+        cgo: bool,
     ) -> TaskResult<Self> {
         let module = directory.join(script.trim_end_matches(".go"));
         let code = source(scripts_dir, script)?;
@@ -236,7 +270,8 @@ impl PendingBuild {
         go.args(["build", "-mod=mod", "-modcacherw", "-o"])
             .arg(&program)
             .current_dir(&module)
-            .env("CGO_ENABLED", "0")
+            .env("CGO_ENABLED", if cgo { "1" } else { "0" })
+            .env("CGO_CFLAGS", "-O0")
             .env("GOMODCACHE", directory.join("modules"))
             .env("GOCACHE", target.join("go"))
             .stdin(Stdio::null());

@@ -1,0 +1,24 @@
+# Increments the shared counter with Active Record. Arguments: database, count.
+
+require 'active_record'
+
+ActiveRecord::Base.establish_connection(adapter: 'sqlite3', database: ARGV[0], timeout: 60_000)
+
+class Counter < ActiveRecord::Base
+  self.table_name = 'counter'
+end
+
+class Increment < ActiveRecord::Base
+  self.primary_key = 'previous'
+end
+
+Integer(ARGV[1]).times do
+  Counter.transaction do
+    Counter.update_all('n = n + 1')
+    Increment.create!(previous: Counter.pick(:n) - 1, client: 'Ruby')
+    Counter.transaction(requires_new: true) do
+      Counter.update_all('n = n + 1000')
+      raise ActiveRecord::Rollback
+    end
+  end
+end
