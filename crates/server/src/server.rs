@@ -182,7 +182,7 @@ async fn serve<E: From<ServerError>>(
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));
     let start = async {
         let import = rqlite_data::prepare(&mut options).await?;
-        Ok::<_, ServerError>((start_node(&options).await?, import))
+        Ok::<_, ServerError>((start_node(&options, import.as_ref()).await?, import))
     };
     // A node may wait for other nodes before it starts.
     let (node, import) = tokio::select! {
@@ -293,7 +293,10 @@ async fn bind(
         })
 }
 
-async fn start_node(options: &ServerOptions) -> Result<Node, ServerError> {
+async fn start_node(
+    options: &ServerOptions,
+    import: Option<&rqlite_data::Takeover>,
+) -> Result<Node, ServerError> {
     let mut node = options.node.clone();
     #[cfg(target_os = "linux")]
     if node.clock.is_none() {
@@ -303,6 +306,9 @@ async fn start_node(options: &ServerOptions) -> Result<Node, ServerError> {
         let (join_as, trusts_peers) = (options.join_as.as_deref(), options.peers_are_authenticated);
         let authorizer = UserJoinAuthorizer::new(users.clone(), join_as, trusts_peers)?;
         node.door = Some(Arc::new(authorizer));
+    }
+    if let Some(import) = import {
+        import.delay_joins(&mut node);
     }
     Ok(Node::start(node).await?)
 }

@@ -211,6 +211,51 @@ fn single_node_is_taken_over_and_notices_when_rqlite_has_run_again() {
     serves(&mut cluster, 7);
 }
 
+/// Runs `sql` on the node's `db.sqlite`, and returns flags that declare the node the only voter.
+fn as_only_voter_after(node: &NodeProcess, sql: &str) -> Vec<String> {
+    let sqlite = rusqlite::Connection::open(node.directory.join("db.sqlite")).unwrap();
+    sqlite.execute_batch(sql).unwrap();
+    [join(node), vec!["-bootstrap-expect=1".to_owned()]].concat()
+}
+
+#[test]
+fn write_through_a_node_with_an_empty_directory_does_not_displace_the_data() {
+    let mut cluster = on_rqlite_data(&["killed/n1", "killed/n2"]);
+    replace_volume(&cluster.nodes[1]);
+    // The padding makes the load last longer than a join.
+    let padding = "CREATE TABLE padding AS SELECT zeroblob(20000000)";
+    let voter = as_only_voter_after(&cluster.nodes[0], padding);
+    let replica = [join(&cluster.nodes[0]), vec!["-raft-non-voter".to_owned()]].concat();
+    spawn(&mut cluster, 1, &replica);
+    spawn(&mut cluster, 0, &voter);
+    until("the read replica accepts a write", || {
+        let sent = cluster.nodes[1].send("/db/execute", r#"["CREATE TABLE IF NOT EXISTS u (x)"]"#);
+        (sent.ok()?.status == 200).then_some(())
+    });
+    wait_for_members(&cluster, 1);
+    assert_eq!(cluster.query_all(COUNT), json!([[2001]]));
+}
+
+#[test]
+fn automatic_backup_replaces_rqlites_outdated_upload() {
+    let mut cluster = on_rqlite_data(&["stopped/n1"]);
+    let directory = cluster.nodes[0].directory.clone();
+    fs::remove_dir_all(directory.join("wsnapshots")).unwrap();
+    let store = tempfile::tempdir().unwrap();
+    let (upload, config) = (store.path().join("app.db"), store.path().join("config"));
+    let sql = format!("VACUUM INTO '{}'; DELETE FROM t", upload.display());
+    let mut flags = as_only_voter_after(&cluster.nodes[0], &sql);
+    let outdated = fs::read(&upload).unwrap();
+    let sub = json!({ "dir": store.path(), "name": "app.db" });
+    let backup = json!({ "version": 1, "type": "file", "interval": "200ms", "sub": sub });
+    fs::write(&config, backup.to_string()).unwrap();
+    flags.push(format!("-auto-backup={}", config.display()));
+    spawn(&mut cluster, 0, &flags);
+    until("the upload is replaced", || {
+        (fs::read(&upload).ok()? != outdated).then_some(())
+    });
+}
+
 /// Gives the node a new disk that isn't entirely empty.
 fn replace_volume(node: &NodeProcess) {
     if node.directory.exists() {

@@ -232,7 +232,7 @@ impl Round {
         let stated = all().map(|one| one.voters).max().unwrap_or(0);
         if stated == 0 {
             let why = "the number of nodes in the rqlite cluster is unknown, because rqlite left \
-                       no snapshot and there is no --bootstrap-expect";
+                       no snapshot and there is no --bootstrap-expect with --join";
             return match own.joins {
                 true => wait(why.to_owned()),
                 false => Verdict::Refuse(why.to_owned()),

@@ -13,14 +13,15 @@
 //! # Invariants
 //!
 //! 1. rqlite's files are never modified, and nothing is written before the comparison succeeds.
-//! 2. No node serves clients before it has the loaded database. The record makes a restart continue
-//!    in the same role.
+//! 2. No node serves clients before it has the loaded database, and none joins before the load (see
+//!    `gate`). The record makes a restart continue in the same role.
 //! 3. A node doesn't start if rqlite's database has changed since the takeover, because it would
 //!    silently lack those changes.
 
 mod check;
 mod compare;
 mod files;
+mod gate;
 mod record;
 
 pub(crate) use check::check;
@@ -30,10 +31,14 @@ use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
 use compare::Role;
 use files::{Content, DATABASE};
+use gate::Gate;
 use record::{Phase, RECORD, Record};
-use sqlrep_node::Node;
+use sqlrep_backup::Owner;
+use sqlrep_node::{Node, NodeOptions};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The origin of a cluster whose data the operator has chosen. Any other origin is a digest.
 const CHOSEN: &str = "chosen";
@@ -42,7 +47,10 @@ const CHOSEN: &str = "chosen";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A takeover that hasn't finished on this node.
-pub(crate) struct Takeover(Record);
+pub(crate) struct Takeover {
+    record: Record,
+    is_loaded: watch::Sender<bool>,
+}
 
 /// Adapts `options` to a data directory that has belonged to rqlited. On the first start, this
 /// waits for the other nodes.
@@ -83,10 +91,24 @@ pub(crate) async fn prepare(options: &mut ServerOptions) -> Result<Option<Takeov
         node.join.extend(record.join.iter().cloned());
         node.bootstrap_expect = None;
     }
-    Ok((record.phase != Phase::Done).then_some(Takeover(record)))
+    if record.phase == Phase::Done {
+        return Ok(None);
+    }
+    // rqlited's upload has no marker, and may be too old to be recognized by its content.
+    let owners = [&node.backup_takeover[..], &[Owner::Unknown]].concat();
+    let uploads = options.auto_backup.take();
+    options.auto_backup = uploads.map(|uploads| uploads.with_takeover(owners));
+    let is_loaded = watch::Sender::new(false);
+    Ok(Some(Takeover { record, is_loaded }))
 }
 
 impl Takeover {
+    /// Makes the node admit no other node until [`finish`](Self::finish) has succeeded.
+    pub(crate) fn delay_joins(&self, node: &mut NodeOptions) {
+        let (inner, is_loaded) = (node.door.take(), self.is_loaded.subscribe());
+        node.door = Some(Arc::new(Gate { inner, is_loaded }));
+    }
+
     /// Waits until the node has the database, and records that.
     pub(crate) async fn finish(self, node: &Node, directory: &Path) -> Result<(), ServerError> {
         node.entered().await?;
@@ -94,7 +116,12 @@ impl Takeover {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let phase = Phase::Done;
-        Record { phase, ..self.0 }.save(directory)?;
+        Record {
+            phase,
+            ..self.record
+        }
+        .save(directory)?;
+        self.is_loaded.send_replace(true);
         tracing::info!("took over rqlite's data; rqlite's files are unchanged and no longer used");
         Ok(())
     }
