@@ -91,11 +91,13 @@ pub(crate) fn run(command: &NodeCommand) -> Exit {
     })
 }
 
-/// Like [`run`], with rqlited's defaults for what has no flag.
-pub(crate) fn run_as_rqlited(command: &NodeCommand) -> Exit {
+/// Like [`run`], with rqlited's defaults for what has no flag. `default_id` replaces the advertised
+/// Raft address as the id of a new node.
+pub(crate) fn run_as_rqlited(command: &NodeCommand, default_id: Option<&str>) -> Exit {
     run_with(command, |node| {
         node.rejoin_after_removal = true;
-        if let (None, Some(address)) = (node.node_id, &node.raft_advertised) {
+        let address = default_id.or(node.raft_advertised.as_deref());
+        if let (None, Some(address)) = (node.node_id, address) {
             let id =
                 NodeId::named(address).map_err(|error| format!("-node-id is missing: {error}"))?;
             node.default_node_id = Some(id);
@@ -104,7 +106,10 @@ pub(crate) fn run_as_rqlited(command: &NodeCommand) -> Exit {
     })
 }
 
-fn run_with(command: &NodeCommand, adapt: fn(&mut NodeOptions) -> Result<(), String>) -> Exit {
+fn run_with(
+    command: &NodeCommand,
+    adapt: impl FnOnce(&mut NodeOptions) -> Result<(), String>,
+) -> Exit {
     let prepared = NodeSettings::read(command).and_then(|mut settings| {
         adapt(&mut settings.server.node)?;
         logging::start(settings.log_format, &settings.log_level)?;

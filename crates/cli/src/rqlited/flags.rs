@@ -82,6 +82,7 @@ pub(super) const FLAGS: &[(&str, Type, Action)] = &[
     ("raft-commit-timeout", Time, Ignored),
     ("raft-election-timeout", Time, Profile),
     ("raft-apply-timeout", Time, Renamed("write-timeout")),
+    // This stops Raft on a removed leader, not the process. A removed node is always inactive here.
     ("raft-remove-shutdown", Bool, Ignored),
     ("raft-cluster-remove-shutdown", Bool, Renamed("leave-on-stop")),
     ("raft-shutdown-stepdown", Bool, Ignored),
@@ -120,6 +121,12 @@ pub(super) fn find(name: &str) -> Option<(&'static str, Type)> {
     };
     let (name, kind, _) = FLAGS.iter().find(|(known, ..)| *known == name)?;
     Some((name, *kind))
+}
+
+/// Returns whether an earlier release accepted any value for this flag.
+pub(super) fn had_no_effect(name: &str) -> bool {
+    let mut flags = FLAGS.iter();
+    name == "auto-optimize-int" || flags.any(|flag| (flag.0, flag.2) == (name, Ignored))
 }
 
 /// Returns the text that `-help` prints.

@@ -17,6 +17,7 @@ use clap::Args;
 use flags::{Action, FLAGS};
 use line::{Line, Parsed};
 use rules::IsSetElsewhere;
+use std::path::Path;
 use std::time::Duration;
 
 /// A command line of `sqlrep node`.
@@ -24,6 +25,8 @@ use std::time::Duration;
 struct Translation {
     flags: Vec<String>,
     warnings: Vec<String>,
+    /// The id of a new node without `-node-id`, if that isn't its advertised Raft address.
+    default_id: Option<&'static str>,
 }
 
 /// Runs a node with these arguments, which don't include the program name.
@@ -38,7 +41,11 @@ pub(crate) fn run(words: &[String]) -> Exit {
         Ok(Parsed::Node(line)) => translate(line, &is_set_elsewhere),
         Err(why) => Err(why),
     };
-    let Translation { flags, warnings } = match translation {
+    let Translation {
+        flags,
+        warnings,
+        default_id,
+    } = match translation {
         Ok(translation) => translation,
         Err(why) => {
             terminal::error(why);
@@ -51,7 +58,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
     let command = NodeCommand::augment_args(clap::Command::new("node").bin_name("sqlrep node"));
     let words = ["node".to_owned()].into_iter().chain(flags);
     match usage::parse(command, words.map(Into::into)) {
-        Ok(command) => node::run_as_rqlited(&command),
+        Ok(command) => node::run_as_rqlited(&command, default_id),
         Err(exit) => exit,
     }
 }
@@ -66,10 +73,27 @@ fn is_set_elsewhere(flag: &str) -> bool {
     is_in_environment(flag) || is_in_environment("config")
 }
 
+/// Returns whether a sqlrep node has run in `directory`. The lock file remains when a node empties
+/// its directory to leave the cluster.
+fn was_used(directory: &Path) -> bool {
+    sqlrep_server::is_initialized(directory) || directory.join("lock").exists()
+}
+
 /// Translates rqlited's arguments to those of `sqlrep node`.
 fn translate(mut line: Line, elsewhere: IsSetElsewhere<'_>) -> Result<Translation, String> {
-    rules::check(&line, elsewhere)?;
-    let mut warnings = rules::adapt(&mut line, elsewhere);
+    rules::check_supported(&line)?;
+    let mut warnings = Vec::new();
+    if let Err(why) = rules::check(&line, elsewhere) {
+        // Earlier releases lack these checks, and an upgrade must not stop an existing node.
+        if !was_used(Path::new(&line.directory)) {
+            return Err(why);
+        }
+        warnings.push(format!(
+            "{why} (this is an error with a new data directory)"
+        ));
+    }
+    let default_id = rules::default_id(&line, elsewhere);
+    warnings.extend(rules::adapt(&mut line, elsewhere));
     let (mut flags, mut timeout) = (Vec::new(), None);
     for (name, _, action) in FLAGS {
         let Some(value) = line.values.get(name) else {
@@ -90,7 +114,11 @@ fn translate(mut line: Line, elsewhere: IsSetElsewhere<'_>) -> Result<Translatio
         flags.push("--auto-optimize-int=24h".to_owned());
     }
     flags.push(format!("--data-dir={}", line.directory));
-    Ok(Translation { flags, warnings })
+    Ok(Translation {
+        flags,
+        warnings,
+        default_id,
+    })
 }
 
 /// Returns the profile that is closest to a Raft timeout. rqlited's default timeout is one second.

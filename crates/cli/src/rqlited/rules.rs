@@ -84,8 +84,29 @@ fn own_address(line: &Line) -> &str {
     address.unwrap_or(RAFT_ADDRESS)
 }
 
-/// Rejects a command line that rqlited rejects, or whose discovery mode sqlrep doesn't have.
+/// Returns rqlited's default node id if no Raft address is given. The default address of
+/// `sqlrep node` has `127.0.0.1` in place of `localhost`.
+pub(super) fn default_id(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Option<&'static str> {
+    let is_set = |flag| line.has(flag) || elsewhere(flag);
+    (!is_set("raft-addr") && !is_set("raft-adv-addr")).then_some(RAFT_ADDRESS)
+}
+
+/// Rejects the discovery modes that sqlrep doesn't have.
+pub(super) fn check_supported(line: &Line) -> Result<(), String> {
+    match line.text("disco-mode") {
+        Some(mode @ ("consul-kv" | "etcd-kv")) => Err(format!(
+            "-disco-mode {mode} isn't supported: sqlrep doesn't use Consul or etcd for discovery; \
+             use dns, dns-srv or -join"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a command line that rqlited rejects.
 pub(super) fn check(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Result<(), String> {
+    if let Some(why) = &line.dropped_value {
+        return Err(why.clone());
+    }
     let first_set = |flags: &[&'static str]| flags.iter().copied().find(|flag| line.has(flag));
     for (flags, required) in REQUIREMENTS {
         if let Some(flag) = first_set(flags).filter(|_| !line.has(required) && !elsewhere(required))
@@ -124,13 +145,6 @@ pub(super) fn check(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Result<(), St
 }
 
 fn check_joining(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Result<(), String> {
-    let mode = line.text("disco-mode");
-    if let Some(mode @ ("consul-kv" | "etcd-kv")) = mode {
-        return Err(format!(
-            "-disco-mode {mode} isn't supported: sqlrep doesn't use Consul or etcd for discovery; \
-             use dns, dns-srv or -join"
-        ));
-    }
     let is_voter = !line.has("raft-non-voter");
     if expected_nodes(line) > 0 {
         return match is_voter {
@@ -144,7 +158,7 @@ fn check_joining(line: &Line, elsewhere: IsSetElsewhere<'_>) -> Result<(), Strin
     ];
     let what = if elsewhere("bootstrap-expect") {
         return Ok(());
-    } else if mode.is_some() && is_voter && !elsewhere("non-voter") {
+    } else if line.has("disco-mode") && is_voter && !elsewhere("non-voter") {
         "-disco-mode on a voter"
     } else if join_addresses(line).any(|address| own.contains(&address)) {
         "-join with the node's own address"
