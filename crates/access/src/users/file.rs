@@ -102,6 +102,23 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, canonical.to_string().as_bytes())
 }
 
+/// Returns the cause of a parser error without any value, because a value may be a password.
+fn describe(error: &serde_json::Error) -> String {
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ");
+    let cause = cause.map_or(&*message, |(cause, _)| cause);
+    if let Some(rest) = cause.strip_prefix("unknown field `") {
+        // After a typo such as `"password:secret"`, the value is part of the key.
+        let mut name = rest.split(|c: char| !c.is_alphanumeric() && !"-_".contains(c));
+        return format!("unknown key `{}`", name.next().unwrap_or_default());
+    }
+    // Only errors about the type or range of a value quote that value.
+    if error.is_data() && cause.starts_with("invalid ") {
+        return "a value has the wrong type".to_owned();
+    }
+    cause.to_owned()
+}
+
 impl UserTable {
     pub(super) fn read(path: &Path) -> Result<Self, AccessError> {
         let table = Self::parse(&text::read(path)?).map_err(|what| AccessError::Content {
@@ -128,12 +145,12 @@ impl UserTable {
 
     fn parse(text: &str) -> Result<Self, String> {
         let entries: Vec<Entry> = serde_json::from_str(text).map_err(|error| {
-            // Omit the parser's message, which may quote a password.
             format!(
-                "line {}, column {}: invalid users file; expected a list such as \
+                "line {}, column {}: invalid users file: {}; expected a list such as \
                  [{{\"username\": \"ann\", \"password\": \"…\", \"perms\": [\"query\"]}}]",
                 error.line(),
-                error.column()
+                error.column(),
+                describe(&error)
             )
         })?;
         let mut users = BTreeMap::new();
@@ -213,7 +230,11 @@ mod tests {
         for (text, says) in [
             ("{}", "line 1, column 0"),
             (r#"[{"username":"a","password":12345}]"#, "column 33"),
-            (r#"[{"username":"a","pasword":"hush"}]"#, "line 1"),
+            (r#"[{"username":"a","pasword":"hush"}]"#, "key `pasword`"),
+            (r#"[{"username":"a","password:hush":1}]"#, "key `password`"),
+            (r#"[{"username":"a","perms":"hush"}]"#, "wrong type"),
+            (r#"[{"password":"hush"}]"#, "missing field `username`"),
+            (r#"[{"username":"a","password":"hush"},]"#, "trailing comma"),
             (
                 r#"[{"username":"a","password":"hush","perms":["write"]}]"#,
                 "unknown permission \"write\"; valid permissions are all, join",

@@ -3,6 +3,7 @@
 
 use super::arguments::NodeArguments;
 use crate::secrets;
+use clap::{Arg, Args, Command, ValueHint};
 use sqlrep_access::read_text;
 use std::path::Path;
 
@@ -26,7 +27,7 @@ pub(super) fn read(path: &Path) -> Result<NodeArguments, String> {
 /// Parses the file's text. Errors are formatted here, because the TOML parser's message quotes the
 /// whole line, which may contain a password.
 fn parse(text: &str) -> Result<NodeArguments, String> {
-    toml::from_str(text).map_err(|error| {
+    let parsed = toml::from_str(text).map_err(|error: toml::de::Error| {
         let message = secrets::redact_values(error.message(), strings(text).into_iter());
         let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
             return message;
@@ -37,7 +38,21 @@ fn parse(text: &str) -> Result<NodeArguments, String> {
             Some((key, _)) => format!("line {line}, {}: {message}", key.trim()),
             None => format!("line {line}: {message}"),
         }
-    })
+    })?;
+    check_paths(text).map(|()| parsed)
+}
+
+/// Rejects an empty path, as the command line does. It would mean the current directory.
+fn check_paths(text: &str) -> Result<(), String> {
+    let table: toml::Table = text.parse().unwrap_or_default();
+    let flags = NodeArguments::augment_args(Command::new("node"));
+    let paths = flags.get_arguments();
+    let paths = paths.filter(|flag| flag.get_value_hint() == ValueHint::AnyPath);
+    let is_empty = |key: &&str| table.get(*key).and_then(toml::Value::as_str) == Some("");
+    match paths.filter_map(Arg::get_long).find(is_empty) {
+        Some(key) => Err(format!("{key} is empty; specify a path or remove the key")),
+        None => Ok(()),
+    }
 }
 
 /// Returns the string values in the file. The list is empty if the TOML is invalid, because syntax
@@ -69,6 +84,8 @@ mod tests {
             ("setting = [\"steps\"]", "expected NAME=VALUE"),
             ("config = \"other\"", "unknown field `config`"),
             ("mode = ", "line 1"),
+            ("data-dir = ''", "data-dir is empty"),
+            ("auth = ''", "auth is empty"),
         ] {
             let error = parse(text).unwrap_err();
             assert!(error.contains(fragment), "{text}: {error}");
