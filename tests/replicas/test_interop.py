@@ -139,6 +139,38 @@ def second_writer(fixture):
     fixture.compare_with_database()
 
 
+def following():
+    """`sqlrep restore -f` follows a replica while Litestream writes and compacts it."""
+    fixture = Fixture("following", {"path": str(DIRECTORY / "following/replica"), "sync-interval": "100ms"})
+    config, copy = ["-config", str(fixture.config)], fixture.directory / "copy.db"
+    with running(LITESTREAM, "replicate", *config, stdout=subprocess.DEVNULL):
+        wait_until("the first file is stored", fixture.files)
+        with running(SQLREP, "restore", *config, "-f", "-follow-interval", "100ms", "-o", str(copy), str(fixture.database)):
+            wait_until("the copy exists", copy.exists)
+            fixture.write(4)
+            reader, rows = sqlite3.connect(copy), "SELECT * FROM t"
+            expected = fixture.connection.execute(rows).fetchall()
+            wait_until("the copy is current", lambda: reader.execute(rows).fetchall() == expected)
+            assert reader.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+    print(f"  following: the copy has all {len(expected)} rows")
+
+
+def directory_of_databases():
+    """Both programs store the same databases of a directory under the same paths."""
+    stored = []
+    for program, name in ((SQLREP, "ours"), (LITESTREAM, "theirs")):
+        root = DIRECTORY / name
+        (root / "data/sub").mkdir(parents=True)
+        (root / "data/text.db").write_text("this is not a database")
+        for file in ("a.db", "_skipped.db", "other.sqlite", "sub/b c.db"):
+            sqlite3.connect(root / "data" / file).execute("CREATE TABLE t (x)").connection.close()
+        entry = {"dir": str(root / "data"), "pattern": "[^_]*.db", "recursive": True, "replica": {"path": str(root / "replica")}}
+        (root / "litestream.yml").write_text(json.dumps({"dbs": [entry]}))
+        run(program, "replicate", "-once", "-force-snapshot", "-config", str(root / "litestream.yml"))
+        stored.append({file.parent.relative_to(root) for file in root.glob("replica/**/9/*.ltx")})
+    assert stored[0] == stored[1] and len(stored[0]) == 2, stored
+
+
 def cluster(replica):
     """Both programs restore identical states from a cluster's continuous backup."""
     http, raft = free_port(), free_port()
@@ -212,6 +244,8 @@ fixture.run_interop()
 timestamps(fixture)
 corruption(fixture)
 second_writer(fixture)
+following()
+directory_of_databases()
 with s3() as replica:
     Fixture("s3", replica).run_interop()
     cluster(replica["url"].replace("/app?", "/cluster?"))

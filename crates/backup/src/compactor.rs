@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 /// Interval at which the schedule is evaluated.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Interval between two searches for expired files.
+/// Default interval between two searches for expired files.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Time between two checks for damage, in milliseconds.
@@ -44,6 +44,7 @@ type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 pub struct Compactor {
     store: Arc<dyn Store>,
     levels: Levels,
+    expiry_interval: Duration,
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
     job: Option<JoinHandle<()>>,
@@ -74,6 +75,7 @@ impl Compactor {
         Self {
             store,
             levels,
+            expiry_interval: EXPIRY_INTERVAL,
             tick_ms: 0,
             job: None,
             pending_snapshot: None,
@@ -81,6 +83,12 @@ impl Compactor {
             check: None,
             checked_ms: None,
         }
+    }
+
+    /// Sets the interval between two searches for expired files. `None` selects the default.
+    pub(crate) fn with_expiry_interval(mut self, interval: Option<Duration>) -> Self {
+        self.expiry_interval = interval.unwrap_or(EXPIRY_INTERVAL);
+        self
     }
 
     /// Returns the damage that the latest background check found, and starts the next check when it
@@ -183,7 +191,7 @@ impl Compactor {
             .filter(|(_, every)| is_due(**every, last, now_ms))
             .map(|(level, _)| Level(level))
             .collect();
-        if last > 0 && (!due.is_empty() || is_due(EXPIRY_INTERVAL, last, now_ms)) {
+        if last > 0 && (!due.is_empty() || is_due(self.expiry_interval, last, now_ms)) {
             let (store, levels) = (self.store.clone(), self.levels.clone());
             self.begin(compact_and_expire(store, levels, due, now_ms));
         }

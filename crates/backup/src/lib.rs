@@ -32,8 +32,11 @@ mod error;
 #[cfg(test)]
 #[cfg(feature = "places")]
 mod fake_cloud;
+mod follow;
 #[cfg(feature = "places")]
 mod full_backup;
+#[cfg(feature = "places")]
+mod heartbeat;
 mod lease;
 mod levels;
 mod log_index;
@@ -52,10 +55,15 @@ mod writer;
 pub use compactor::Compactor;
 pub use deprecated::*;
 #[cfg(feature = "places")]
-pub use destination::{Config, Database, Destination, Secret};
+pub use destination::{
+    Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings, Secret,
+};
 pub use error::BackupError;
+pub use follow::{Follower, Pages};
 #[cfg(feature = "places")]
 pub use full_backup::{FullBackup, Marker};
+#[cfg(feature = "places")]
+pub use heartbeat::Heartbeat;
 pub use lease::{Lease, LeaseGuard};
 pub use levels::{Levels, compact, expire, is_due};
 pub use monitor::{Damage, Monitor};
@@ -63,7 +71,9 @@ pub use owner::{Grant, Owner, Provenance};
 pub use plan::{Goal, Plan, list_files};
 pub use redact::redact_url;
 pub use restore::{Restored, restore, restore_goal};
-pub use sqlite::{ReplicateControl, ReplicateOptions, ReplicateStatus, replicate, replicate_with};
+pub use sqlite::{
+    ReplicateControl, ReplicateOptions, ReplicateStatus, Tuning, replicate, replicate_with,
+};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};

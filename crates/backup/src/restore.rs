@@ -210,20 +210,21 @@ fn apply_plan(
         let Some((file, reader)) = fetched.pop_front() else {
             return Ok(());
         };
-        let header = apply(&**store, file, reader, database, last.as_ref(), to);
+        let header = read_pages(&**store, file, reader, last.as_ref(), |_, at, page| {
+            database.put(at, page).map_err(local(to))
+        });
         *last = Some(header.map_err(|error| (file, error))?);
     }
 }
 
-/// Applies the pages of one file on top of the state described by `before`, and returns the file's
-/// header.
-fn apply(
+/// Calls `visit` with the number, offset and image of each page of a file that follows the state
+/// `before`. Returns the file's header.
+pub(crate) fn read_pages(
     store: &dyn Store,
     file: StoredFile,
     reader: Reader,
-    database: &mut OutputFile,
     before: Option<&Header>,
-    to: &Path,
+    mut visit: impl FnMut(u32, u64, &[u8]) -> Result<(), BackupError>,
 ) -> Result<Header, BackupError> {
     let named =
         |error| classify_read_error(&format_args!("{} of {}", file.id, store.name()), error);
@@ -235,7 +236,7 @@ fn apply(
     while let Some(number) = decoder.page(&mut page).map_err(named)? {
         grown.add(number).map_err(named)?;
         let at = u64::from(number - 1) * u64::from(header.page_size.bytes());
-        database.put(at, &page).map_err(local(to))?;
+        visit(number, at, &page)?;
     }
     grown.end().map_err(named)?;
     Ok(header)

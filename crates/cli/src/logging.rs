@@ -6,6 +6,7 @@ use serde::Deserialize;
 use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
@@ -39,10 +40,31 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
 ///
 /// Fails if the filter is invalid, or if the process already has a subscriber.
 pub(crate) fn start(format: LogFormat, level: &str) -> Result<(), String> {
+    start_with(format, level, LogOutput::default())
+}
+
+/// Options of the log that only Litestream's configuration file can set.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LogOutput {
+    /// Whether to log to standard output instead of standard error.
+    pub(crate) stdout: bool,
+    /// Whether each line includes its location in the source code.
+    pub(crate) source: bool,
+}
+
+/// Like [`start`], with the options in `output`.
+pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> Result<(), String> {
+    let (writer, is_terminal) = if output.stdout {
+        (BoxMakeWriter::new(io::stdout), io::stdout().is_terminal())
+    } else {
+        (BoxMakeWriter::new(io::stderr), io::stderr().is_terminal())
+    };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal());
+        .with_writer(writer)
+        .with_file(output.source)
+        .with_line_number(output.source)
+        .with_ansi(is_terminal);
     let started = match format {
         LogFormat::Text => builder.try_init(),
         LogFormat::Json => builder.json().with_ansi(false).try_init(),

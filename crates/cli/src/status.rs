@@ -3,6 +3,7 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
+use crate::replicas::{ConfigArguments, variable};
 use crate::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
@@ -17,9 +18,14 @@ pub(crate) struct StatusArguments {
     #[arg(value_name = "DB")]
     pub(crate) database: Option<PathBuf>,
 
-    /// Litestream configuration file. Default: /etc/litestream.yml if DB is given
+    /// Litestream configuration file. Default: if DB is given, LITESTREAM_CONFIG or
+    /// /etc/litestream.yml
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+
+    /// Don't expand environment variables in the configuration file
+    #[arg(long)]
+    pub(crate) no_expand_env: bool,
 
     #[command(flatten)]
     pub(crate) node: NodeAddress,
@@ -31,9 +37,14 @@ pub(crate) struct StatusArguments {
 
 /// Prints the status of a node, or of the backups in a Litestream configuration.
 pub(crate) fn run(arguments: &StatusArguments) -> Exit {
-    let (config, database) = (arguments.config.as_deref(), arguments.database.as_deref());
-    if config.is_some() || database.is_some() {
-        return crate::replicas::status(config, database, arguments.json);
+    if arguments.config.is_some() || arguments.database.is_some() {
+        // The variable alone doesn't select this mode, so the flag can't have it as its default.
+        let variable = || variable("LITESTREAM_CONFIG").map(PathBuf::from);
+        let config = ConfigArguments {
+            config: arguments.config.clone().or_else(variable),
+            no_expand_env: arguments.no_expand_env,
+        };
+        return crate::replicas::status(&config, arguments.database.as_deref(), arguments.json);
     }
     let client = match arguments.node.client() {
         Ok(client) => client,

@@ -113,6 +113,16 @@ impl Mirror {
         })
     }
 
+    /// Marks `path` as a mirror of `cluster` without creating or opening the file. The caller can
+    /// then move a complete database there before it calls [`open`](Self::open).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file has other content, or if another process maintains it.
+    pub fn claim(path: &Path, cluster: &str) -> Result<(), MirrorError> {
+        marker::claim(path, cluster).map(drop)
+    }
+
     /// Updates the mirror to the state of `source`. `changed` lists, in ascending order, all pages
     /// that changed since the last update, or is `None` if they are unknown.
     ///

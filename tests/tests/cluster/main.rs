@@ -30,6 +30,7 @@ mod idle;
 mod invalid_input;
 mod joining;
 mod large_transactions;
+mod litestream;
 mod load;
 mod manual;
 mod membership;

@@ -8,9 +8,11 @@
 //! ports 4001 to 4006 are replaced with free ports. The tests need `bash`, `curl` and `python3`.
 
 use crate::cluster::Cluster;
-use crate::command::program;
+use crate::command::{BINARY, program};
 use crate::process::free_addresses;
 use crate::waiting::until;
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fmt::Write as _;
 use std::fs;
@@ -287,6 +289,44 @@ fn tutorial_runs_from_start_to_end() {
 #[test]
 fn backup_method_examples_match() {
     Terminal::open(free_addresses(2)).run_page("docs/backup-methods.md");
+}
+
+/// `cargo xtask replicas` sets `LITESTREAM_BIN`. Without it, sqlrep runs under Litestream's name.
+#[test]
+fn litestream_guide_runs_from_start_to_end() {
+    let litestream = std::env::var_os("LITESTREAM_BIN").unwrap_or_else(|| BINARY.into());
+    let mut terminal = Terminal::open(free_addresses(2));
+    let link = terminal.directory.path().join("litestream");
+    std::os::unix::fs::symlink(litestream, link).unwrap();
+    terminal.execute("PATH=$PWD:$PATH");
+    terminal.run_page("docs/migrating-from-litestream.md");
+}
+
+/// No package provides sqld, so the test creates a directory in sqld's layout, with the newest row
+/// only in the WAL.
+#[test]
+fn libsql_guide_runs_from_start_to_end() {
+    let mut terminal = Terminal::open(free_addresses(2));
+    let root = terminal.directory.path().to_owned();
+    let namespace = root.join("data.sqld/dbs/default");
+    fs::create_dir_all(&namespace).unwrap();
+    let sqld = Connection::open(namespace.join("data")).unwrap();
+    let sql = "CREATE TABLE notes (body); INSERT INTO notes VALUES (1);
+               PRAGMA journal_mode = wal; INSERT INTO notes VALUES (2)";
+    sqld.execute_batch(sql).unwrap();
+    sqld.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+        .unwrap();
+    drop(sqld);
+    fs::write(namespace.join("wallog"), "SQLDWAL\0").unwrap();
+    let files = || ["data", "data-wal", "wallog"].map(|name| fs::read(namespace.join(name)).ok());
+    let before = files();
+
+    terminal.run_page("docs/migrating-from-libsql.md");
+    assert!(files() == before, "sqld's files were changed");
+    let returned = Connection::open(root.join("returned.sqld/dbs/default/data")).unwrap();
+    let state = "SELECT group_concat(body), page_size FROM notes, pragma_page_size";
+    let state = returned.query_row(state, [], |row| <(String, u32)>::try_from(row));
+    assert_eq!(state.unwrap(), ("1,2,3".to_owned(), 4096));
 }
 
 /// Removes the indentation and doc comment markers from each line.

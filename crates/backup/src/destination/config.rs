@@ -4,58 +4,32 @@
 //! file is parsed, so a password may contain any character. Unsupported settings that don't affect
 //! a restore are rejected only for replication.
 
-use super::settings::Settings;
-use super::yaml::{self, Node};
-use super::{Destination, Variables, expand_home, url};
+mod directory;
+mod entry;
+mod schedule;
+mod section;
+
+pub use directory::DatabaseDirectory;
+pub use entry::ConfigEntry;
+
+use super::settings::{Settings, is_common};
+use super::{Destination, Variables, yaml};
 use crate::error::{BackupError, settings};
+use crate::heartbeat::Heartbeat;
 use crate::levels::Levels;
-use crate::redact::redact_url;
-use sqlrep_env::{expand_variables, parse_duration};
-use std::path::{Path, PathBuf};
+use crate::sqlite::Tuning;
+use entry::Defaults;
+use schedule::Schedule;
+use section::Section;
+use sqlrep_env::expand_variables;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-/// Top-level settings that are accepted but have no effect.
-const IGNORED: [&str; 6] = [
-    "logging",
-    "l0-retention-check-interval",
-    "shutdown-sync-timeout",
-    "shutdown-sync-interval",
-    "validation",
-    "verify-compaction",
-];
-
-/// Settings that sqlrep doesn't support, each with a hint for the error message.
-const UNSUPPORTED: [(&str, &str); 8] = [
-    ("addr", "sqlrep replicate has no metrics endpoint"),
-    ("mcp-addr", "sqlrep has no MCP server"),
-    ("socket", "sqlrep has no control socket"),
-    ("heartbeat-url", "sqlrep doesn't send heartbeat requests"),
-    (
-        "heartbeat-interval",
-        "sqlrep doesn't send heartbeat requests",
-    ),
-    ("dir", "list each database by its path"),
-    ("pattern", "list each database by its path"),
-    (
-        "restore-if-db-not-exists",
-        "run `sqlrep restore -if-db-not-exists -if-replica-exists` first",
-    ),
-];
-
-/// Per-database settings that are accepted but have no effect.
-const IGNORED_PER_DATABASE: [&str; 8] = [
-    "meta-path",
-    "busy-timeout",
-    "max-sync-wal-bytes",
-    "truncate-page-n",
-    "min-checkpoint-page-count",
-    "checkpoint-interval",
-    "recursive",
-    "watch",
-];
-
-/// Per-replica settings that are accepted but have no effect.
-const IGNORED_PER_REPLICA: [&str; 3] = ["name", "max-sync-ltx-files", "validation-interval"];
+/// The default and the minimum of `heartbeat-interval`, as in Litestream.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// A configured database and its backup settings.
 #[derive(Clone, Debug)]
@@ -70,13 +44,68 @@ pub struct Database {
     pub levels: Levels,
 }
 
+impl Database {
+    /// The default of [`sync_interval`](Self::sync_interval), as in Litestream.
+    pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+}
+
+/// The section `logging` of a configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogSettings {
+    /// The least severe level that is logged, or `None` if it isn't configured.
+    pub level: Option<tracing::Level>,
+    /// Whether each line is a JSON object.
+    pub json: bool,
+    /// Whether the log goes to standard output instead of standard error.
+    pub stdout: bool,
+    /// Whether each line includes its location in the source code.
+    pub source: bool,
+}
+
+impl LogSettings {
+    /// Parses the name of a level, in any case.
+    #[must_use]
+    pub fn parse_level(text: &str) -> Option<tracing::Level> {
+        let name = text.to_ascii_lowercase().replace("warning", "warn");
+        // `Level` also parses numbers, which other programs' `LOG_LEVEL` may define differently.
+        name.parse().ok().filter(|_| name.parse::<u64>().is_err())
+    }
+
+    fn read(mut section: Section) -> Result<Self, BackupError> {
+        let is_json = |text: &str| match text {
+            "text" | "pretty" => Some(false),
+            "json" => Some(true),
+            _ => None,
+        };
+        let levels = "trace, debug, info, warn or error";
+        let read = Self {
+            level: section.value("level", levels, Self::parse_level)?,
+            json: section.value("type", "text or json", is_json)? == Some(true),
+            stdout: section.flag("stderr")? == Some(false),
+            source: section.flag("source")? == Some(true),
+        };
+        section.end().map(|()| read)
+    }
+}
+
 /// The contents of a configuration file.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// The databases, in the order of the file.
+    /// The databases that are listed by their paths, in the order of the file.
     pub databases: Vec<Database>,
+    /// All databases and directories of databases, in the order of the file.
+    pub entries: Vec<ConfigEntry>,
     /// A command to run while the databases are replicated.
     pub exec: Option<String>,
+    /// The address at which metrics are served, as `HOST:PORT`. An empty host means all interfaces.
+    pub metrics_address: Option<String>,
+    /// The request that reports healthy replication to a monitoring service.
+    pub heartbeat: Option<Heartbeat>,
+    /// The format and level of the log.
+    pub logging: LogSettings,
+    /// Messages about outdated or unnecessary settings.
+    pub warnings: Vec<String>,
     /// The error for the first setting that replication doesn't support.
     unsupported: Option<String>,
 }
@@ -88,39 +117,117 @@ impl Config {
     ///
     /// Fails if the text is not a valid configuration or contains an unknown setting.
     pub fn parse(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
-        let file = match yaml::parse(text)? {
-            None => Vec::new(),
-            Some(Node::Map(file)) => file,
-            Some(_) => {
-                return Err(settings(
-                    "invalid configuration: expected a mapping of names to values",
-                ));
+        let with_default = RefCell::new(BTreeSet::new());
+        let lookup = |name: &str| match name.split_once(":-") {
+            // Litestream has no such syntax. Its result is kept, so that a path stays the same.
+            Some((name, _)) => {
+                with_default.borrow_mut().insert(name.to_owned());
+                None
             }
+            None if name == "PID" => Some(std::process::id().to_string()),
+            None => variables(name),
         };
-        let mut parser = ConfigParser {
-            variables,
-            config: Self::default(),
-            defaults: Settings::default(),
-            levels: Levels::default(),
-        };
-        let mut databases = Vec::new();
-        for (name, node) in file {
-            if name == "dbs" {
-                databases = list(&name, node)?;
-            } else {
-                parser.top_level_setting(&name, node)?;
-            }
-        }
-        for database in databases {
-            parser.database(map("dbs", database)?)?;
-        }
-        Ok(parser.config)
+        let document = yaml::parse(text, &|text| expand_variables(text, lookup))?;
+        let warnings = with_default.take().into_iter().map(|name| {
+            format!("${{{name}:-...}} is always empty, as in Litestream; write ${{{name}}} instead")
+        });
+        let warnings: Vec<String> = warnings.collect();
+        let mut config =
+            Self::read(document, variables).map_err(|error| match warnings.first() {
+                Some(warning) => settings(format!("{error} ({warning})")),
+                None => error,
+            })?;
+        config.warnings.extend(warnings);
+        Ok(config)
     }
 
-    /// Returns the configured database at `path`.
+    /// Like [`parse`](Self::parse), but leaves `$NAME` unchanged. `variables` still provides
+    /// default credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`parse`](Self::parse).
+    pub fn parse_verbatim(text: &str, variables: Variables<'_>) -> Result<Self, BackupError> {
+        Self::read(yaml::parse(text, &str::to_owned)?, variables)
+    }
+
+    fn read(document: yaml::Document, variables: Variables<'_>) -> Result<Self, BackupError> {
+        let mut top = Section::new("", document.root)?;
+        let address = |text: &str| {
+            let (_, port) = text.rsplit_once(':')?;
+            port.parse::<u16>().is_ok().then(|| text.to_owned())
+        };
+        let mut config = Self {
+            exec: top.text("exec")?,
+            metrics_address: top.value("addr", "HOST:PORT or :PORT", address)?,
+            heartbeat: read_heartbeat(&mut top)?,
+            logging: LogSettings::read(top.section("logging")?)?,
+            unsupported: find_unsupported(&mut top)?,
+            ..Self::default()
+        };
+        // Replication always checks the compacted files that a restore needs; see `Monitor`.
+        top.flag("verify-compaction")?;
+        entry::read_recovery(&mut top, &mut config.warnings)?;
+        let mut defaults = Defaults {
+            variables,
+            destination: Settings::default(),
+            schedule: Schedule::default(),
+            tuning: Tuning {
+                shutdown_timeout: top.duration("shutdown-sync-timeout")?,
+                shutdown_interval: top.interval("shutdown-sync-interval")?,
+                ..Tuning::default()
+            },
+        };
+        defaults.schedule.read(&mut top)?;
+        let entries = top.list("dbs")?.unwrap_or_default();
+        for key in top.keys() {
+            if is_common(&key) {
+                let value = top.text(&key)?.unwrap_or_default();
+                defaults.destination.put_common(&key, value);
+            } else if document.anchor_keys.contains(&key) {
+                // The key only holds values that aliases use elsewhere.
+                top.take(&key);
+            }
+        }
+        top.end()?;
+        for node in entries {
+            entry::add(&mut config, node, &defaults)?;
+        }
+        Ok(config)
+    }
+
+    /// Returns the database that is listed with the path `path`. Relative paths start at the
+    /// current directory.
     #[must_use]
     pub fn database(&self, path: &Path) -> Option<&Database> {
-        self.databases.iter().find(|database| database.path == path)
+        let path = normalize(path);
+        let mut databases = self.databases.iter();
+        databases.find(|database| normalize(&database.path) == path)
+    }
+
+    /// Like [`database`](Self::database), but also finds a database that belongs to a directory of
+    /// databases, even if its file doesn't exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path can't be part of a destination.
+    pub fn find(
+        &self,
+        path: &Path,
+        variables: Variables<'_>,
+    ) -> Result<Option<Database>, BackupError> {
+        if let Some(database) = self.database(path) {
+            return Ok(Some(database.clone()));
+        }
+        let path = normalize(path);
+        for entry in &self.entries {
+            if let Ok(relative) = path.strip_prefix(normalize(&entry.database.path))
+                && let Some(member) = entry.member(relative, variables)?
+            {
+                return Ok(Some(member.database));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks that replication supports every setting in the file.
@@ -136,242 +243,44 @@ impl Config {
     }
 }
 
-struct ConfigParser<'a> {
-    variables: Variables<'a>,
-    config: Config,
-    /// Global defaults for every destination.
-    defaults: Settings,
-    levels: Levels,
+fn read_heartbeat(top: &mut Section) -> Result<Option<Heartbeat>, BackupError> {
+    let interval = top.duration("heartbeat-interval")?;
+    let interval = interval.unwrap_or(HEARTBEAT_INTERVAL);
+    if interval < HEARTBEAT_INTERVAL_MIN {
+        return Err(top.invalid("heartbeat-interval", "at least 1m"));
+    }
+    let parse = |url: &str| Heartbeat::parse(url, interval);
+    top.value("heartbeat-url", "an http:// or https:// URL", parse)
 }
 
-impl ConfigParser<'_> {
-    fn top_level_setting(&mut self, name: &str, node: Node) -> Result<(), BackupError> {
-        if self.level(name, &node)? || IGNORED.contains(&name) || self.record_unsupported(name) {
-            return Ok(());
-        }
-        let value = self.text(name, node)?;
-        if name == "exec" {
-            self.config.exec = Some(value);
+/// Returns the error for a service of Litestream's process that the file enables but sqlrep lacks.
+fn find_unsupported(top: &mut Section) -> Result<Option<String>, BackupError> {
+    let mut socket = top.section("socket")?;
+    let has_socket = socket.flag("enabled")? == Some(true);
+    socket.text("path")?;
+    socket.text("permissions")?;
+    socket.end()?;
+    let what = match top.text("mcp-addr")? {
+        Some(_) => Some("mcp-addr isn't supported: sqlrep has no MCP server"),
+        None => has_socket.then_some("socket isn't supported: sqlrep has no control socket"),
+    };
+    Ok(what.map(str::to_owned))
+}
+
+/// Makes a path absolute and resolves `.` and `..`, without accessing the file, which may not
+/// exist.
+fn normalize(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let mut normal = PathBuf::new();
+    for component in absolute.components() {
+        if component == Component::ParentDir {
+            normal.pop();
         } else {
-            self.defaults.put_common(name, value)?;
-        }
-        Ok(())
-    }
-
-    /// Applies a top-level compaction or retention setting. Returns false if `name` is not such a
-    /// setting.
-    fn level(&mut self, name: &str, node: &Node) -> Result<bool, BackupError> {
-        let mut levels = self.levels.clone();
-        let known = self.put_level(&mut levels, name, node)?;
-        self.levels = levels;
-        Ok(known)
-    }
-
-    fn put_level(&self, levels: &mut Levels, name: &str, node: &Node) -> Result<bool, BackupError> {
-        match (name, node) {
-            ("levels", Node::List(nodes)) => {
-                let interval = |node| self.time("levels", "interval", node);
-                let intervals: Option<Vec<Duration>> =
-                    nodes.iter().map(interval).collect::<Result<_, _>>()?;
-                levels.merge =
-                    intervals.ok_or_else(|| settings("levels: each level needs an interval"))?;
-                if levels.merge.len() > 8 {
-                    return Err(settings("levels: at most 8 levels are supported"));
-                }
-            }
-            ("snapshot", node) => {
-                levels.snapshot = self
-                    .time(name, "interval", node)?
-                    .unwrap_or(levels.snapshot);
-                let keep = self.time(name, "retention", node)?;
-                levels.keep = keep.map_or(levels.keep, forever_if_zero);
-            }
-            ("l0-retention", Node::Text(text)) => {
-                levels.keep_changes = forever_if_zero(self.duration(name, text)?);
-            }
-            ("retention", Node::Map(nodes)) => {
-                for (name, node) in nodes {
-                    match node {
-                        Node::Text(text) if name == "enabled" => {
-                            let enabled = boolean(&self.expand(text));
-                            levels.delete = enabled.ok_or_else(|| {
-                                settings("retention: enabled must be true or false")
-                            })?;
-                        }
-                        _ => return Err(unknown(&format!("retention: {name}"))),
-                    }
-                }
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
-    }
-
-    /// Parses the duration under the key `name` in a map.
-    fn time(&self, outer: &str, name: &str, node: &Node) -> Result<Option<Duration>, BackupError> {
-        let Node::Map(nodes) = node else {
-            return Err(settings(format!(
-                "{outer} must be a mapping of names to values"
-            )));
-        };
-        match nodes.iter().find(|(known, _)| known == name) {
-            Some((_, Node::Text(text))) => Ok(Some(self.duration(outer, text)?)),
-            Some(_) => Err(settings(format!("{outer}: {name} must be a single value"))),
-            None => Ok(None),
+            normal.push(component);
         }
     }
-
-    fn duration(&self, name: &str, text: &str) -> Result<Duration, BackupError> {
-        parse_duration(&self.expand(text)).map_err(|_| {
-            settings(format!(
-                "invalid duration for {name}: expected a value such as 30s, 5m or 24h"
-            ))
-        })
-    }
-
-    /// Returns whether `name` is an unsupported setting, and records it for [`Config::check`].
-    fn record_unsupported(&mut self, name: &str) -> bool {
-        let unsupported = UNSUPPORTED
-            .iter()
-            .find(|(unsupported, _)| *unsupported == name);
-        if let Some((name, why)) = unsupported {
-            self.config
-                .unsupported
-                .get_or_insert(format!("{name} isn't supported: {why}"));
-        }
-        unsupported.is_some()
-    }
-
-    fn database(&mut self, nodes: Vec<(String, Node)>) -> Result<(), BackupError> {
-        let (mut path, mut replicas, mut levels) = (None, Vec::new(), self.levels.clone());
-        for (name, node) in nodes {
-            if self.put_level(&mut levels, &name, &node)?
-                || IGNORED_PER_DATABASE.contains(&&*name)
-                || self.record_unsupported(&name)
-            {
-                continue;
-            }
-            match name.as_str() {
-                "path" => path = Some(expand_home(&self.text(&name, node)?, self.variables)),
-                "replica" => replicas.push(node),
-                "replicas" => replicas.extend(list(&name, node)?),
-                // The WAL polling interval is unused, because changes are detected through file
-                // system notifications.
-                "monitor-interval" => {}
-                _ => return Err(unknown(&format!("dbs: {name}"))),
-            }
-        }
-        let Some(path) = path else {
-            // An entry with `dir` instead of `path` was already recorded as unsupported.
-            return if self.config.unsupported.is_some() {
-                Ok(())
-            } else {
-                Err(settings("dbs: a database has no path"))
-            };
-        };
-        let shown = redact_url(&path.to_string_lossy());
-        let named = |what: &str| settings(format!("{shown}: {what}"));
-        if Destination::is_url(&shown) {
-            return Err(named("the path of a database can't be a URL"));
-        }
-        let replica = match <[Node; 1]>::try_from(replicas) {
-            Ok([replica]) => map("replica", replica)?,
-            Err(replicas) if replicas.is_empty() => return Err(named("no replica is configured")),
-            Err(_) => {
-                return Err(named(
-                    "several replicas are configured, but only one is supported",
-                ));
-            }
-        };
-        let mut replica = self.replica(replica)?;
-        let sync_interval = match replica.take("sync-interval") {
-            Some(text) => Some(
-                parse_duration(&text)
-                    .map_err(|_| named("invalid sync-interval: expected a duration such as 1s"))?,
-            ),
-            None => None,
-        };
-        replica.ignore(&IGNORED_PER_REPLICA);
-        let place = Destination::of(replica, self.variables)?;
-        self.config.databases.push(Database {
-            path,
-            place,
-            sync_interval,
-            levels,
-        });
-        Ok(())
-    }
-
-    fn replica(&self, nodes: Vec<(String, Node)>) -> Result<Settings, BackupError> {
-        let mut own = Settings::default();
-        for (name, node) in nodes {
-            own.put(&name, self.text(&name, node)?);
-        }
-        if let Some(url) = own.take("url") {
-            if own.take("path").is_some() {
-                return Err(settings(
-                    "a replica must have either a url or a path, not both",
-                ));
-            }
-            own.fill(url::parse_settings(&url)?);
-        }
-        own.inherit_defaults(&self.defaults);
-        Ok(own)
-    }
-
-    fn text(&self, name: &str, node: Node) -> Result<String, BackupError> {
-        match node {
-            Node::Text(text) => Ok(self.expand(&text)),
-            _ if UNSUPPORTED
-                .iter()
-                .any(|(unsupported, _)| *unsupported == name)
-                || name == "age" =>
-            {
-                Ok("set".to_owned())
-            }
-            _ => Err(settings(format!("{name} must be a single value"))),
-        }
-    }
-
-    /// Expands environment variables. An unset variable expands to the empty string.
-    fn expand(&self, text: &str) -> String {
-        expand_variables(text, |name| match name {
-            "PID" => Some(std::process::id().to_string()),
-            name => (self.variables)(name),
-        })
-    }
+    normal
 }
 
-/// Maps a retention of zero, which disables deletion, to an unlimited duration.
-fn forever_if_zero(keep: Duration) -> Duration {
-    if keep.is_zero() { Duration::MAX } else { keep }
-}
-
-/// Parses a YAML 1.1 boolean, as Litestream does. An empty value means the default, true.
-fn boolean(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "yes" | "y" | "on" | "" | "~" | "null" => Some(true),
-        "false" | "no" | "n" | "off" => Some(false),
-        _ => None,
-    }
-}
-
-fn unknown(name: &str) -> BackupError {
-    settings(format!("unknown setting {name}"))
-}
-
-fn list(name: &str, node: Node) -> Result<Vec<Node>, BackupError> {
-    match node {
-        Node::List(nodes) => Ok(nodes),
-        _ => Err(settings(format!("{name} must be a list"))),
-    }
-}
-
-fn map(name: &str, node: Node) -> Result<Vec<(String, Node)>, BackupError> {
-    match node {
-        Node::Map(nodes) => Ok(nodes),
-        _ => Err(settings(format!(
-            "{name} must be a mapping of names to values"
-        ))),
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ mod sftp;
 mod url;
 mod yaml;
 
-pub use config::{Config, Database};
+pub use config::{Config, ConfigEntry, Database, DatabaseDirectory, LogSettings};
 pub use secret::Secret;
 
 use crate::error::{BackupError, settings};

@@ -6,33 +6,8 @@ use crate::redact::redact_url;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Litestream settings that sqlrep doesn't support, each with a hint for the error message.
-const UNSUPPORTED: [(&str, &str); 9] = [
-    ("age", "backup files are not encrypted"),
-    (
-        "skip-verify",
-        "add the server's certificate to the file named by SSL_CERT_FILE",
-    ),
-    ("storage-class", "configure the storage class on the bucket"),
-    (
-        "sse-customer-algorithm",
-        "configure encryption on the bucket",
-    ),
-    ("sse-customer-key", "configure encryption on the bucket"),
-    ("sse-customer-key-md5", "configure encryption on the bucket"),
-    (
-        "sse-customer-key-path",
-        "configure encryption on the bucket",
-    ),
-    ("sse-kms-key-id", "configure encryption on the bucket"),
-    (
-        "auto-recover",
-        "a full copy is uploaded automatically if the backup doesn't match the database",
-    ),
-];
-
 /// Settings that a configuration file may specify globally, for destinations of every type.
-const COMMON: [&str; 21] = [
+const COMMON: [&str; 27] = [
     "access-key-id",
     "secret-access-key",
     "region",
@@ -40,6 +15,7 @@ const COMMON: [&str; 21] = [
     "endpoint",
     "force-path-style",
     "sign-payload",
+    "sign-accept-encoding",
     "require-content-md5",
     "part-size",
     "concurrency",
@@ -51,9 +27,14 @@ const COMMON: [&str; 21] = [
     "password",
     "key-path",
     "host-key",
-    "sync-interval",
-    "max-sync-ltx-files",
-    "validation-interval",
+    "concurrent-writes",
+    "skip-verify",
+    "storage-class",
+    "sse-customer-algorithm",
+    "sse-customer-key",
+    "sse-customer-key-md5",
+    "sse-customer-key-path",
+    "sse-kms-key-id",
 ];
 
 /// Settings by name. The type doesn't implement `Debug`, because values may be secrets.
@@ -85,12 +66,13 @@ impl Settings {
     }
 
     /// Adds a global default for destinations of every type.
-    pub(crate) fn put_common(&mut self, name: &str, value: String) -> Result<(), BackupError> {
-        if !COMMON.contains(&name) {
-            return Err(unknown_setting_error(name, "the configuration file"));
-        }
+    pub(crate) fn put_common(&mut self, name: &str, value: String) {
         self.common.insert(name.to_owned(), value);
-        Ok(())
+    }
+
+    /// Returns a setting without consuming it. Global defaults aren't considered.
+    pub(super) fn own(&self, name: &str) -> Option<&str> {
+        self.own.get(name).map(String::as_str)
     }
 
     /// Replaces the global defaults with those of `other`.
@@ -116,21 +98,9 @@ impl Settings {
     }
 
     pub(crate) fn flag(&mut self, name: &str) -> Result<Option<bool>, BackupError> {
-        match self.take(name).as_deref().map(str::to_lowercase).as_deref() {
-            None => Ok(None),
-            Some("true" | "1" | "t" | "yes") => Ok(Some(true)),
-            Some("false" | "0" | "f" | "no") => Ok(Some(false)),
-            Some(_) => Err(settings(format!(
-                "invalid value for {name}: expected true or false"
-            ))),
-        }
-    }
-
-    /// Discards settings that are accepted for compatibility but have no effect.
-    pub(crate) fn ignore(&mut self, names: &[&str]) {
-        for name in names {
-            self.own.remove(*name);
-        }
+        let invalid = || settings(format!("invalid value for {name}: expected true or false"));
+        let flag = self.take(name).map(|text| parse_flag(&text));
+        flag.map(|flag| flag.ok_or_else(invalid)).transpose()
     }
 
     /// Rejects credentials in any setting that becomes part of the destination's displayed name.
@@ -152,14 +122,35 @@ impl Settings {
     }
 
     /// Fails if any setting has not been consumed.
-    pub(crate) fn end(self, kind: &str) -> Result<(), BackupError> {
+    pub(crate) fn end(mut self, kind: &str) -> Result<(), BackupError> {
+        // No request has an `Accept-Encoding` header, so both values give the same signature.
+        self.flag("sign-accept-encoding")?;
+        if self.flag("skip-verify")? == Some(true) && kind == "s3" {
+            return Err(settings(
+                "skip-verify isn't supported: add the server's certificate to the file named by \
+                 SSL_CERT_FILE",
+            ));
+        }
         match self.own.first_key_value() {
-            Some((name, _)) => Err(unknown_setting_error(
-                name,
-                &format!("a destination of type {kind}"),
-            )),
+            Some((name, _)) => Err(settings(format!(
+                "unknown setting {name} for a destination of type {kind}"
+            ))),
             None => Ok(()),
         }
+    }
+}
+
+/// Returns whether a configuration file may specify the setting `name` globally.
+pub(super) fn is_common(name: &str) -> bool {
+    COMMON.contains(&name)
+}
+
+/// Parses a boolean in the notation of YAML 1.1 or of a URL parameter.
+pub(super) fn parse_flag(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" | "yes" | "y" | "on" => Some(true),
+        "false" | "f" | "0" | "no" | "n" | "off" => Some(false),
+        _ => None,
     }
 }
 
@@ -171,14 +162,4 @@ pub(super) fn printable_name(name: &str) -> String {
         Some(end) => format!("{}...", &name[..end]),
         None => name.to_owned(),
     }
-}
-
-fn unknown_setting_error(name: &str, of: &str) -> BackupError {
-    let unsupported = UNSUPPORTED
-        .iter()
-        .find(|(unsupported, _)| *unsupported == name);
-    settings(match unsupported {
-        Some((name, why)) => format!("{name} isn't supported: {why}"),
-        None => format!("unknown setting {name} for {of}"),
-    })
 }

@@ -186,9 +186,9 @@ fn invalid_configuration_is_rejected_with_a_specific_error() {
             "{text}: {error}"
         );
     }
-    // An unsupported metrics address must not prevent a restore, so only `check` rejects it.
+    // An unsupported service must not prevent a restore, so only `check` rejects it.
     let config = Config::parse(
-        "addr: ':9090'\ndbs: [{path: a, replica: {path: b}}]",
+        "mcp-addr: ':9090'\ndbs: [{path: a, replica: {path: b}}]",
         &variables,
     )
     .unwrap();
@@ -198,7 +198,7 @@ fn invalid_configuration_is_rejected_with_a_specific_error() {
             .check()
             .unwrap_err()
             .to_string()
-            .contains("addr isn't supported")
+            .contains("mcp-addr isn't supported")
     );
 }
 

@@ -25,7 +25,12 @@ pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     let mut found = Settings::default();
     let file = text.strip_prefix("file://");
     if file.is_some() || !Destination::is_url(text) {
-        let path = file.map_or(text, |path| path.split('?').next().unwrap_or_default());
+        let (path, query) = file.map_or((text, ""), |rest| {
+            rest.split_once('?').unwrap_or((rest, ""))
+        });
+        for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
+            found.put(&name, value.into_owned());
+        }
         found.put("path", path.to_owned());
         return Ok(found);
     }
@@ -93,7 +98,7 @@ fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
 }
 
 /// Parses the host of an S3 URL: `BUCKET`, `BUCKET.s3.REGION.amazonaws.com`, the same form with
-/// another provider's domain, or `BUCKET.HOST:PORT`.
+/// another provider's domain, `BUCKET.REGION.digitaloceanspaces.com`, or `BUCKET.HOST:PORT`.
 fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
     let mut put = |bucket: &str, endpoint: Option<String>, region: Option<&str>| {
         found.put("bucket", bucket.to_owned());
@@ -106,10 +111,19 @@ fn s3_host(host: &str, port: Option<u16>, found: &mut Settings) {
             None => put(host, Some(format!("{host}:{port}")), None),
         };
     }
+    let spaces = host.strip_suffix(".digitaloceanspaces.com");
+    if let Some((bucket, region)) = spaces.and_then(|rest| rest.rsplit_once('.')) {
+        let endpoint = format!("https://{region}.digitaloceanspaces.com");
+        return put(bucket, Some(endpoint), Some(region));
+    }
     let Some((bucket, provider)) = host.split_once(".s3.") else {
         return put(host, None, None);
     };
-    let region = provider.split_once('.').map(|(region, _)| region);
+    // In a host such as `s3.filebase.com`, the provider's domain is not preceded by a region.
+    let region = provider
+        .split_once('.')
+        .filter(|(_, domain)| domain.contains('.'));
+    let region = region.map(|(region, _)| region);
     match provider.strip_suffix("amazonaws.com") {
         Some("") => put(bucket, None, None),
         Some(_) => put(bucket, None, region),

@@ -17,10 +17,11 @@
 //! The WAL can restart only while our reader uses none of its frames. To allow that once the WAL is
 //! long, [`Capture::restart_wal`] blocks writers while it checkpoints the last few pages.
 
+use super::Tuning;
 use super::checksum::{self, Diverged, PageHashes, Verified};
 use super::files::{Files, Version};
 use super::pages::{Changes, FullDatabase};
-use super::wal::{Position, WAL_HEADER_BYTES, read_at};
+use super::wal::{Position, SCAN_BYTES, WAL_HEADER_BYTES, read_at};
 use crate::error::{BackupError, local};
 use crate::writer::{Origin, PageSource};
 use rusqlite::config::DbConfig;
@@ -34,10 +35,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Timeout for acquiring a lock that the application holds.
+/// Default timeout for acquiring a lock that the application holds.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// WAL size above which the capture lets the WAL restart.
+/// Default WAL size at which the capture lets the WAL restart.
 const WAL_RESTART_BYTES: u64 = 4 << 20;
 
 /// Approximate amount of WAL that is checkpointed while writers are blocked.
@@ -60,6 +61,7 @@ pub(super) struct Capture {
     database: Arc<File>,
     wal: Option<Arc<File>>,
     path: PathBuf,
+    tuning: Tuning,
     /// Whether anything has been captured. If not, the next upload is the whole database.
     begun: bool,
     /// WAL position after the last captured commit, or `None` if the WAL was empty at that time.
@@ -124,10 +126,12 @@ pub(super) async fn hash(mut whole: FullDatabase) -> Result<PageHashes, BackupEr
     read.await.map_err(source_error)?.map_err(source_error)
 }
 
-fn connect(path: &Path) -> rusqlite::Result<Connection> {
+fn connect(path: &Path, tuning: &Tuning) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(BUSY_TIMEOUT)?;
+    // SQLite's timeout is a 32-bit number of milliseconds.
+    let timeout_max = Duration::from_millis(i32::MAX.unsigned_abs().into());
+    connection.busy_timeout(tuning.busy_timeout.unwrap_or(BUSY_TIMEOUT).min(timeout_max))?;
     connection.pragma_update(None, "wal_autocheckpoint", 0)?;
     Ok(connection)
 }
@@ -153,11 +157,11 @@ fn checkpoint(connection: &Connection) -> rusqlite::Result<bool> {
 
 impl Capture {
     /// Opens the database and switches it to WAL mode.
-    pub(super) fn open(given: &Path) -> Result<Self, BackupError> {
+    pub(super) fn open(given: &Path, tuning: &Tuning) -> Result<Self, BackupError> {
         let path = fs::canonicalize(given).map_err(local(given))?;
         let database = Arc::new(File::open(&path).map_err(local(&path))?);
         let opened = || -> Result<(Connection, Connection), Failure> {
-            let reader = connect(&path)?;
+            let reader = connect(&path, tuning)?;
             let mode: String =
                 reader.query_row("PRAGMA journal_mode = wal", [], |row| row.get(0))?;
             if mode != "wal" {
@@ -168,7 +172,7 @@ impl Capture {
                 .into());
             }
             pin(&reader)?;
-            Ok((reader, connect(&path)?))
+            Ok((reader, connect(&path, tuning)?))
         };
         let (reader, spare) = opened().map_err(source_error)?;
         let files = Files::new(given, &path, &database.metadata().map_err(local(&path))?);
@@ -191,6 +195,7 @@ impl Capture {
             database,
             wal,
             path,
+            tuning: tuning.clone(),
             begun: false,
             position: None,
             checkpointed: None,
@@ -333,11 +338,12 @@ impl Capture {
 
     /// Returns the changes committed after the captured position, or `None` if there are none.
     pub(super) fn changes(&mut self) -> Result<Option<Changes>, BackupError> {
-        let found = self.scan_changes().map_err(source_error)?;
+        let bytes_max = self.tuning.upload_bytes_max.unwrap_or(SCAN_BYTES);
+        let found = self.scan_changes(bytes_max).map_err(source_error)?;
         Ok(found)
     }
 
-    fn scan_changes(&mut self) -> io::Result<Option<Changes>> {
+    fn scan_changes(&mut self, bytes_max: u64) -> io::Result<Option<Changes>> {
         if !self.begun || self.diverged.is_set() {
             return Ok(None);
         }
@@ -363,7 +369,7 @@ impl Capture {
             return Ok(None);
         };
         let from = same.unwrap_or(first);
-        let scan = from.scan(&wal)?;
+        let scan = from.scan(&wal, bytes_max)?;
         // A WAL restart during the scan may have hidden frames from the scan.
         let has_restarted = || Ok::<_, io::Error>(Position::first(&wal)? != Some(first));
         if self.is_catching_up && has_restarted()? {
@@ -486,18 +492,28 @@ impl Capture {
         self.hashes = hashes;
     }
 
-    /// Returns whether the WAL should be restarted, and isn't ready for that yet.
-    pub(super) fn needs_wal_restart(&self) -> bool {
-        let is_long = self
-            .position
-            .is_some_and(|position| position.at > WAL_RESTART_BYTES);
+    /// Returns whether the WAL should be restarted, and isn't ready for that yet. `elapsed` is
+    /// the time since the previous restart.
+    pub(super) fn needs_wal_restart(&self, elapsed: Duration) -> bool {
+        let is_long = self.position.is_some_and(|position| {
+            let pages = self.tuning.checkpoint_pages;
+            let bytes = pages.map_or(WAL_RESTART_BYTES, |pages| position.wal_bytes(pages));
+            position.at >= bytes.min(self.wal_bytes_max().unwrap_or(bytes))
+        });
+        let interval = self.tuning.checkpoint_interval;
+        let is_due = is_long || interval.is_some_and(|interval| elapsed >= interval);
         // Commits in a removed WAL are lost to the next application unless they are checkpointed.
-        (is_long || self.is_removed_log_in_use) && self.position != self.checkpointed
+        (is_due || self.is_removed_log_in_use) && self.position != self.checkpointed
+    }
+
+    /// Returns the configured limit for the size of the WAL, if there is one.
+    pub(super) fn wal_bytes_max(&self) -> Option<u64> {
+        Some(self.position?.wal_bytes(self.tuning.wal_pages_max?))
     }
 
     /// Opens an additional read transaction on the newest state, for a long-running copy.
     pub(super) fn open_extra_reader(&self) -> Result<Connection, BackupError> {
-        let reader = connect(&self.path).map_err(source_error)?;
+        let reader = connect(&self.path, &self.tuning).map_err(source_error)?;
         // The reader may outlive the capture, and the files may have been replaced by then.
         keep_log_on_close(&reader).map_err(source_error)?;
         pin(&reader).map_err(source_error)?;
@@ -525,7 +541,7 @@ impl Capture {
     /// Returns whether the uncaptured frames are few enough to checkpoint while writers are
     /// blocked.
     pub(super) fn is_remainder_small(&mut self) -> Result<bool, BackupError> {
-        let left = self.scan_changes().map_err(source_error)?;
+        let left = self.scan_changes(SCAN_BYTES).map_err(source_error)?;
         Ok(left.is_none_or(|left| left.end.at - left.from.at < BLOCKING_CHECKPOINT_BYTES))
     }
 
@@ -547,7 +563,7 @@ impl Capture {
     /// Checkpoints the rest of the WAL while writers are blocked, and starts a read transaction
     /// that uses no WAL frames.
     fn checkpoint_remainder(&mut self) -> Result<Option<Changes>, Failure> {
-        let mut last = self.scan_changes()?;
+        let mut last = self.scan_changes(SCAN_BYTES)?;
         if let Some(last) = &mut last {
             if last.is_partial {
                 // Too much to hold in memory; leave these changes to the regular upload.

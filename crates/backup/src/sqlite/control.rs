@@ -1,5 +1,6 @@
 //! Optional behavior of a replication, and the status that it publishes.
 
+use super::Tuning;
 use crate::error::BackupError;
 use sqlrep_ltx::Txid;
 use tokio::sync::watch;
@@ -15,6 +16,8 @@ pub struct ReplicateControl {
     /// Whether to retry even the errors at startup that normally need an operator: an unreadable
     /// database, or a lease that another writer holds. Set this if nothing restarts the caller.
     pub keep_trying: bool,
+    /// Limits and intervals.
+    pub tuning: Tuning,
     /// The channel on which the status is published.
     pub status: watch::Sender<ReplicateStatus>,
 }
@@ -30,6 +33,8 @@ pub struct ReplicateStatus {
     pub syncs: u64,
     /// Number of failed attempts to read the database or to upload its changes.
     pub errors: u64,
+    /// Number of successful validations; see [`Tuning::validation_interval`].
+    pub validations: u64,
     /// Time of the latest sync, in milliseconds since 1970.
     pub synced_unix_ms: Option<u64>,
     /// The latest error, unless a sync has succeeded since.

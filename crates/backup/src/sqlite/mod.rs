@@ -19,10 +19,13 @@ mod files;
 mod pages;
 mod replicator;
 mod retry;
+mod tuning;
+mod validation;
 mod wal;
 mod watcher;
 
 pub use control::{ReplicateControl, ReplicateStatus};
+pub use tuning::Tuning;
 
 use crate::error::BackupError;
 use crate::lease::{Lease, LeaseGuard};
@@ -195,7 +198,7 @@ impl Run {
                 return Ok(None);
             }
             // The database is closed between attempts, so that its WAL can restart.
-            let (error, can_pass) = match Capture::open(&self.path) {
+            let (error, can_pass) = match Capture::open(&self.path, &self.control.tuning) {
                 Ok(capture) => {
                     let (store, clock) = (self.store.clone(), self.env.clock.clone());
                     match Lease::take(store, clock, owner.clone()).await {
@@ -325,7 +328,7 @@ impl Run {
                     break;
                 }
             }
-            match Capture::open(&self.path) {
+            match Capture::open(&self.path, &self.control.tuning) {
                 Ok(capture) => return Ok(Some(capture)),
                 Err(error) => backoff.wait_after_any(error).await?,
             }

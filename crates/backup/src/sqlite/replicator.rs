@@ -8,6 +8,7 @@ use super::capture::{self, Capture, origin, source_error};
 use super::checksum::Verified;
 use super::pages::{Changes, FirstPage};
 use super::retry::Backoff;
+use super::validation::Validator;
 use super::watcher::ChangeWatcher;
 use super::{Run, wait_for_shutdown};
 use crate::compactor::{Compactor, compact_overdue, is_snapshot_overdue};
@@ -76,6 +77,7 @@ pub(super) struct Replicator<'a> {
     last_wal_restart: Moment,
     compactor: Compactor,
     auditor: Auditor,
+    validator: Validator,
 }
 
 impl<'a> Replicator<'a> {
@@ -95,7 +97,9 @@ impl<'a> Replicator<'a> {
             has_skipped_change: false,
             stored: Moment::default(),
             last_wal_restart: Moment::default(),
-            compactor: Compactor::new(run.store.clone(), run.settings.levels.clone()),
+            compactor: Compactor::new(run.store.clone(), run.settings.levels.clone())
+                .with_expiry_interval(run.control.tuning.expiry_interval),
+            validator: Validator::start(run),
             auditor: Auditor::new(run.env.clock.clone()),
         }
     }
@@ -140,10 +144,9 @@ impl<'a> Replicator<'a> {
                 }
                 self.restart_wal().await?;
             }
-            if let Some(damage) = self
-                .compactor
-                .poll_damage(self.writer.newest(), self.now_ms())
-            {
+            let (newest, now_ms) = (self.writer.newest(), self.now_ms());
+            let damage = self.compactor.poll_damage(newest, now_ms);
+            if let Some(damage) = damage.or_else(|| self.validator.poll_damage()) {
                 self.start_repair(damage);
                 continue;
             }
@@ -367,6 +370,8 @@ impl<'a> Replicator<'a> {
                 .await?;
         }
         self.capture.mark_whole_uploaded(end, whole.pages, hashes);
+        // Any damage that was found in the earlier files no longer matters.
+        self.validator = Validator::start(self.run);
         Ok(true)
     }
 
@@ -382,8 +387,9 @@ impl<'a> Replicator<'a> {
         let is_snapshot = level == Level::SNAPSHOTS;
         let min = if is_snapshot { Txid(1) } else { max };
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
-        let log_bytes_max = self.capture.log_bytes()?;
-        let log_bytes_max = log_bytes_max.max(self.run.settings.log_bytes_max);
+        let limit = self.capture.wal_bytes_max();
+        let limit = limit.unwrap_or(self.run.settings.log_bytes_max);
+        let log_bytes_max = self.capture.log_bytes()?.max(limit);
         let mut backoff = Backoff::new(self.run);
         loop {
             let put = match self.confirm_sole_writer(FileId { level, min, max }).await {
@@ -433,12 +439,13 @@ impl<'a> Replicator<'a> {
     /// Lets a long WAL restart.
     async fn restart_wal(&mut self) -> Result<(), Interrupt> {
         let now = self.run.env.clock.now();
+        let elapsed = now.since(self.last_wal_restart);
         // A snapshot or an audit in progress needs the WAL to stay unchanged.
-        if !self.capture.needs_wal_restart()
+        if !self.capture.needs_wal_restart(elapsed)
             || self.capture.is_log_discarded()
             || self.compactor.is_busy()
             || self.auditor.is_running()
-            || now.since(self.last_wal_restart) < WAL_RESTART_INTERVAL
+            || elapsed < WAL_RESTART_INTERVAL
         {
             return Ok(());
         }

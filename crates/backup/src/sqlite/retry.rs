@@ -15,7 +15,8 @@ use tokio::time::sleep;
 pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Maximum time spent waiting between retries in a single run, or after shutdown was requested.
+/// Default limit for the time spent waiting between retries in a single run, or after shutdown was
+/// requested.
 const FINAL_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Exponential backoff.
@@ -27,11 +28,12 @@ pub(super) struct Backoff<'a> {
 }
 
 impl<'a> Backoff<'a> {
-    pub(super) const fn new(run: &'a Run) -> Self {
+    pub(super) fn new(run: &'a Run) -> Self {
+        let timeout = run.control.tuning.shutdown_timeout;
         Self {
             run,
             pause: RETRY_DELAY_MIN,
-            left: FINAL_RETRY_TIMEOUT,
+            left: timeout.unwrap_or(FINAL_RETRY_TIMEOUT),
         }
     }
 
@@ -46,16 +48,20 @@ impl<'a> Backoff<'a> {
 
     /// Like [`wait`](Self::wait), but retries every kind of error.
     pub(super) async fn wait_after_any(&mut self, error: BackupError) -> Result<(), BackupError> {
-        if self.left.is_zero() {
+        if self.left.is_zero() && self.run.is_ending() {
             return Err(error);
         }
         tracing::warn!(path = %self.run.path.display(), %error, "backup failed; retrying");
         self.run.control.report_error(&error);
+        if self.run.is_ending() {
+            let interval = self.run.control.tuning.shutdown_interval;
+            self.pause = interval.unwrap_or(self.pause).min(self.left);
+        }
         sleep(self.pause).await;
         if self.run.is_ending() {
             self.left = self.left.saturating_sub(self.pause);
         }
-        self.pause = (self.pause * 2).min(RETRY_DELAY_MAX);
+        self.pause = self.pause.saturating_mul(2).min(RETRY_DELAY_MAX);
         Ok(())
     }
 }

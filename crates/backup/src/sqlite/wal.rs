@@ -19,7 +19,7 @@ const FRAME_HEADER_BYTES: usize = 24;
 
 /// Number of bytes of changed pages after which a scan stops at the next commit. This limits the
 /// size of one backup file.
-const SCAN_BYTES: usize = 64 << 20;
+pub(super) const SCAN_BYTES: u64 = 64 << 20;
 
 /// A frame boundary in one WAL cycle (the contents of the WAL between two restarts).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,14 +157,24 @@ impl Position {
         )
     }
 
-    /// Finds the commits after this position. Returns `None` if there are none.
-    pub(super) fn scan(self, wal: &File) -> io::Result<Option<Scan>> {
-        self.scan_until(wal, u64::MAX)
+    /// Returns the size of a WAL that has `frames` frames of this WAL's page size.
+    pub(super) fn wal_bytes(self, frames: u32) -> u64 {
+        WAL_HEADER_BYTES + u64::from(frames) * self.frame_bytes() as u64
+    }
+
+    /// Finds the commits after this position. Returns `None` if there are none. The scan ends
+    /// with the commit at which the changed pages reach `bytes_max`.
+    pub(super) fn scan(self, wal: &File, bytes_max: u64) -> io::Result<Option<Scan>> {
+        self.scan_within(wal, u64::MAX, bytes_max)
     }
 
     /// Like [`scan`](Self::scan), but stops at offset `until`, which must be the end of a
     /// transaction.
     pub(super) fn scan_until(self, wal: &File, until: u64) -> io::Result<Option<Scan>> {
+        self.scan_within(wal, until, SCAN_BYTES)
+    }
+
+    fn scan_within(self, wal: &File, until: u64, bytes_max: u64) -> io::Result<Option<Scan>> {
         let mut found = Scan {
             end: self,
             pages: 0,
@@ -194,7 +204,7 @@ impl Position {
             if pages > 0 {
                 found.frames.extend(open.drain(..));
                 (found.pages, found.end) = (pages, at);
-                found.is_partial = found.frames.len() * page.len() >= SCAN_BYTES;
+                found.is_partial = (found.frames.len() * page.len()) as u64 >= bytes_max;
                 if found.is_partial {
                     break;
                 }

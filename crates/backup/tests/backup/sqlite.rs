@@ -1,7 +1,9 @@
 //! Tests the replication of a database while an application writes to it through SQLite.
 
 mod faults;
+mod follow;
 mod history;
+mod tuning;
 
 use rusqlite::Connection;
 use sqlrep_backup::{

@@ -1,11 +1,12 @@
 //! The flags of the commands for continuous backups.
 
-use crate::units::Delay;
+use crate::units::{Delay, Period};
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use sqlrep_backup::{Txid, redact_url};
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// An argument that may be a URL with secrets, which `Debug` hides.
 #[derive(Clone)]
@@ -23,6 +24,18 @@ impl fmt::Debug for SecretUrl {
     }
 }
 
+/// The flags that select Litestream's configuration file.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ConfigArguments {
+    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
+    #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Don't expand environment variables in the configuration file
+    #[arg(long)]
+    pub(crate) no_expand_env: bool,
+}
+
 /// The location of a continuous backup.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ReplicaAddress {
@@ -30,9 +43,8 @@ pub(crate) struct ReplicaAddress {
     #[arg(value_name = "URL|DB")]
     pub(crate) replica: SecretUrl,
 
-    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
-    #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) config: ConfigArguments,
 }
 
 /// Flags of `sqlrep backups`.
@@ -72,9 +84,8 @@ fn level(text: &str) -> Result<ChosenLevel, String> {
 /// Flags of `sqlrep databases`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DatabasesArguments {
-    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
-    #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) config: ConfigArguments,
 
     /// Print JSON. Default: one line for each database
     #[arg(long)]
@@ -121,6 +132,20 @@ pub(crate) struct RestoreArguments {
     #[arg(long)]
     pub(crate) dry_run: bool,
 
+    /// Print the result as JSON. Default: a line of text
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// After the restore, keep applying new transactions until Ctrl-C. Other programs can read the
+    /// file meanwhile
+    #[arg(short = 'f', long,
+          conflicts_with_all = ["txid", "raft_index", "timestamp", "dry_run", "json"])]
+    pub(crate) follow: bool,
+
+    /// Interval at which -f looks for new transactions. Default: 1s
+    #[arg(long, value_name = "DURATION", requires = "follow", value_parser = interval)]
+    pub(crate) follow_interval: Option<Period>,
+
     /// Run SQLite's integrity check before the restored database is moved into place. Default:
     /// none, because all checksums are verified anyway
     #[arg(
@@ -148,9 +173,8 @@ pub(crate) struct ReplicateArguments {
     #[arg(value_name = "URL")]
     pub(crate) replica: Option<SecretUrl>,
 
-    /// Litestream configuration file. Default: /etc/litestream.yml if it exists
-    #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) config: ConfigArguments,
 
     /// Run this command. When it exits, upload its remaining writes and exit too
     #[arg(long, value_name = "CMD")]
@@ -165,14 +189,21 @@ pub(crate) struct ReplicateArguments {
     #[arg(long)]
     pub(crate) once: bool,
 
-    /// Log level: error, warn, info or debug. Default: warn
-    #[arg(
-        long,
-        value_name = "LEVEL",
-        default_value = "warn",
-        hide_default_value = true
-    )]
-    pub(crate) log_level: String,
+    /// With --once, also upload a snapshot of the whole database
+    #[arg(long, requires = "once")]
+    pub(crate) force_snapshot: bool,
+
+    /// With --once, fail if expired backup files can't be deleted
+    #[arg(long, requires = "once")]
+    pub(crate) enforce_retention: bool,
+
+    /// First restore each database that doesn't exist, if it has a backup
+    #[arg(long)]
+    pub(crate) restore_if_db_not_exists: bool,
+
+    /// Log level: error, warn, info or debug. Default: LOG_LEVEL, the configuration file, or warn
+    #[arg(long, value_name = "LEVEL")]
+    pub(crate) log_level: Option<String>,
 }
 
 /// The integrity check for a restored database.
@@ -184,6 +215,13 @@ pub(crate) enum Check {
     Quick,
     /// PRAGMA integrity_check
     Full,
+}
+
+fn interval(text: &str) -> Result<Period, String> {
+    match text.parse()? {
+        Period(Duration::ZERO) => Err("expected a duration greater than 0".to_owned()),
+        period => Ok(period),
+    }
 }
 
 fn txid(text: &str) -> Result<Txid, String> {

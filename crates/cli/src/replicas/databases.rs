@@ -1,9 +1,9 @@
 //! `sqlrep databases` and `sqlrep status DB`: the databases in a Litestream configuration file, and
 //! the state of their backups.
 
-use super::arguments::DatabasesArguments;
+use super::arguments::{ConfigArguments, DatabasesArguments};
 use super::list::plain;
-use super::{block_on, report_error, resolve};
+use super::{block_on, discovery, report_error, resolve};
 use crate::exit::Exit;
 use crate::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Lists the databases with their backup destinations.
 pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
-    let databases = match configured_databases(arguments.config.as_deref(), None) {
+    let databases = match configured_databases(&arguments.config, None) {
         Ok(databases) => databases,
         Err(error) => return report_error(&error),
     };
@@ -28,7 +28,7 @@ pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
 }
 
 /// Prints the backup status of `database`, or of all databases in the configuration file.
-pub(crate) fn status(config: Option<&Path>, database: Option<&Path>, as_json: bool) -> Exit {
+pub(crate) fn status(config: &ConfigArguments, database: Option<&Path>, as_json: bool) -> Exit {
     let databases = match configured_databases(config, database) {
         Ok(databases) => databases,
         Err(error) => return report_error(&error),
@@ -45,14 +45,20 @@ pub(crate) fn status(config: Option<&Path>, database: Option<&Path>, as_json: bo
 
 /// Returns all databases in the configuration file, or just the one whose path is `only`.
 fn configured_databases(
-    config: Option<&Path>,
+    config: &ConfigArguments,
     only: Option<&Path>,
 ) -> Result<Vec<Database>, BackupError> {
     let config = resolve::config(config)?.unwrap_or_default();
-    let all = config.databases.into_iter();
-    let wanted = all.filter(|database| only.is_none_or(|only| only == database.path));
-    let databases: Vec<Database> = wanted.collect();
-    if databases.is_empty() {
+    let databases = match only {
+        Some(path) => Vec::from_iter(config.find(path, &resolve::variable)?),
+        None => {
+            let all = discovery::find_all(&config.entries)?.into_iter();
+            let all = all.flat_map(|(_, databases)| databases);
+            all.map(|entry| entry.database).collect()
+        }
+    };
+    // A directory of databases may be empty.
+    if databases.is_empty() && (only.is_some() || config.entries.is_empty()) {
         let which = only.map_or("any database".to_owned(), |only| {
             redact_url(&only.to_string_lossy())
         });
@@ -67,9 +73,7 @@ type Row<const COLUMNS: usize> = [(&'static str, Value); COLUMNS];
 /// Returns the status row of a database. The status values are the same as Litestream's, and the
 /// transaction ID is the newest one in the backup.
 async fn status_row(database: &Database) -> Row<4> {
-    let (path, mut log) = (&database.path, database.path.clone().into_os_string());
-    log.push("-wal");
-    let log_bytes = std::fs::metadata(log).map_or(0, |log| log.len());
+    let path = &database.path;
     let (state, newest) = match check_replica(database).await {
         _ if !path.exists() => ("no database".to_owned(), None),
         Ok(checked) => checked,
@@ -79,8 +83,19 @@ async fn status_row(database: &Database) -> Row<4> {
         ("database", json!(path.to_string_lossy())),
         ("status", json!(state)),
         ("txid", json!(newest.map(|newest| newest.to_string()))),
-        ("wal_size", json!(log_bytes)),
+        ("wal_size", json!(wal_bytes(path))),
     ]
+}
+
+/// Returns the size of a database's WAL, or 0 if there is none.
+pub(super) fn wal_bytes(database: &Path) -> u64 {
+    // SQLite keeps the WAL next to the target of a symbolic link.
+    let Ok(target) = database.canonicalize() else {
+        return 0;
+    };
+    let mut wal = target.into_os_string();
+    wal.push("-wal");
+    std::fs::metadata(wal).map_or(0, |wal| wal.len())
 }
 
 /// Returns the status of the backup and its newest transaction. The status is `ok` only if the

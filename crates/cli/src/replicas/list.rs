@@ -42,10 +42,11 @@ pub(super) fn time(unix_ms: i64) -> String {
 }
 
 /// Formats the files as JSON, with the same keys as Litestream.
-fn objects(files: &[StoredFile]) -> Value {
+pub(super) fn objects(files: &[StoredFile]) -> Value {
     let object = |file: &StoredFile| {
         json!({
             "level": file.id.level.0,
+            "name": file.id.name(),
             "min_txid": file.id.min.to_string(),
             "max_txid": file.id.max.to_string(),
             "size": file.bytes,

@@ -5,13 +5,18 @@
 
 mod arguments;
 mod databases;
+mod discovery;
+mod follow;
+mod health;
 mod list;
+mod metrics;
 mod replicate;
+mod replications;
 mod resolve;
 mod restore;
 
 pub(crate) use arguments::{
-    BackupsArguments, DatabasesArguments, ReplicateArguments, RestoreArguments,
+    BackupsArguments, ConfigArguments, DatabasesArguments, ReplicateArguments, RestoreArguments,
 };
 pub(crate) use databases::{run as databases, status};
 pub(crate) use list::run as backups;
@@ -23,6 +28,8 @@ use crate::exit::Exit;
 use crate::terminal;
 use sqlrep_backup::BackupError;
 use std::ffi::OsString;
+use std::io;
+use std::path::Path;
 
 /// The commands whose long flags may have a single dash.
 const COMMANDS: [&str; 6] = [
@@ -69,6 +76,21 @@ fn block_on<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, 
             terminal::error(error);
             Err(Exit::Failed)
         }
+    }
+}
+
+/// Returns a `map_err` adapter for I/O errors on the file at `path`.
+fn local_error(path: &Path) -> impl Fn(io::Error) -> BackupError {
+    move |source| BackupError::Local {
+        path: path.display().to_string(),
+        source,
+    }
+}
+
+/// Converts an error of the operating system that concerns no particular file.
+fn os_error(error: io::Error) -> BackupError {
+    BackupError::Unknown {
+        what: error.to_string(),
     }
 }
 

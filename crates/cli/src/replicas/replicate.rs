@@ -2,130 +2,130 @@
 //! does.
 
 use super::arguments::ReplicateArguments;
-use super::{block_on, report_error, resolve};
+use super::replications::Replications;
+use super::restore::restore_if_missing;
+use super::{block_on, health, metrics, os_error, report_error, resolve};
 use crate::exit::Exit;
-use crate::logging::{self, LogFormat};
+use crate::logging::{self, LogFormat, LogOutput};
 use crate::signals::Signals;
 use crate::terminal;
-use sqlrep_backup::{
-    BackupError, Config, Database, Destination, Levels, ReplicateControl, ReplicateOptions,
-    replicate_with,
-};
-use sqlrep_env::Env;
+use futures_util::future::OptionFuture;
+use sqlrep_backup::{BackupError, Config, ConfigEntry, Database, Destination, Levels, LogSettings};
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::ExitStatus;
-use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
-
-/// The default of `--sync-interval`, as in Litestream.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Maximum size to which a database's WAL may grow while the destination is unreachable.
-const LOG_BYTES_MAX: u64 = 1 << 30;
-
-/// Interval at which the end of a database's backup is logged again while the command is running.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The databases to back up, and the command to run meanwhile.
-struct Job {
-    databases: Vec<Database>,
-    exec: Option<String>,
-}
+use tokio::task::LocalSet;
+use tracing::Level;
 
 /// Replicates until the process receives a signal or the `--exec` command exits.
 pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
-    if let Err(error) = logging::start(LogFormat::Text, &arguments.log_level) {
+    let config = match configuration(arguments) {
+        Ok(config) => config,
+        Err(error) => return report_error(&error),
+    };
+    if let Err(error) = start_logging(arguments, &config.logging) {
         terminal::error(error);
         return Exit::Usage;
     }
-    match job(arguments) {
-        Ok(job) => block_on(run_job(arguments, job)).unwrap_or_else(|exit| exit),
-        Err(error) => report_error(&error),
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
     }
+    let tasks = LocalSet::new();
+    block_on(tasks.run_until(run_job(arguments, &config))).unwrap_or_else(|exit| exit)
 }
 
-fn job(arguments: &ReplicateArguments) -> Result<Job, BackupError> {
+/// Returns the configuration that the command line describes or names.
+fn configuration(arguments: &ReplicateArguments) -> Result<Config, BackupError> {
+    let invalid = |what: &str| Err(BackupError::Settings { what: what.into() });
     if let (Some(path), Some(url)) = (&arguments.database, &arguments.replica) {
         if Destination::is_url(&path.to_string_lossy()) {
-            let what =
-                "the database must be a file, not a URL: specify FILE first, then URL".into();
-            return Err(BackupError::Settings { what });
+            return invalid("the database must be a file, not a URL: specify FILE first, then URL");
         }
-        let database = Database {
+        // The variable may be meant for other commands, but the flag would be ignored.
+        let named = &arguments.config.config;
+        if named.is_some() && *named != std::env::var_os("LITESTREAM_CONFIG").map(PathBuf::from) {
+            return invalid("specify either FILE URL or --config, not both");
+        }
+        let mut config = Config::default();
+        config.entries.push(ConfigEntry::new(Database {
             path: path.clone(),
             place: Destination::parse(&url.0, &resolve::variable)?,
             sync_interval: None,
             levels: Levels::default(),
-        };
-        let (databases, exec) = (vec![database], arguments.exec.clone());
-        return Ok(Job { databases, exec });
+        }));
+        return Ok(config);
     }
-    let config: Option<Config> = resolve::config(arguments.config.as_deref())?;
-    let Some(config) = config.filter(|config| !config.databases.is_empty()) else {
-        let what =
-            "nothing to replicate: specify FILE URL, or a --config file that lists databases"
-                .to_owned();
-        return Err(BackupError::Settings { what });
-    };
-    config.check()?;
-    Ok(Job {
-        exec: arguments.exec.clone().or(config.exec),
-        databases: config.databases,
-    })
+    let config = resolve::config(&arguments.config)?.unwrap_or_default();
+    if config.entries.is_empty() {
+        return invalid(
+            "nothing to replicate: specify FILE URL, or a --config file that lists databases",
+        );
+    }
+    config.check().map(|()| config)
 }
 
-async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, BackupError> {
-    let os_error = |source: io::Error| BackupError::Source {
-        source: source.into(),
+fn start_logging(arguments: &ReplicateArguments, settings: &LogSettings) -> Result<(), String> {
+    // `LOG_LEVEL` may be meant for the `--exec` command, so an unknown value is not an error.
+    let variable = resolve::variable("LOG_LEVEL").and_then(|name| LogSettings::parse_level(&name));
+    let level = variable.or(settings.level).unwrap_or(Level::WARN);
+    // The debug messages of libraries may contain credentials.
+    let filter = format!("{},sqlrep={level}", level.min(Level::WARN));
+    let format = if settings.json {
+        LogFormat::Json
+    } else {
+        LogFormat::Text
     };
+    let output = LogOutput {
+        stdout: settings.stdout,
+        source: settings.source,
+    };
+    let filter = arguments.log_level.as_ref().unwrap_or(&filter);
+    logging::start_with(format, filter, output)
+}
+
+async fn run_job(arguments: &ReplicateArguments, config: &Config) -> Result<Exit, BackupError> {
     let mut signals = Signals::listen().map_err(os_error)?;
-    let (stop, stops) = watch::channel(false);
-    // Invalid settings are reported before the command starts.
-    let stores = job.databases.iter().map(|database| database.place.open());
-    let stores = stores.collect::<Result<Vec<_>, _>>()?;
-    let all = job
-        .databases
-        .iter()
-        .zip(stores)
-        .map(|(database, store)| async {
-            let settings = ReplicateOptions {
-                interval: arguments
-                    .sync_interval
-                    .map(|delay| delay.0)
-                    .or(database.sync_interval)
-                    .unwrap_or(INTERVAL),
-                levels: database.levels.clone(),
-                once: arguments.once,
-                log_bytes_max: LOG_BYTES_MAX,
-            };
-            let mut control = ReplicateControl::default();
-            control.keep_trying = job.exec.is_some();
-            let (path, env) = (&database.path, Env::real());
-            let done = replicate_with(path, store, settings, control, env, stops.clone()).await;
-            match &done {
-                Ok(()) => {}
-                // The application matters more than its backup, so it keeps running.
-                Err(error) if job.exec.is_some() => remind(path, error, stops.clone()).await,
-                // A failure for one database stops all of them, so that the supervisor notices it.
-                Err(_) => {
-                    stop.send_replace(true);
-                }
-            }
-            done
-        });
-    let mut child = job
-        .exec
-        .as_deref()
-        .map(start)
-        .transpose()
-        .map_err(os_error)?;
+    // Everything that can fail at the start does so before the command runs.
+    let listener = OptionFuture::from(config.metrics_address.as_deref().map(metrics::listen));
+    let listener = listener.await.transpose()?;
+    tokio::select! {
+        () = signals.stop() => return Ok(Exit::Ok),
+        restored = restore_missing(arguments, config) => restored?,
+    }
+    let command = arguments.exec.as_deref().or(config.exec.as_deref());
+    let replications = Replications::start(arguments, &config.entries, command.is_some())?;
+    let (stop, mut stops) = watch::channel(false);
+    let mut child = match command.map(start).transpose() {
+        Ok(child) => child,
+        Err(error) => {
+            // This releases the leases.
+            stop.send_replace(true);
+            return replications.run(stops).await.and(Err(os_error(error)));
+        }
+    };
+
+    let health = replications.health();
+    let metrics = listener.map(|listener| metrics::serve(listener, health.clone()));
+    let heartbeat = config.heartbeat.as_ref();
+    let heartbeats = heartbeat.filter(|_| !arguments.once);
+    let heartbeats = heartbeats.map(|heartbeat| health::send_heartbeats(heartbeat, health.clone()));
+    let replicate = async {
+        let done = tokio::select! {
+            done = replications.run(stop.subscribe()) => done,
+            // These two never complete.
+            Some(()) = OptionFuture::from(metrics) => Ok(()),
+            Some(()) = OptionFuture::from(heartbeats) => Ok(()),
+        };
+        stop.send_replace(true);
+        done
+    };
     let supervise = async {
         let exited = tokio::select! {
             () = signals.stop() => None,
             exited = wait_for_exit(&mut child) => Some(exited),
-            () = wait_for_stop(stops.clone()) => None,
+            _ = stops.changed() => None,
         };
         let exited = match (exited, &mut child) {
             // This process tells the command to stop, so its exit status does not count as an
@@ -137,13 +137,11 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
         stop.send_replace(true);
         exited
     };
-    let all = async {
-        let done = futures_util::future::join_all(all).await;
-        stop.send_replace(true);
-        done
-    };
-    let (done, exited) = tokio::join!(all, supervise);
-    done.into_iter().collect::<Result<(), BackupError>>()?;
+    let (done, exited) = tokio::join!(replicate, supervise);
+    done?;
+    if let Some(heartbeat) = heartbeat.filter(|_| arguments.once) {
+        health::send_heartbeat(heartbeat).await;
+    }
     match exited.transpose().map_err(os_error)? {
         Some(status) if !status.success() => {
             terminal::error(format!("the --exec command failed: {status}"));
@@ -153,20 +151,25 @@ async fn run_job(arguments: &ReplicateArguments, job: Job) -> Result<Exit, Backu
     }
 }
 
-/// Logs the error that ended the backup of the database at `path` until shutdown is requested.
-async fn remind(path: &Path, error: &BackupError, stops: watch::Receiver<bool>) {
-    while !*stops.borrow() {
-        let path = path.display();
-        tracing::error!(%path, %error, "the database is no longer backed up; restart to resume");
-        let stopped = wait_for_stop(stops.clone());
-        // The loop's condition distinguishes a timeout from a shutdown.
-        tokio::time::timeout(REMINDER_INTERVAL, stopped).await.ok();
+/// Restores the missing databases for which that is requested. A failure is fatal, because the
+/// application would otherwise start with an empty database.
+async fn restore_missing(
+    arguments: &ReplicateArguments,
+    config: &Config,
+) -> Result<(), BackupError> {
+    let is_requested =
+        |entry: &&ConfigEntry| entry.restore_if_missing || arguments.restore_if_db_not_exists;
+    for entry in config.entries.iter().filter(is_requested) {
+        if entry.directory.is_none() {
+            restore_if_missing(&entry.database).await?;
+        } else {
+            tracing::warn!(
+                dir = %entry.database.path.display(),
+                "--restore-if-db-not-exists doesn't apply to a directory of databases"
+            );
+        }
     }
-}
-
-async fn wait_for_stop(mut stops: watch::Receiver<bool>) {
-    // The wait can't fail, because the sender outlives this future.
-    stops.wait_for(|stop| *stop).await.ok();
+    Ok(())
 }
 
 fn start(line: &str) -> io::Result<Child> {

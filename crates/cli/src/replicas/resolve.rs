@@ -1,13 +1,15 @@
 //! Resolves a command-line argument to the location of a backup.
 
-use super::arguments::ReplicaAddress;
+use super::arguments::{ConfigArguments, ReplicaAddress};
+use sqlrep_access::read_text;
 use sqlrep_backup::{BackupError, Config, Destination, redact_url};
-use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The default path of Litestream's configuration file.
 const CONFIG: &str = "/etc/litestream.yml";
+
+/// Maximum size of that file. It stops the read if a device or a database is given by mistake.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The location of a backup, and the path of its database if the configuration file has one.
 pub(super) struct BackupLocation {
@@ -21,19 +23,26 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 }
 
 /// Reads the given configuration file, or the default file if that exists.
-pub(super) fn config(named: Option<&Path>) -> Result<Option<Config>, BackupError> {
-    let path = named.unwrap_or(Path::new(CONFIG));
-    let invalid = |what: String| BackupError::Settings {
-        what: format!("{}: {what}", redact_url(&path.to_string_lossy())),
+pub(super) fn config(arguments: &ConfigArguments) -> Result<Option<Config>, BackupError> {
+    let path = match &arguments.config {
+        Some(path) => path,
+        None if matches!(Path::new(CONFIG).try_exists(), Ok(false)) => return Ok(None),
+        None => Path::new(CONFIG),
     };
-    match fs::read_to_string(path) {
-        Ok(text) => match Config::parse(&text, &variable) {
-            Ok(config) => Ok(Some(config)),
-            Err(error) => Err(invalid(error.to_string())),
-        },
-        Err(error) if named.is_none() && error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(invalid(error.to_string())),
-    }
+    // A URL is sometimes given by mistake.
+    let name = path.to_string_lossy();
+    let shown = redact_url(&name);
+    let text = read_text(path, FILE_BYTES_MAX).map_err(|error| BackupError::Settings {
+        what: error.to_string().replace(&*name, &shown),
+    })?;
+    let config = if arguments.no_expand_env {
+        Config::parse_verbatim(&text, &variable)
+    } else {
+        Config::parse(&text, &variable)
+    };
+    config.map(Some).map_err(|error| BackupError::Settings {
+        what: format!("{shown}: {error}"),
+    })
 }
 
 /// Resolves a URL, the path of a database in the configuration file, or a backup directory.
@@ -41,10 +50,10 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, Backup
     let name = &address.replica.0;
     if !Destination::is_url(name) {
         let path = PathBuf::from(name);
-        let config = config(address.config.as_deref())?;
-        if let Some(database) = config.as_ref().and_then(|config| config.database(&path)) {
+        let config = config(&address.config)?.unwrap_or_default();
+        if let Some(database) = config.find(&path, &variable)? {
             return Ok(BackupLocation {
-                place: database.place.clone(),
+                place: database.place,
                 database: Some(path),
             });
         }

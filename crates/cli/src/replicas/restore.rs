@@ -1,12 +1,19 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
 use super::arguments::{Check, RestoreArguments};
-use super::{block_on, list, report_error, resolve};
+use super::{block_on, follow, list, local_error, os_error, report_error, resolve};
 use crate::exit::Exit;
+use crate::logging::{self, LogFormat};
+use crate::signals::Signals;
 use crate::terminal::{self, escape_control};
+use clap::ValueEnum;
 use rusqlite::{Connection, OpenFlags};
-use sqlrep_backup::{BackupError, Goal, Plan, Restored, restore_goal};
-use std::path::{Path, PathBuf};
+use serde_json::json;
+use sqlrep_backup::{BackupError, Database, Destination, Goal, Plan, redact_url, restore_goal};
+use sqlrep_env::Env;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 
 /// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
@@ -25,56 +32,143 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
     if to.exists() && !arguments.dry_run {
         let name = escape_control(&to.display().to_string());
         if arguments.if_db_not_exists {
-            return Ok(format!("{name} already exists\n"));
+            return Ok(skipped(arguments, format!("{name} already exists\n")));
         }
-        if !arguments.force {
+        if !arguments.force && !arguments.follow {
             terminal::error(format!(
                 "{name} already exists; use --force to overwrite it"
             ));
             return Err(Exit::Failed);
         }
     }
-    let goal = match (arguments.txid, arguments.timestamp) {
-        (Some(txid), _) => Goal::Txid(txid),
-        (None, Some(time)) => Goal::Before(time.as_millisecond()),
-        (None, None) => Goal::Newest,
-    };
     block_on(async {
-        let store = location.place.open()?;
-        let goal = match arguments.raft_index {
-            Some(index) => Goal::at_log_index(&*store, index).await?,
-            None => goal,
+        let done = if arguments.follow {
+            let followed = follow_until_signal(&location.place, &to, arguments).await;
+            followed.map(|()| String::new())
+        } else {
+            restore_once(&location.place, &to, arguments).await
         };
-        let plan = match Plan::find(&store, goal).await {
+        match done {
             Err(BackupError::Empty { place }) if arguments.if_replica_exists => {
-                return Ok(format!("{} has no backup\n", escape_control(&place)));
+                let place = escape_control(&place);
+                Ok(skipped(arguments, format!("{place} has no backup\n")))
             }
-            plan => plan?,
-        };
-        if arguments.dry_run {
-            return Ok(list::table(&plan.files));
+            done => done,
         }
-        let restored = restore_goal(store, plan, goal, to.clone()).await?;
-        finish(restored, arguments, to)
     })
 }
 
-/// Runs the requested integrity check, then moves the restored database into place.
-fn finish(
-    restored: Restored,
+/// Returns the output of a restore that had nothing to do. With `--json`, the reason goes to
+/// standard error.
+fn skipped(arguments: &RestoreArguments, reason: String) -> String {
+    if !arguments.json {
+        return reason;
+    }
+    terminal::note(&reason);
+    String::new()
+}
+
+async fn follow_until_signal(
+    place: &Destination,
+    to: &Path,
     arguments: &RestoreArguments,
-    to: PathBuf,
+) -> Result<(), BackupError> {
+    let started = logging::start(LogFormat::Text, logging::LEVEL_DEFAULT);
+    started.map_err(|what| BackupError::Settings { what })?;
+    let (store, mut signals) = (place.open()?, Signals::listen().map_err(os_error)?);
+    create_parent(to)?;
+    tokio::select! {
+        () = signals.stop() => Ok(()),
+        done = follow::run(store, to, arguments) => done,
+    }
+}
+
+/// Restores the requested state, and returns the text to print. The JSON has Litestream's keys.
+async fn restore_once(
+    place: &Destination,
+    to: &Path,
+    arguments: &RestoreArguments,
 ) -> Result<String, BackupError> {
+    let (store, clock) = (place.open()?, Env::real().clock);
+    let started = clock.now();
+    let goal = match (arguments.raft_index, arguments.txid, arguments.timestamp) {
+        (Some(index), ..) => Goal::at_log_index(&*store, index).await?,
+        (_, Some(txid), _) => Goal::Txid(txid),
+        (.., Some(time)) => Goal::Before(time.as_millisecond()),
+        (None, None, None) => Goal::Newest,
+    };
+    let plan = Plan::find(&store, goal).await?;
+    let (name, place) = (to.display().to_string(), place.to_string());
+    let kind = place.split_once("://").map_or("file", |(scheme, _)| scheme);
+    if arguments.dry_run && arguments.json {
+        let summary = json!({
+            "source": redact_url(&arguments.address.replica.0),
+            "target_path": name,
+            "replica": kind,
+            "min_txid": plan.files.first().map(|file| file.id.min.to_string()),
+            "max_txid": plan.txid.to_string(),
+            "files": list::objects(&plan.files),
+        });
+        return Ok(format!("{summary:#}\n"));
+    }
+    if arguments.dry_run {
+        return Ok(list::table(&plan.files));
+    }
+    create_parent(to)?;
+    let restored = restore_goal(store, plan, goal, to.to_owned()).await?;
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
     restored.persist(arguments.force)?;
-    let name = escape_control(&to.display().to_string());
+    if arguments.json {
+        let check = arguments.integrity_check.to_possible_value();
+        let summary = json!({
+            "db_path": name,
+            "replica": kind,
+            "txid": txid.to_string(),
+            "duration_ms": clock.now().since(started).as_millis(),
+            "integrity_check": check.as_ref().map(|check| check.get_name()),
+        });
+        return Ok(format!("{summary:#}\n"));
+    }
+    let name = escape_control(&name);
     Ok(format!(
         "{name}: {bytes} bytes, transaction {txid} from {time}\n"
     ))
 }
 
-fn check(path: &Path, how: Check) -> Result<(), BackupError> {
+/// Restores the newest state of `database` unless its file exists or its backup is empty.
+pub(super) async fn restore_if_missing(database: &Database) -> Result<(), BackupError> {
+    let to = &database.path;
+    if to.try_exists().map_err(local_error(to))? {
+        return Ok(());
+    }
+    let (store, path) = (database.place.open()?, to.display());
+    let plan = match Plan::find(&store, Goal::Newest).await {
+        Err(BackupError::Empty { .. }) => {
+            tracing::info!(%path, "there is no backup to restore");
+            return Ok(());
+        }
+        plan => plan?,
+    };
+    create_parent(to)?;
+    let restored = restore_goal(store, plan, Goal::Newest, to.clone()).await?;
+    let txid = restored.txid;
+    restored.persist(false)?;
+    tracing::info!(%path, %txid, "restored the database");
+    Ok(())
+}
+
+/// Creates the missing directories above `file`. Like the database, they are private.
+fn create_parent(file: &Path) -> Result<(), BackupError> {
+    let Some(parent) = file.parent() else {
+        return Ok(());
+    };
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(parent);
+    created.map_err(local_error(parent))
+}
+
+/// Runs the integrity check `how` on the database at `path`.
+pub(super) fn check(path: &Path, how: Check) -> Result<(), BackupError> {
     let pragma = match how {
         Check::None => return Ok(()),
         Check::Quick => "quick_check",

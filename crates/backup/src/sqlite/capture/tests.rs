@@ -11,11 +11,11 @@ fn long_wal(directory: &TempDir) -> (Connection, Capture) {
     let create = "PRAGMA journal_mode = wal; PRAGMA wal_autocheckpoint = 0; CREATE TABLE t (x);
                   INSERT INTO t VALUES (zeroblob(5000000))";
     application.execute_batch(create).unwrap();
-    let mut capture = Capture::open(&path).unwrap();
+    let mut capture = Capture::open(&path, &Tuning::default()).unwrap();
     let (mut whole, end) = capture.whole(None).unwrap().unwrap();
     let hashes = PageHashes::read(&mut whole).unwrap();
     capture.mark_whole_uploaded(end, whole.pages, hashes);
-    assert!(capture.needs_wal_restart());
+    assert!(capture.needs_wal_restart(Duration::ZERO));
     (application, capture)
 }
 
@@ -24,7 +24,7 @@ fn an_idle_wal_is_checkpointed_only_once() {
     let directory = TempDir::new().unwrap();
     let (_application, mut capture) = long_wal(&directory);
     assert!(capture.restart_wal().unwrap().is_none());
-    assert!(!capture.needs_wal_restart());
+    assert!(!capture.needs_wal_restart(Duration::ZERO));
 }
 
 #[test]
@@ -43,10 +43,10 @@ fn a_failed_checkpoint_loses_no_commit_and_is_retried() {
     let last = capture.restart_wal().unwrap().unwrap();
     capture.mark_uploaded(&last);
     assert!(!capture.reader.is_autocommit(), "the WAL must stay pinned");
-    assert!(capture.needs_wal_restart());
+    assert!(capture.needs_wal_restart(Duration::ZERO));
 
     let allow = |_: AuthContext<'_>| Authorization::Allow;
     capture.reader.authorizer(Some(allow)).unwrap();
     assert!(capture.restart_wal().unwrap().is_none());
-    assert!(!capture.needs_wal_restart());
+    assert!(!capture.needs_wal_restart(Duration::ZERO));
 }

@@ -14,7 +14,7 @@ fn options(once: bool, levels: Levels) -> ReplicateOptions {
     }
 }
 
-type Status = watch::Receiver<ReplicateStatus>;
+pub(super) type Status = watch::Receiver<ReplicateStatus>;
 
 async fn until_status(status: &mut Status, condition: impl FnMut(&ReplicateStatus) -> bool) {
     let reached = timeout(Duration::from_secs(60), status.wait_for(condition)).await;
@@ -22,8 +22,19 @@ async fn until_status(status: &mut Status, condition: impl FnMut(&ReplicateStatu
 }
 
 impl Fixture {
+    /// Waits until `condition` holds, and meanwhile keeps an idle replication awake.
+    pub(super) async fn until_awake(&self, condition: impl Fn() -> bool) {
+        let reached = async {
+            while !condition() {
+                fs::write(self.directory.path().join("wake"), [0]).unwrap();
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), reached).await.unwrap();
+    }
+
     /// Replicates the database at `path` while `scenario` runs, and then until it is stored.
-    async fn replicate_while(
+    pub(super) async fn replicate_while(
         &self,
         path: &Path,
         control: ReplicateControl,
@@ -44,7 +55,11 @@ impl Fixture {
         tokio::join!(replicating, driving);
     }
 
-    async fn run_once(&self, levels: Levels, control: ReplicateControl) -> Result<(), BackupError> {
+    pub(super) async fn run_once(
+        &self,
+        levels: Levels,
+        control: ReplicateControl,
+    ) -> Result<(), BackupError> {
         let (_stop, stopped) = watch::channel(false);
         let (path, store, settings) = (self.database(), self.store.clone(), options(true, levels));
         replicate_with(&path, store, settings, control, Env::real(), stopped).await
