@@ -92,9 +92,8 @@ fn without_any_variable_the_metadata_services_are_chosen() {
     let amazon = AmazonEnvironment::read(&none)
         .source(None, None, "r")
         .unwrap();
-    assert!(
-        matches!(&amazon, AmazonSource::Instance { endpoint, .. } if endpoint == "http://169.254.169.254")
-    );
+    let expected = "http://169.254.169.254";
+    assert!(matches!(amazon, AmazonSource::Instance { endpoint, .. } if endpoint == expected));
     let google = GoogleAccess::find(&none).unwrap();
     assert!(matches!(google, GoogleAccess::Metadata(host) if host == "169.254.169.254"));
     let azure = AzureSource::find(&none).unwrap();
@@ -213,7 +212,10 @@ async fn profiles_provide_keys_roles_regions_and_endpoints() {
     let directory = TempDir::new().unwrap();
     write(&directory, ".aws/config", CONFIG);
     let keys = "[default]\n  AWS_ACCESS_KEY_ID = \"base\"\n  aws_secret_access_key = hush\n";
-    write(&directory, ".aws/credentials", keys);
+    // Windows PowerShell saves files in UTF-16.
+    let units = [0xfeff].into_iter().chain(keys.encode_utf16());
+    let bytes: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+    std::fs::write(directory.path().join(".aws/credentials"), bytes).unwrap();
     let home = directory.path().to_str().unwrap();
     let with = async |profile| {
         let variables = [

@@ -98,7 +98,7 @@ impl Amazon {
             // With this setting, the endpoint is the URL of the bucket in either style.
             .with_virtual_hosted_style_request(true)
             .with_endpoint(options.url(&options.region))
-            // `client` signs the requests. Without a key, the builder would set up its own provider.
+            // `client` signs the requests. Without a key, the builder would add a provider.
             .with_skip_signature(true)
             .with_access_key_id("unused")
             .with_secret_access_key("unused")

@@ -193,6 +193,9 @@ impl S3Client {
         let options = &self.0.options;
         let url = request.uri().to_string();
         if let Some(rest) = url.strip_prefix(&options.url(&options.region)) {
+            // The client encodes a space in a query as `+`, but signs it as `%20`, and some stores
+            // verify the query as it was sent. A literal `+` is always percent-encoded.
+            let rest = rest.replace('+', "%20");
             let moved = format!("{}{rest}", options.url(region));
             *request.uri_mut() = moved.parse().map_err(permanent)?;
         }

@@ -228,6 +228,15 @@ async fn requests_follow_the_bucket_to_its_region() {
 }
 
 #[tokio::test]
+async fn a_prefix_is_sent_as_it_is_signed() {
+    let cloud = FakeCloud::new(|_| response(200, "<ListBucketResult/>"));
+    let store = cloud.destination("s3://b/a b+c", &KEYS).open().unwrap();
+    assert_eq!(store.list(snapshot(1).level).await.unwrap(), []);
+    let line = cloud.take()[0].line();
+    assert!(line.ends_with("prefix=a%20b%2Bc%2F0009%2F"), "{line}");
+}
+
+#[tokio::test]
 async fn an_expired_token_is_retried_once_and_never_shown() {
     let cloud = FakeCloud::new(|request| {
         let token = request.header("x-amz-security-token");
