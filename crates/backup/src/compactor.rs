@@ -7,6 +7,7 @@ use crate::monitor::{Damage, Monitor};
 use crate::store::{Level, Store, StoredFile};
 use futures_util::FutureExt;
 use sqlrep_ltx::Txid;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -35,6 +36,36 @@ struct PendingSnapshot {
     delay_ms: u64,
 }
 
+/// A kind of background maintenance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Job {
+    /// The upload of a periodic snapshot.
+    Snapshot,
+    /// The compaction of the levels that are due.
+    Compaction,
+    /// The deletion of expired files.
+    Retention,
+}
+
+type Observe = dyn Fn(Job, Option<&BackupError>) + Send + Sync;
+
+#[derive(Clone)]
+struct Observer(Option<Arc<Observe>>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
+    }
+}
+
+impl Observer {
+    fn report(&self, job: Job, error: Option<&BackupError>) {
+        if let Some(observe) = &self.0 {
+            observe(job, error);
+        }
+    }
+}
+
 /// A check for damage, which returns its monitor for the next check.
 type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 
@@ -48,6 +79,7 @@ pub struct Compactor {
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
     job: Option<JoinHandle<()>>,
+    observer: Observer,
     pending_snapshot: Option<PendingSnapshot>,
     /// `None` before the first check and during a check.
     monitor: Option<Monitor>,
@@ -78,6 +110,7 @@ impl Compactor {
             expiry_interval: EXPIRY_INTERVAL,
             tick_ms: 0,
             job: None,
+            observer: Observer(None),
             pending_snapshot: None,
             monitor: None,
             check: None,
@@ -88,6 +121,16 @@ impl Compactor {
     /// Sets the interval between two searches for expired files. `None` selects the default.
     pub(crate) fn with_expiry_interval(mut self, interval: Option<Duration>) -> Self {
         self.expiry_interval = interval.unwrap_or(EXPIRY_INTERVAL);
+        self
+    }
+
+    /// Sets a function that is called at the end of each job, with the error if the job failed.
+    #[must_use]
+    pub fn with_observer(
+        mut self,
+        observe: impl Fn(Job, Option<&BackupError>) + Send + Sync + 'static,
+    ) -> Self {
+        self.observer = Observer(Some(Arc::new(observe)));
         self
     }
 
@@ -163,10 +206,32 @@ impl Compactor {
         }
     }
 
+    /// Like [`begin`](Self::begin), for the upload of a snapshot, whose result is reported.
+    pub fn begin_snapshot(
+        &mut self,
+        upload: impl Future<Output = Result<(), BackupError>> + Send + 'static,
+    ) {
+        let observer = self.observer.clone();
+        self.begin(async move {
+            let error = upload.await.err();
+            if let Some(error) = &error {
+                tracing::warn!(%error, "failed to upload a snapshot");
+            }
+            observer.report(Job::Snapshot, error.as_ref());
+        });
+    }
+
+    /// Returns whether a snapshot has become due and hasn't been seen at the destination yet.
+    #[must_use]
+    pub const fn is_snapshot_pending(&self) -> bool {
+        self.pending_snapshot.is_some()
+    }
+
     /// Starts compaction and retention if they are due. `newest` is the last stored transaction.
     ///
     /// Returns true if a snapshot is due instead. Only the caller can read the database, so it must
-    /// [start](Self::begin) that job. If the job stores no snapshot, another one is soon due.
+    /// [start](Self::begin_snapshot) that job. If the job stores no snapshot, another one is soon
+    /// due.
     pub async fn is_time_for_snapshot(&mut self, newest: Txid, now_ms: i64) -> bool {
         let last = self.tick_ms;
         if self.is_busy() || !is_due(TICK, last, now_ms) {
@@ -193,7 +258,8 @@ impl Compactor {
             .collect();
         if last > 0 && (!due.is_empty() || is_due(self.expiry_interval, last, now_ms)) {
             let (store, levels) = (self.store.clone(), self.levels.clone());
-            self.begin(compact_and_expire(store, levels, due, now_ms));
+            let observer = self.observer.clone();
+            self.begin(compact_and_expire(store, levels, due, now_ms, observer));
         }
         false
     }
@@ -265,17 +331,31 @@ pub(crate) async fn compact_overdue(
     }
 }
 
-async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) {
-    if let Err(error) = compact(store, level).await {
-        tracing::warn!(level = level.0, %error, "failed to compact backup files");
-    }
+/// Compacts one level, and logs and returns the error if that fails.
+async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) -> Option<BackupError> {
+    let error = compact(store, level).await.err()?;
+    tracing::warn!(level = level.0, %error, "failed to compact backup files");
+    Some(error)
 }
 
-async fn compact_and_expire(store: Arc<dyn Store>, levels: Levels, due: Vec<Level>, now_ms: i64) {
-    for level in due {
-        compact_or_warn(&store, level).await;
+async fn compact_and_expire(
+    store: Arc<dyn Store>,
+    levels: Levels,
+    due: Vec<Level>,
+    now_ms: i64,
+    observer: Observer,
+) {
+    if !due.is_empty() {
+        let mut first_error = None;
+        for level in due {
+            let error = compact_or_warn(&store, level).await;
+            first_error = first_error.or(error);
+        }
+        observer.report(Job::Compaction, first_error.as_ref());
     }
-    if let Err(error) = expire(&*store, &levels, now_ms).await {
+    let error = expire(&*store, &levels, now_ms).await.err();
+    if let Some(error) = &error {
         tracing::warn!(%error, "failed to delete expired backup files");
     }
+    observer.report(Job::Retention, error.as_ref());
 }

@@ -52,7 +52,7 @@ mod store;
 mod verify;
 mod writer;
 
-pub use compactor::Compactor;
+pub use compactor::{Compactor, Job};
 pub use deprecated::*;
 #[cfg(feature = "places")]
 pub use destination::{
@@ -66,6 +66,7 @@ pub use full_backup::{FullBackup, Marker};
 pub use heartbeat::Heartbeat;
 pub use lease::{Lease, LeaseGuard};
 pub use levels::{Levels, compact, expire, is_due};
+pub use log_index::log_index_warning;
 pub use monitor::{Damage, Monitor};
 pub use owner::{Grant, Owner, Provenance};
 pub use plan::{Goal, Plan, list_files};

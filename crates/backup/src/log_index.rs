@@ -6,7 +6,7 @@
 
 use crate::error::BackupError;
 use crate::owner::Owner;
-use crate::plan::{Goal, listed_header};
+use crate::plan::{Goal, listed_header, newest};
 use crate::stamp::{Stamp, newest_stamp};
 use crate::store::{Level, Store};
 use sqlrep_ltx::Txid;
@@ -23,7 +23,7 @@ impl Goal {
         let unknown = |why: &str| BackupError::Unknown {
             what: format!("{}: {why}", store.name()),
         };
-        let Some((newest, last)) = newest_stamp(store).await? else {
+        let Some((newest_txid, last)) = newest_stamp(store).await? else {
             return Err(unknown(
                 "this backup was not written by a cluster; use --txid instead",
             ));
@@ -33,7 +33,7 @@ impl Goal {
         }
         // `index` may be higher than the newest file's, because entries that change no pages are
         // backed up without a file.
-        let (mut limit, mut earliest, mut damage) = (newest.0, None, None);
+        let (mut limit, mut earliest, mut damage) = (newest_txid.0, None, None);
         for snapshot in store.list(Level::SNAPSHOTS).await?.iter().rev() {
             let stamp = match listed_header(store, snapshot).await {
                 Ok(header) => Stamp::of(&header),
@@ -64,8 +64,37 @@ impl Goal {
             (None, None) => BackupError::Missing {
                 place: store.name(),
                 from: Txid(1),
-                to: newest,
+                to: newest_txid,
             },
         })
     }
+}
+
+/// Returns a warning if the state at `txid`, which was selected for log index `index`, precedes
+/// that index. The backup doesn't record whether the entries in between changed the database.
+///
+/// # Errors
+///
+/// Fails if the backup can't be read.
+pub async fn log_index_warning(
+    store: &dyn Store,
+    index: u64,
+    txid: Txid,
+) -> Result<Option<String>, BackupError> {
+    let snapshots = store.list(Level::SNAPSHOTS).await?;
+    let mut reached = None;
+    if let Some(base) = snapshots.iter().rfind(|file| file.id.max <= txid) {
+        let stamp = Stamp::of(&listed_header(store, base).await?);
+        reached = stamp.map(|stamp| stamp.index.saturating_add(txid.0 - base.id.max.0));
+    }
+    let state = match reached {
+        Some(reached) if reached >= index => return Ok(None),
+        Some(reached) => format!("the state at log entry {reached}, not {index}"),
+        None => format!("the state at transaction {txid}, which may precede log entry {index}"),
+    };
+    let reason = match newest(store).await?.is_some_and(|file| file.max > txid) {
+        true => "the backup stores any changes in between only together with later ones",
+        false => "the backup ends there, so later entries changed nothing or weren't backed up",
+    };
+    Ok(Some(format!("selected {state}: {reason}")))
 }

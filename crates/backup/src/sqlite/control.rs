@@ -1,6 +1,7 @@
 //! Optional behavior of a replication, and the status that it publishes.
 
 use super::Tuning;
+use crate::compactor::Job;
 use crate::error::BackupError;
 use sqlrep_ltx::Txid;
 use tokio::sync::watch;
@@ -31,7 +32,7 @@ pub struct ReplicateStatus {
     /// Number of times that the backup was found to contain every commit, or was brought up to
     /// date.
     pub syncs: u64,
-    /// Number of failed attempts to read the database or to upload its changes.
+    /// Number of failed attempts to read the database, upload its changes or maintain the backup.
     pub errors: u64,
     /// Number of successful validations; see [`Tuning::validation_interval`].
     pub validations: u64,
@@ -50,6 +51,17 @@ impl ReplicateControl {
             status.syncs += 1;
             (status.txid, status.synced_unix_ms) = (txid, Some(unix_ms));
         });
+    }
+
+    /// Returns an observer that counts failed jobs. They don't set `failing`, because commits are
+    /// still being stored.
+    pub(super) fn job_observer(&self) -> impl Fn(Job, Option<&BackupError>) + Send + Sync + use<> {
+        let status = self.status.clone();
+        move |_, error| {
+            if error.is_some() {
+                status.send_modify(|status| status.errors += 1);
+            }
+        }
     }
 
     pub(super) fn report_error(&self, error: &BackupError) {

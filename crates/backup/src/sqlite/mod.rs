@@ -11,6 +11,7 @@
 //! and its checksum is compared again. If the checksum differs, the whole database is uploaded.
 //! A failure to read the database is handled in the same way, after a delay (`retry`).
 
+mod abandoned;
 mod audit;
 mod capture;
 mod checksum;
@@ -32,6 +33,7 @@ use crate::lease::{Lease, LeaseGuard};
 use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
+use abandoned::Abandoned;
 use capture::{Capture, is_open_elsewhere, source_error};
 use files::Version;
 use replicator::{Interrupt, Replicator};
@@ -79,6 +81,7 @@ struct Run {
     store: Arc<dyn Store>,
     /// See `LeaseGuard::tenure`.
     tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
+    abandoned: Abandoned,
 }
 
 /// A writer and a database that were opened again.
@@ -129,6 +132,7 @@ pub async fn replicate_with(
         stop,
         store,
         tenure: Box::new(|| None),
+        abandoned: Abandoned::default(),
     };
     let done = Box::pin(run.start_and_replicate()).await;
     done.inspect_err(|error| run.control.report_error(error))

@@ -98,7 +98,8 @@ impl<'a> Replicator<'a> {
             stored: Moment::default(),
             last_wal_restart: Moment::default(),
             compactor: Compactor::new(run.store.clone(), run.settings.levels.clone())
-                .with_expiry_interval(run.control.tuning.expiry_interval),
+                .with_expiry_interval(run.control.tuning.expiry_interval)
+                .with_observer(run.control.job_observer()),
             validator: Validator::start(run),
             auditor: Auditor::new(run.env.clock.clone()),
         }
@@ -112,7 +113,24 @@ impl<'a> Replicator<'a> {
             Err(Interrupt::Failed(BackupError::Source { .. })) if self.is_source_in_doubt() => {
                 Err(OVERWRITTEN)
             }
+            Err(Interrupt::Failed(error @ BackupError::Taken { .. })) => {
+                Err(match self.has_abandoned_upload_arrived().await? {
+                    true => Interrupt::Reopen("an abandoned upload was stored after all"),
+                    false => error.into(),
+                })
+            }
             done => done,
+        }
+    }
+
+    async fn has_abandoned_upload_arrived(&mut self) -> Result<bool, BackupError> {
+        let (run, stored) = (self.run, self.writer.newest());
+        let mut backoff = Backoff::new(run);
+        loop {
+            match run.abandoned.has_arrived(&*run.store, stored).await {
+                Ok(has_arrived) => return Ok(has_arrived),
+                Err(error) => backoff.wait(error).await?,
+            }
         }
     }
 
@@ -127,6 +145,9 @@ impl<'a> Replicator<'a> {
         // If the path is a symbolic link, SQLite writes next to the link's target.
         let paths = [&self.run.path, self.capture.files().wal_path()];
         let (watcher, mut stop) = (ChangeWatcher::new(&paths), self.run.stop.clone());
+        if let Some(gap) = self.run.abandoned.gap_after(self.writer.newest()) {
+            self.writer.set_damage(gap);
+        }
         match (self.writer.damage(), self.writer.last()) {
             (Some(damage), _) => self.start_repair(damage.clone()),
             (None, Some(last)) => self.capture.resume(last).await?,
@@ -386,13 +407,17 @@ impl<'a> Replicator<'a> {
         let (unix_ms, max) = (self.now_ms(), self.writer.newest().next());
         let is_snapshot = level == Level::SNAPSHOTS;
         let min = if is_snapshot { Txid(1) } else { max };
+        let file = FileId { level, min, max };
+        if self.run.abandoned.skip_if_ambiguous(file) {
+            return Err(Interrupt::Reopen("an abandoned upload may still be stored"));
+        }
         // A WAL file doesn't shrink when it restarts, so only further growth counts.
         let limit = self.capture.wal_bytes_max();
         let limit = limit.unwrap_or(self.run.settings.log_bytes_max);
         let log_bytes_max = self.capture.log_bytes()?.max(limit);
         let mut backoff = Backoff::new(self.run);
         loop {
-            let put = match self.confirm_sole_writer(FileId { level, min, max }).await {
+            let put = match self.confirm_sole_writer(file).await {
                 Ok(()) if is_snapshot => self.writer.put_whole(max, source(), unix_ms, from).await,
                 Ok(()) => self.writer.put_to(max, source(), unix_ms, from).await,
                 Err(error) => Err(error),
@@ -405,6 +430,7 @@ impl<'a> Replicator<'a> {
                 }
                 Err(error) => backoff.wait(error).await?,
             }
+            self.run.abandoned.add(file, from);
             if self.capture.log_bytes()? > log_bytes_max {
                 return Err(Interrupt::Reopen(
                     "the WAL grew too large while the backup destination was unavailable",
@@ -495,11 +521,8 @@ impl<'a> Replicator<'a> {
         }
         let whole = self.capture.verified(Some(reader)).ok_or(OVERWRITTEN)?;
         let writer = self.writer.clone();
-        self.compactor.begin(async move {
-            if let Err(error) = writer.snapshot(whole).await {
-                tracing::warn!(%error, "failed to upload a snapshot");
-            }
-        });
+        self.compactor
+            .begin_snapshot(async move { writer.snapshot(whole).await });
         Ok(())
     }
 

@@ -63,7 +63,7 @@ const METRICS: [Metric; 8] = [
     (
         "litestream_sync_error_count",
         "counter",
-        "Failed attempts to read the database or to upload its changes.",
+        "Failed attempts to read the database, upload its changes or maintain the backup.",
         |_, status| status.errors,
     ),
     (

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
-use sqlrep_backup::{Compactor, restore_goal};
+use sqlrep_backup::{Compactor, Job, restore_goal};
 
 /// Plans a restore of `goal` at transaction 4. Then the writer continues to transaction 6, and
 /// compacts and deletes level 0, optionally after a new snapshot.
@@ -71,4 +71,37 @@ async fn a_failed_snapshot_is_due_again_until_one_is_stored() {
         }
     }
     assert_eq!(due, [100_000, 100_006, 100_017]);
+}
+
+#[tokio::test]
+async fn the_result_of_each_job_is_reported() {
+    let mut backup = TestBackup::new().await;
+    backup.change(2, &[]).await;
+    backup.snapshot().await;
+    backup.change(2, &[(1, 1)]).await;
+    let mut outage = Some(Fault::Outage);
+    let decide = move |call| outage.take_if(|_| matches!(call, Call::Put(_)));
+    let levels = Levels {
+        snapshot: Duration::MAX,
+        ..Levels::default()
+    };
+    let (report, reports) = std::sync::mpsc::channel();
+    let mut compactor = Compactor::new(faulty(&backup.store, decide), levels)
+        .with_observer(move |job, error| report.send((job, error.is_some())).unwrap());
+    let place = backup.store.name();
+    compactor.begin_snapshot(async { Err(BackupError::Empty { place }) });
+    for now_ms in [1_000, 30_000, 60_000, 60_000] {
+        while compactor.is_busy() {
+            tokio::task::yield_now().await;
+        }
+        assert!(!compactor.is_time_for_snapshot(Txid(2), now_ms).await);
+    }
+    let expected = [
+        (Job::Snapshot, true),
+        (Job::Compaction, true),
+        (Job::Retention, false),
+        (Job::Compaction, false),
+        (Job::Retention, false),
+    ];
+    assert_eq!(reports.try_iter().collect::<Vec<_>>(), expected);
 }

@@ -1,7 +1,7 @@
 //! Lost and damaged files, retention, leases and permissions.
 
 use super::*;
-use sqlrep_backup::{Compactor, Monitor, Stamp};
+use sqlrep_backup::{Compactor, Monitor, Stamp, log_index_warning};
 
 fn id(level: u8, min: u64, max: u64) -> FileId {
     let (level, min, max) = (Level(level), Txid(min), Txid(max));
@@ -281,6 +281,19 @@ fn a_log_index_is_found_before_and_after_the_numbering_changes() {
             let goal = Goal::at_log_index(&*backup.store, index).await.unwrap();
             let plan = Plan::find(&backup.store, goal).await.unwrap();
             assert_eq!(plan.txid, Txid(txid), "entry {index}");
+        }
+        for (index, txid, expected) in [
+            (4, 4, None),
+            (10, 16, None),
+            (7, 6, Some("log entry 6, not 7: the backup stores")),
+            (9, 14, Some("log entry 8, not 9: the backup stores")),
+            (99, 16, Some("log entry 10, not 99: the backup ends there")),
+        ] {
+            let warning = log_index_warning(&*backup.store, index, Txid(txid));
+            match (warning.await.unwrap(), expected) {
+                (Some(warning), Some(text)) => assert!(warning.contains(text), "{warning}"),
+                (warning, _) => assert_eq!(warning.as_deref(), expected),
+            }
         }
     });
 }

@@ -232,3 +232,48 @@ async fn a_single_run_stores_a_snapshot_that_is_due_or_forced() {
     }
     assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
 }
+
+/// The upload of transaction 3 fails and is abandoned, because the WAL has grown. It arrives just
+/// before the next upload, which is a snapshot if the WAL was truncated in the meantime.
+#[tokio::test]
+async fn an_abandoned_upload_that_arrives_late_does_no_harm() {
+    for is_truncated in [false, true] {
+        let mut fixture = Fixture::new(4096);
+        let prepare = "PRAGMA wal_autocheckpoint = 0";
+        fixture.application.execute_batch(prepare).unwrap();
+        fixture.replicate_once().await;
+        let insert = "INSERT INTO t VALUES (1, 1)";
+        fixture.application.execute_batch(insert).unwrap();
+
+        let application = Connection::open(fixture.database()).unwrap();
+        let level = fixture.directory.path().join("replica/ltx/0");
+        let in_transit = fixture.directory.path().join("in-transit");
+        let (mut step, mut late) = (0, PathBuf::new());
+        fixture.store = faulty(&fixture.store, move |call| {
+            match (step, call) {
+                (0, Call::Put(file)) => {
+                    late = level.join(file.name());
+                    let grow = "INSERT INTO t VALUES (2, randomblob(2000000))";
+                    application.execute_batch(grow).unwrap();
+                }
+                (1, Call::List) => {
+                    fs::rename(&late, &in_transit).unwrap();
+                    if is_truncated {
+                        let truncate = "PRAGMA wal_checkpoint(TRUNCATE)";
+                        application.execute_batch(truncate).unwrap();
+                    }
+                }
+                (2, Call::Put(_)) => fs::rename(&in_transit, &late).unwrap(),
+                _ => return None,
+            }
+            step += 1;
+            (step == 1).then_some(Fault::LostResponse)
+        });
+        fixture.replicate_once().await;
+
+        let snapshots = fixture.store.list(Level::SNAPSHOTS).await.unwrap();
+        let newest = snapshots.last().unwrap().id.max;
+        assert_eq!(newest, Txid(if is_truncated { 4 } else { 1 }));
+        assert_same_pages(&fixture.restored().await, &fixture.whole(), 4096);
+    }
+}
