@@ -24,6 +24,8 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Maximum number of bytes that are read of a lease or a marker.
 const NOTE_BYTES_MAX: u64 = 32 << 10;
 
@@ -67,6 +69,14 @@ impl Session {
             directory,
             connection,
         })
+    }
+
+    /// Waits until the connection is closed. If that happens during an upload, the SFTP library
+    /// goes on accepting requests, and lets each of them time out.
+    async fn closed(&self) {
+        while !self.connection.is_closed() {
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+        }
     }
 
     fn below(&self, name: &str) -> String {
@@ -257,13 +267,20 @@ impl Store for Sftp {
         self.check(&level, session.sftp.create_directory(&level).await)
             .await?;
         let temp_path = format!("{path}.{}.tmp", std::process::id());
-        let stored = session
-            .store(&temp_path, &path, unix_ms, &mut content)
-            .await;
-        if !matches!(stored, Ok(true)) {
-            // Cleanup is best effort: listings ignore a leftover temporary file.
-            session.sftp.raw.remove(temp_path).await.ok();
-        }
+        let store = async {
+            let stored = session
+                .store(&temp_path, &path, unix_ms, &mut content)
+                .await;
+            if !matches!(stored, Ok(true)) {
+                // Cleanup is best effort: listings ignore a leftover temporary file.
+                session.sftp.raw.remove(&temp_path).await.ok();
+            }
+            stored
+        };
+        let stored = tokio::select! {
+            stored = store => stored,
+            () = session.closed() => Err(SftpError::IO("the connection was lost".to_owned())),
+        };
         self.check(&path, stored).await
     }
 

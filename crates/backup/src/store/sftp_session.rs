@@ -68,6 +68,10 @@ impl SftpSession {
 
     /// Closes a handle, and returns the result of the work that was done with it.
     async fn close<T>(&self, handle: String, result: Result<T, SftpError>) -> Result<T, SftpError> {
+        // After any other error the connection is dropped, and may already be dead.
+        if matches!(&result, Err(error) if !matches!(error, SftpError::Status(_))) {
+            return result;
+        }
         let closed = self.raw.close(handle).await;
         result.and_then(|value| closed.map(|_| value))
     }

@@ -2,7 +2,7 @@
 //! AES-CTR and NIST curves, takes the password only at a prompt, can't set times, and replaces
 //! files when it renames.
 
-use crate::fake_cloud::{lookup, put, snapshot};
+use crate::fake_cloud::{content, lookup, put, snapshot};
 use crate::{Destination, Level, Store};
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 /// Serves the files below `root`. The login directory is `/home`, and a handle is a path.
 struct Files {
@@ -359,4 +359,30 @@ async fn the_host_key_and_the_password_are_verified() {
     fs::write(server.path("home/.ssh/known_hosts"), &line).unwrap();
     assert_eq!(list(&[("host-key", "")]).await, Ok(Vec::new()));
     assert_eq!(list(&[("host-key", &line)]).await, Ok(Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_fails_as_soon_as_its_connection_is_lost() {
+    let server = Server::start().await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (host, port) = (proxy.local_addr().unwrap().to_string(), server.port);
+    tokio::spawn(async move {
+        for limit in (20_000..).step_by(15_000) {
+            let (mut client, _) = proxy.accept().await.unwrap();
+            let mut upstream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            let ((requests, mut to_client), (mut responses, mut to_server)) =
+                (client.split(), upstream.split());
+            let mut requests = tokio::io::AsyncReadExt::take(requests, limit);
+            tokio::select! {
+                _ = tokio::io::copy(&mut requests, &mut to_server) => {}
+                _ = tokio::io::copy(&mut responses, &mut to_client) => {}
+            }
+        }
+    });
+    let store = server.open("app", &[("host", &host)]);
+    for _ in 0..6 {
+        let upload = store.put(snapshot(1), 0, content(vec![1; 1 << 20]).await);
+        let stored = tokio::time::timeout(Duration::from_secs(30), upload).await;
+        assert!(stored.unwrap().is_err());
+    }
 }
