@@ -17,6 +17,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// Interval at which a hold that has the writer is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_millis(750);
 
+/// Time after which a leader that is occupied with other work, such as a long statement or a
+/// compaction, counts as busy. The application's busy handler then decides how long to wait. A
+/// leadership transfer takes less time, and must not cause `SQLITE_BUSY`.
+const BUSY_AFTER: Duration = Duration::from_secs(2);
+
 /// Delay before the next attempt, while the leadership is changing.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -54,7 +59,7 @@ pub(super) struct HoldAt {
 
 /// The result of waiting for the writer.
 pub(super) enum Turn {
-    /// Another transaction is ahead.
+    /// Another transaction is ahead, or the leader is occupied for a long time.
     Queued,
     /// The claim has the writer, on the state with this log index and checksum.
     Granted { index: LogIndex, checksum: u64 },
@@ -112,13 +117,14 @@ impl Claim {
         if self.kept.is_some() {
             self.abandon();
         }
-        let since = Instant::now();
+        let mut since = Instant::now();
         loop {
             let error = match self.call_for_writer(deadline).await {
                 Ok(Progress::Granted { index, checksum }) => {
                     return Ok(Turn::Granted { index, checksum });
                 }
                 Ok(Progress::Queued) => return Ok(Turn::Queued),
+                Ok(_) if since.elapsed() >= BUSY_AFTER => return Ok(Turn::Queued),
                 Ok(_) if Instant::now() < deadline => continue,
                 Ok(_) => WriteError::Expired {
                     waited: since.elapsed(),
@@ -132,6 +138,7 @@ impl Claim {
                 return Err(error);
             }
             back_off(error, deadline).await?;
+            since = Instant::now();
         }
     }
 

@@ -6,7 +6,7 @@ use super::claim::{Claim, Client, Turn};
 use super::commit::{Written, write_failure};
 use super::frames::Frames;
 use super::reading::snapshot_lost;
-use super::{Mount, stopped};
+use super::{GRACE, Mount, stopped};
 use crate::service::NodeService;
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_pages_wire::{
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Maximum time until a new connection sends its first request.
 const HELLO_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -62,14 +62,21 @@ fn incompatible(message: impl Into<String>) -> Halt {
     Halt::Failed(Failure::new(FailureKind::Incompatible, message))
 }
 
-/// Runs `work`, unless the node is stopping.
+/// Runs `work`. If the node is stopping, `work` is cancelled after `grace`.
 async fn unless_stopped<T>(
     stopping: &mut watch::Receiver<bool>,
+    grace: Duration,
     work: impl Future<Output = Result<T, Halt>>,
 ) -> Result<T, Halt> {
+    let is_over = async {
+        stopped(stopping).await;
+        if !grace.is_zero() {
+            sleep(grace).await;
+        }
+    };
     tokio::select! {
         biased;
-        () = stopped(stopping) => Err(Halt::Closed),
+        () = is_over => Err(Halt::Closed),
         result = work => result,
     }
 }
@@ -97,7 +104,7 @@ impl Connection {
         mut frames: Frames,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let first = unless_stopped(&mut stopping, receive(&mut frames));
+        let first = unless_stopped(&mut stopping, Duration::ZERO, receive(&mut frames));
         let opened = match timeout(HELLO_WAIT_MAX, first).await {
             Ok(Ok(Request::Hello(hello))) => Ok(Self::open(mount, hello)),
             Ok(Ok(_)) => Err(incompatible("the first request must be Hello")),
@@ -179,7 +186,9 @@ impl Connection {
         stopping: &mut watch::Receiver<bool>,
     ) -> Result<Option<Response>, Halt> {
         let wait_max = self.client.wait_max;
-        match unless_stopped(stopping, receive(frames)).await? {
+        let is_open = self.claim.has_writer() || matches!(self.pin, PinOwner::Connection(Some(_)));
+        let grace = if is_open { GRACE } else { Duration::ZERO };
+        match unless_stopped(stopping, grace, receive(frames)).await? {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
             Request::Write(_) if self.mount.options.read_only => {}
@@ -187,9 +196,8 @@ impl Connection {
             Request::Release => return Ok(Some(self.release().await)),
             Request::Status => return Ok(Some(self.status())),
             Request::Begin { level, since } => {
-                return unless_stopped(stopping, self.begin(level, since))
-                    .await
-                    .map(Some);
+                let begin = self.begin(level, since);
+                return unless_stopped(stopping, grace, begin).await.map(Some);
             }
             Request::Read {
                 state,
@@ -197,11 +205,11 @@ impl Connection {
                 count,
             } => {
                 let read = self.read(state, first, count);
-                return unless_stopped(stopping, read).await.map(Some);
+                return unless_stopped(stopping, grace, read).await.map(Some);
             }
             Request::Reserve { base, offer } => {
                 let reserve = Box::pin(self.reserve(frames, base, offer));
-                return unless_stopped(stopping, reserve).await.map(Some);
+                return unless_stopped(stopping, grace, reserve).await.map(Some);
             }
             // A stopping node completes a commit, so that the client learns the outcome.
             Request::Commit(commit) => {

@@ -7,6 +7,7 @@
 //!
 //! The client's node keeps renewing the lease, so a node that has died blocks writes only briefly.
 
+use super::GRACE;
 use super::messages::{
     Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
 };
@@ -94,6 +95,7 @@ impl HoldTask {
         options.interactive = false;
         // The client's reads have their own permits, and its commit confirms the leadership.
         options.trusts_lease = true;
+        options.grace = GRACE;
         options.client.clone_from(&self.client);
         let on_busy = || self.progress.send_modify(|now| *now = Ok(Progress::Queued));
         let mut writer = self.member.reserve_notifying(options, on_busy).await?;

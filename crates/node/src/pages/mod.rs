@@ -42,7 +42,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, watch};
 
-/// Maximum time that a stopping node waits for the commits in progress.
+/// Time that an open transaction has to finish, or to send its next request, before a leadership
+/// transfer or a shutdown interrupts it. If another write came first, it would fail.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// Maximum time that a stopping node waits for the transactions in progress.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// The options of a [`PageService`].
@@ -93,7 +97,7 @@ impl PagesStop {
         Self(Arc::new(watch::Sender::new(false)))
     }
 
-    /// Closes all connections, after the commits in progress have completed.
+    /// Closes all connections, after the transactions in progress have had time to finish.
     pub(crate) async fn drain(&self) {
         self.0.send_replace(true);
         // A client whose commit is cut off determines the outcome after the restart.

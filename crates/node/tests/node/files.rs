@@ -3,10 +3,13 @@
 use crate::SEGMENT_BYTES;
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_node::{Mode, Node};
+use sqlrep_node::{Mode, Node, PageServiceOptions};
+use sqlrep_page_client::{Client, ClientError, hello};
+use sqlrep_pages_wire::{FailureKind, Level};
 use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 use sqlrep_sql::{Request, Value};
 use sqlrep_vfs::rusqlite::{Connection, types};
+use std::cell::Cell;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -365,4 +368,47 @@ async fn script_is_subject_to_the_memory_limit() {
     let is_named = matches!(&error, FileError::Input(why) if why.contains("write_memory"));
     assert!(is_named, "{error}");
     fixture.load(text(1000)).await.unwrap();
+}
+
+/// A compaction replaces the database with an earlier copy, so it must not miss a commit of pages,
+/// whether or not that commit's client has the writer.
+#[tokio::test]
+async fn commits_of_pages_survive_concurrent_compactions() {
+    let fixture = Fixture::start(Mode::Page, &[]).await;
+    // `Node::vacuum` compacts a database that has a table without a key.
+    let create = Request::execute("CREATE TABLE t AS SELECT 0 AS n");
+    fixture.node.execute(create).await.unwrap();
+    let service = fixture.node.page_service(PageServiceOptions::default());
+    let (service, is_done) = (service.unwrap(), Cell::new(false));
+    let write = async |reserves: bool| {
+        let (ours, theirs) = tokio::io::duplex(1 << 16);
+        tokio::spawn(service.serve(theirs));
+        let (mut client, mut commits) = (Client::connect(ours, hello(1)).await.unwrap(), 0);
+        for key in (u128::from(reserves)..).step_by(2) {
+            match reserves {
+                true => client.begin_writing().await.unwrap(),
+                false => drop(client.begin(Level::Local).await.unwrap()),
+            }
+            let change = client.image.execute("UPDATE t SET n = n + 1").unwrap();
+            match client.commit(&change, key).await {
+                Ok(_) => commits += 1,
+                Err(ClientError::Failed(it)) if it.kind == FailureKind::Conflict => {}
+                Err(error) => panic!("{error}"),
+            }
+            if is_done.get() {
+                break;
+            }
+        }
+        commits
+    };
+    let compact = async {
+        for _ in 0..5 {
+            fixture.node.vacuum().await.unwrap();
+        }
+        is_done.set(true);
+    };
+    let (first, second, ()) = tokio::join!(Box::pin(write(true)), Box::pin(write(false)), compact);
+    assert!(first + second > 0);
+    let expected = format!("SELECT n FROM t: [Integer({})]", first + second);
+    assert_eq!(fixture.rows(false, &["SELECT n FROM t"]).await, [expected]);
 }

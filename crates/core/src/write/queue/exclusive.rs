@@ -15,6 +15,8 @@ pub(crate) struct ExclusiveRequest {
     pub interactive: bool,
     /// Whether the transaction may see commits that are not decided yet.
     pub pipelined: bool,
+    /// Time that the transaction has to finish once the queue is paused.
+    pub grace: Duration,
     /// A description of the client, for the status and the log.
     pub client: String,
 }

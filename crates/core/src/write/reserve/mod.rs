@@ -56,6 +56,9 @@ pub struct ReserveOptions {
     /// then see changes that are lost with the leader, in which case its commit fails. Consecutive
     /// pipelined transactions may share a command; see [`Interactive`](crate::Interactive).
     pub pipelined: bool,
+    /// Time that the transaction has to finish when a leadership transfer, a load or a settings
+    /// change needs the writer. It should be well below [`drain_ms`](crate::Settings::drain_ms).
+    pub grace: Duration,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -71,6 +74,7 @@ impl ReserveOptions {
             interactive: true,
             trusts_lease: false,
             pipelined: false,
+            grace: Duration::ZERO,
             client: String::new(),
         }
     }
@@ -158,6 +162,7 @@ impl<M: StateMachine> Writes<M> {
             base: options.base,
             interactive: options.interactive,
             pipelined,
+            grace: options.grace,
             client: options.client,
         })?;
         if ticket.follows_transaction() {

@@ -40,6 +40,7 @@ struct Reservation<M: StateMachine> {
     commits: mpsc::Receiver<CommitCall<M>>,
     revocation: Arc<Revocation>,
     since: Instant,
+    grace: Duration,
     /// The duration after which the transaction is logged next.
     log_after: Duration,
 }
@@ -105,6 +106,7 @@ impl<M: StateMachine> Proposer<M> {
             commits,
             revocation,
             since,
+            grace: request.grace,
             log_after: LOG_AFTER,
         };
         let served = self.serve(group, &mut reservation).await;
@@ -182,7 +184,7 @@ impl<M: StateMachine> Proposer<M> {
             let log_at = reservation.since + reservation.log_after;
             tokio::select! {
                 biased;
-                error = self.wait_for_abort(epoch) => return Err(error),
+                error = self.wait_for_abort(epoch, reservation.grace) => return Err(error),
                 // The channel closes when the client rolls back or a step ends the transaction.
                 call = reservation.commits.recv() => return call.ok_or(WriteError::NotDone),
                 () = group.wait_until_due() => {
@@ -205,7 +207,7 @@ impl<M: StateMachine> Proposer<M> {
             tokio::select! {
                 biased;
                 sealed = &mut sealing => sealed,
-                _ = self.wait_for_abort(group.epoch) => {
+                _ = self.wait_for_abort(group.epoch, Duration::ZERO) => {
                     revocation.abort();
                     sealing.await
                 }
@@ -235,7 +237,7 @@ impl<M: StateMachine> Proposer<M> {
         tokio::select! {
             biased;
             () = group.acquire_slot() => {}
-            error = self.wait_for_abort(epoch) => return Err(error),
+            error = self.wait_for_abort(epoch, Duration::ZERO) => return Err(error),
         }
         if self.state.log.is_full() {
             return Err(WriteError::DiskFull);
@@ -298,12 +300,19 @@ impl<M: StateMachine> Proposer<M> {
     }
 
     /// Waits until the transaction must be aborted, because leadership is lost or being transferred
-    /// or the epoch has ended. Returns the error for the client.
-    async fn wait_for_abort(&self, epoch: EpochId) -> WriteError {
+    /// or the epoch has ended. A pause takes effect only after `grace`. Returns the error for the
+    /// client.
+    async fn wait_for_abort(&self, epoch: EpochId, grace: Duration) -> WriteError {
+        let paused = async {
+            self.queue.wait_until_paused().await;
+            if !grace.is_zero() {
+                tokio::time::sleep(grace).await;
+            }
+        };
         tokio::select! {
             biased;
             () = self.raft.wait_for_leadership_loss(epoch.term) => {}
-            () = self.queue.wait_until_paused() => {}
+            () = paused => {}
             () = self.state.epochs.wait_until_dropped(epoch) => {}
         }
         self.not_leader_error()

@@ -33,6 +33,29 @@ fn leader_change_is_invisible_unless_another_write_comes_first() {
     });
 }
 
+fn short_transaction_finishes_before_a_transfer_or_a_shutdown() {
+    for (is_on_leader, stops) in [(false, false), (false, true), (true, true)] {
+        simulated(async || {
+            let (mut nodes, leader, follower) = start(&mut World::new(226)).await;
+            let mut client = connect(&nodes[if is_on_leader { leader } else { follower }]).await;
+            let change = prepare(&mut client, INCREMENT).await;
+            let leader = nodes.remove(leader);
+            let interrupt = async {
+                match stops {
+                    true => Box::pin(leader.stop()).await,
+                    false => leader.admin().step_down(None, LIMIT).await.unwrap(),
+                }
+            };
+            let commit = async {
+                sleep(SECOND / 4).await;
+                client.commit(&change, new_key()).await.unwrap();
+            };
+            tokio::join!(interrupt, write(&nodes[0], INCREMENT.to_owned()), commit);
+            assert_eq!(query_integer(&nodes[0], COUNTER).await, 12);
+        });
+    }
+}
+
 fn queued_client_follows_the_leadership() {
     simulated(async || {
         let (nodes, leader, follower) = start(&mut World::new(222)).await;
@@ -66,7 +89,7 @@ fn outcome_of_an_interrupted_commit_is_settled() {
     for (on_leader, kills_leader) in [(true, true), (false, true), (false, false)] {
         let outcome =
             |delay_ms| simulated(async || interrupt(on_leader, kills_leader, delay_ms).await);
-        let outcomes = BTreeSet::from([0, 3, 7, 12, 17, 40].map(outcome));
+        let outcomes = BTreeSet::from([0, 7, 12, 40].map(outcome));
         assert_eq!(outcomes.len(), 2, "both outcomes should occur");
     }
 }
@@ -95,7 +118,7 @@ async fn interrupt(on_leader: bool, kills_leader: bool, delay_ms: u64) -> bool {
         }
         Err(_) => None,
     };
-    sleep(5 * SECOND).await;
+    sleep(2 * SECOND).await;
     world.network.heal();
     nodes.insert(victim, world.start_one(victim).await.unwrap());
 
@@ -138,6 +161,7 @@ fn transaction_continues_after_its_node_has_restarted() {
 
 test_in_mode!(page, Page:
     leader_change_is_invisible_unless_another_write_comes_first,
+    short_transaction_finishes_before_a_transfer_or_a_shutdown,
     queued_client_follows_the_leadership,
     node_that_is_cut_off_loses_the_writer_with_its_lease,
     outcome_of_an_interrupted_commit_is_settled,

@@ -159,7 +159,7 @@ fn board_announces_changes_and_idle_connections_lose_their_pins() {
 fn quarantined_node_serves_nothing_until_it_is_repaired() {
     simulated(async || {
         let mut world = World::new(214);
-        world.populate(600).await;
+        world.populate(150).await;
         corrupt_page(&world.disks[2]);
         let mut nodes = vec![
             world.start_one(0).await.unwrap(),

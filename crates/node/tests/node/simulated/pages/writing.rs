@@ -11,7 +11,9 @@ use sqlrep_node::PageServiceOptions;
 use sqlrep_page_client::hello;
 use sqlrep_pages_wire::{FailureKind, Level, OFFER_TIME, Request, Response};
 use sqlrep_sql::Begin;
+use std::cell::Cell;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -106,6 +108,31 @@ fn queue_reports_other_transactions_and_an_offer_expires() {
     });
 }
 
+fn leader_that_is_occupied_for_long_counts_as_busy() {
+    thread_local! {
+        static WRITER_COST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    }
+    simulated(async || {
+        let mut world = World::with_size(208, 1);
+        world.cost = |worker| match worker {
+            "writer" => WRITER_COST.get(),
+            _ => Duration::from_micros(50),
+        };
+        let (nodes, ..) = start(&mut world).await;
+        let mut client = connect(&nodes[0]).await;
+        WRITER_COST.set(20 * SECOND);
+        let reserve = async {
+            sleep(SECOND).await;
+            WRITER_COST.set(Duration::ZERO);
+            let (base, offer) = (None, false);
+            let first = client.call(&Request::Reserve { base, offer }).await;
+            assert_eq!(first.unwrap(), Response::Queued);
+            assert_eq!(client.receive().await.unwrap(), Response::Granted);
+        };
+        tokio::join!(write(&nodes[0], INCREMENT.to_owned()), reserve);
+    });
+}
+
 /// Rule 46: a client that stops loses the writer at the limit, and can then commit only if nothing
 /// else was written.
 fn stopped_client_loses_the_writer_at_the_limit() {
@@ -145,16 +172,18 @@ fn stopped_client_loses_the_writer_at_the_limit() {
 fn large_transactions_are_forwarded_in_parts_up_to_the_page_limit() {
     simulated(async || {
         let mut world = World::new(205);
-        let setting = ("transaction_pages_max".to_owned(), "1500".to_owned());
+        let setting = ("transaction_pages_max".to_owned(), "2600".to_owned());
         world.cluster_settings.extend([setting]);
         let (nodes, _, follower) = start(&mut world).await;
         let mut client = connect(&nodes[follower]).await;
-        let change = prepare(&mut client, "INSERT INTO t VALUES (3, zeroblob(7e6))").await;
+        let change = prepare(&mut client, "INSERT INTO t VALUES (3, zeroblob(11e6))").await;
         let too_large = client.commit(&change, new_key()).await;
         assert_fails(too_large, FailureKind::TooLarge, "transaction_pages_max");
-        execute(&mut client, "INSERT INTO t VALUES (3, zeroblob(5e6))").await;
+        let change = prepare(&mut client, "INSERT INTO t VALUES (3, zeroblob(1e7))").await;
+        let after = client.commit(&change, new_key()).await.unwrap();
+        assert_eq!(after, Some(client.begin(Level::Local).await.unwrap().state));
         let length = query_integer(&nodes[0], "SELECT length(x) FROM t WHERE id = 3").await;
-        assert_eq!(length, 5_000_000);
+        assert_eq!(length, 10_000_000);
         assert_same_state(&nodes).await;
     });
 }
@@ -203,6 +232,7 @@ test_in_mode!(page, Page:
     writers_on_every_node_take_turns,
     first_commit_creates_the_database_and_reports_the_state_after_it,
     queue_reports_other_transactions_and_an_offer_expires,
+    leader_that_is_occupied_for_long_counts_as_busy,
     stopped_client_loses_the_writer_at_the_limit,
     large_transactions_are_forwarded_in_parts_up_to_the_page_limit,
     invalid_commits_are_rejected_and_release_the_writer,
