@@ -1,7 +1,7 @@
 //! `cargo xtask install`: packages the crates and installs the binary as a user would.
 //!
 //! ```text
-//!   cargo package ─► unpack elsewhere ─► build and run a program that depends on sqlrep-node
+//!   cargo package ─► unpack elsewhere ─► build and run a program that depends on the packages
 //!   cargo install --path crates/cli ─► sqlrep cluster ─► a write and a read ─► Ctrl-C
 //! ```
 //!
@@ -34,6 +34,7 @@ version = "0.0.0"
 edition = "2024"
 
 [dependencies]
+sqlrep-extension = "0.1"
 sqlrep-node = "0.1"
 sqlrep-service = "0.1"
 sqlrep-sql = "0.1"
@@ -211,6 +212,8 @@ fn install(tree: &Tree, target: &Path, directory: &Path, source: [&str; 2]) -> T
         .arg(&own);
     run_command("cargo install", &mut install)?;
     let program = own.join("bin/sqlrep");
+    let mut library = Command::new(&program);
+    run_command("sqlrep library", library.arg("library").arg(directory))?;
     let cluster = Cluster::start(Command::new(&program).env("TZ", ZONE), directory)?;
     let run_sql = |address: &String, sql: &str| -> TaskResult<String> {
         let response = Command::new(&program)

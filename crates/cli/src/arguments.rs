@@ -4,6 +4,7 @@ use crate::bench::Bench;
 use crate::check::CheckArguments;
 use crate::cluster::ClusterArguments;
 use crate::files::{BackupArguments, LoadArguments};
+use crate::library::{LibraryArguments, RunArguments};
 use crate::node::NodeCommand;
 use crate::nodes::NodesArguments;
 use crate::recover::RecoverArguments;
@@ -39,6 +40,10 @@ pub(crate) enum Command {
     },
     /// Run a trial cluster on this host until Ctrl-C is pressed
     Cluster(ClusterArguments),
+    /// Run a program whose SQLite uses the database that a node has mounted with --mount
+    Run(RunArguments),
+    /// Write libsqlrep, the SQLite extension for mounted databases, and print its path
+    Library(LibraryArguments),
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
     /// Show the status of a node and its cluster, or of a SQLite file's continuous backup

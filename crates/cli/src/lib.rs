@@ -6,6 +6,7 @@
 //! | `sqlrep node` | Runs a node |
 //! | `sqlrep cluster` | Runs a trial cluster on the local host |
 //! | `sqlrep rqlited` | Runs a node with rqlited's flags |
+//! | `sqlrep run`, `sqlrep library` | Preload or write out the SQLite extension |
 //! | `sqlrep shell` | Runs SQL on a node |
 //! | `sqlrep status` | Shows the status of a node and its cluster |
 //! | `sqlrep nodes` | Lists or changes the members of a cluster |
@@ -31,6 +32,7 @@ mod cluster;
 mod exit;
 mod files;
 mod https;
+mod library;
 mod logging;
 mod node;
 mod nodes;
@@ -79,6 +81,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Node(command) => node::run(&command),
         Command::Rqlited { words } => rqlited::run(&words),
         Command::Cluster(arguments) => cluster::run(&arguments),
+        Command::Run(arguments) => library::run(&arguments),
+        Command::Library(arguments) => library::library(&arguments),
         Command::Shell(arguments) => shell::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
         Command::Nodes(arguments) => nodes::run(&arguments),

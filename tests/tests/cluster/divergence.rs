@@ -135,7 +135,7 @@ fn check_detects_divergence_and_the_diverged_node_is_repaired() {
 }
 
 /// Flips one bit of a row in the base file of a stopped node.
-fn corrupt_row(node: &NodeProcess) {
+pub(crate) fn corrupt_row(node: &NodeProcess) {
     const PAGE_BYTES: usize = 4096;
     let generation = node.generations().pop().unwrap();
     let file = node.directory.join(format!("db/{generation}/main.db"));

@@ -20,6 +20,8 @@ mod disconnects;
 mod disk;
 mod divergence;
 mod dqlite;
+#[cfg(target_os = "linux")]
+mod extension;
 mod faults;
 mod files;
 mod forwarding;
@@ -30,6 +32,8 @@ mod idle;
 mod invalid_input;
 mod joining;
 mod large_transactions;
+#[cfg(target_os = "linux")]
+mod library;
 mod litestream;
 mod load;
 mod manual;

@@ -7,6 +7,8 @@ use sqlrep_sql::{Outcome, Request, Value};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    assert!(!sqlrep_extension::LIBRARY.is_empty());
+    sqlrep_extension::register()?;
     let data = tempfile::tempdir()?;
     let node = Node::builder(data.path()).mode(Mode::Statement).start().await?;
     node.entered().await?;

@@ -1,0 +1,172 @@
+//! `sqlrep library` and `sqlrep run`, which provide the SQLite extension that the binary embeds.
+
+use crate::exit::Exit;
+use crate::terminal;
+use clap::Args;
+use sqlrep_extension::LIBRARY;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, DirBuilder, Permissions};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::{env, process};
+
+const FILE_NAME: &str = if cfg!(target_os = "macos") {
+    "libsqlrep.dylib"
+} else {
+    "libsqlrep.so"
+};
+
+/// A module that loads the library into better-sqlite3, whose static SQLite can't be preloaded.
+const NODE_HOOK: &str = include_str!("node_hook.cjs");
+const NODE_HOOK_NAME: &str = "node_hook.cjs";
+
+#[derive(Debug, Args)]
+pub(crate) struct LibraryArguments {
+    /// The file or directory to write the library to [default: a cache directory]
+    path: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArguments {
+    /// The program and its arguments
+    #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Runs `sqlrep library`, which writes the library and prints its path.
+pub(crate) fn library(arguments: &LibraryArguments) -> Exit {
+    let path = check_embedded().and_then(|()| match &arguments.path {
+        None => install_in_cache(),
+        Some(path) => {
+            let is_directory = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+            let path = match is_directory {
+                true => path.join(FILE_NAME),
+                false => path.clone(),
+            };
+            write_file(&path, LIBRARY).map(|()| path)
+        }
+    });
+    terminal::print_result(path.map(|path| format!("{}\n", path.display())))
+}
+
+/// Runs `sqlrep run`. The program replaces this process, so it receives signals directly and its
+/// exit status is the command's.
+pub(crate) fn run(arguments: &RunArguments) -> Exit {
+    if !cfg!(target_os = "linux") {
+        terminal::error(
+            "preloading requires Linux; load the file that `sqlrep library` prints as a SQLite \
+             extension instead",
+        );
+        return Exit::Failed;
+    }
+    let library = match check_embedded().and_then(|()| install_in_cache()) {
+        Ok(library) => library,
+        Err(error) => {
+            terminal::error(error);
+            return Exit::Failed;
+        }
+    };
+    let mut require = OsString::from("--require=");
+    require.push(library.with_file_name(NODE_HOOK_NAME));
+    let program = &arguments.command[0];
+    let log = env::var_os("SQLREP_LIBRARY_LOG").unwrap_or_else(|| "1".into());
+    let error = process::Command::new(program)
+        .args(&arguments.command[1..])
+        .env("LD_PRELOAD", appended("LD_PRELOAD", library.as_os_str()))
+        .env("NODE_OPTIONS", appended("NODE_OPTIONS", &require))
+        .env("SQLREP_LIBRARY", &library)
+        .env("SQLREP_LIBRARY_LOG", log)
+        .exec();
+    terminal::error(format!("failed to run {}: {error}", program.display()));
+    Exit::Failed
+}
+
+fn check_embedded() -> io::Result<()> {
+    match LIBRARY.is_empty() {
+        true => Err(io::Error::other(
+            "this binary was built without libsqlrep, because its toolchain can't link shared \
+             libraries; use a binary that was built on the application's platform",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns the value of a variable that is a list of words, with one more word.
+fn appended(variable: &str, word: &OsStr) -> OsString {
+    let mut value = env::var_os(variable).unwrap_or_default();
+    if !value.is_empty() {
+        value.push(" ");
+    }
+    value.push(word);
+    value
+}
+
+/// Writes the library and the Node.js hook to the first usable cache directory, and returns the
+/// library's path. Each build has its own subdirectory, so running programs keep their version.
+fn install_in_cache() -> io::Result<PathBuf> {
+    let user = rustix::process::geteuid().as_raw();
+    let variable = |name| env::var_os(name).map(PathBuf::from);
+    let candidates = [
+        variable("XDG_CACHE_HOME").map(|cache| cache.join("sqlrep")),
+        variable("HOME").map(|home| home.join(".cache/sqlrep")),
+        Some(env::temp_dir().join(format!("sqlrep-{user}"))),
+    ];
+    let mut causes = Vec::new();
+    for cache in candidates.into_iter().flatten() {
+        match install_in(&cache, user) {
+            Ok(library) => return Ok(library),
+            Err(error) => causes.push(format!("{}: {error}", cache.display())),
+        }
+    }
+    Err(io::Error::other(format!(
+        "failed to store libsqlrep ({}); set XDG_CACHE_HOME to a writable directory",
+        causes.join("; ")
+    )))
+}
+
+fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
+    // LD_PRELOAD has no quoting, and it expands names that start with a dollar sign.
+    let is_special = |letter: char| letter.is_whitespace() || ":$\"".contains(letter);
+    if !cache.is_absolute() || cache.to_string_lossy().contains(is_special) {
+        return Err(io::Error::other("the path can't be used in LD_PRELOAD"));
+    }
+    let mut directories = DirBuilder::new();
+    directories.recursive(true).mode(0o755).create(cache)?;
+    // Whoever can write to the directory can run code in the application.
+    let metadata = fs::symlink_metadata(cache)?;
+    if metadata.uid() != user || metadata.mode() & 0o022 != 0 {
+        return Err(io::Error::other("other users can write to the directory"));
+    }
+    let mut hasher = DefaultHasher::new();
+    (LIBRARY, NODE_HOOK).hash(&mut hasher);
+    let directory = cache.join(format!("{:016x}", hasher.finish()));
+    directories.create(&directory)?;
+    write_file(&directory.join(NODE_HOOK_NAME), NODE_HOOK.as_bytes())?;
+    let library = directory.join(FILE_NAME);
+    write_file(&library, LIBRARY)?;
+    Ok(library)
+}
+
+/// Replaces a file atomically, unless it already has these contents. Overwriting a library in place
+/// would crash the programs that have loaded it.
+fn write_file(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let write = || {
+        match fs::metadata(path) {
+            Ok(old) if !old.is_file() => return Err(io::Error::other("it isn't a regular file")),
+            Ok(old) if old.len() == contents.len() as u64 && fs::read(path)? == contents => {
+                return Ok(());
+            }
+            _ => {}
+        }
+        let absolute = std::path::absolute(path)?;
+        let mut file = tempfile::NamedTempFile::new_in(absolute.parent().unwrap_or(&absolute))?;
+        file.write_all(contents)?;
+        (file.as_file()).set_permissions(Permissions::from_mode(0o755))?;
+        file.persist(path).map(drop).map_err(|failed| failed.error)
+    };
+    let describe = |error| io::Error::other(format!("failed to write {}: {error}", path.display()));
+    write().map_err(describe)
+}

@@ -1,0 +1,27 @@
+// `sqlrep run` adds this module to NODE_OPTIONS. It loads libsqlrep into each copy of
+// better-sqlite3 as soon as the application imports that copy.
+'use strict';
+
+const Module = require('module');
+
+const library = require('path').join(__dirname, 'libsqlrep.so');
+const prepared = new WeakSet();
+const load = Module._load;
+
+function isBetterSqlite(exported) {
+  const methods = typeof exported === 'function' && exported.prototype;
+  return Boolean(methods) && 'loadExtension' in methods && 'unsafeMode' in methods;
+}
+
+Module._load = function (...request) {
+  const exported = load.apply(this, request);
+  if (isBetterSqlite(exported) && !prepared.has(exported)) {
+    prepared.add(exported);
+    try {
+      new exported(':memory:').loadExtension(library).close();
+    } catch (error) {
+      process.emitWarning(`failed to load libsqlrep into better-sqlite3: ${error.message}`);
+    }
+  }
+  return exported;
+};

@@ -1,0 +1,10 @@
+//! `--mount` and libsqlrep: applications that use their own SQLite on a cluster's database. These
+//! tests need `python3`.
+
+#[path = "../../../../crates/extension/tests/extension/application.rs"]
+mod application;
+mod compatibility;
+mod mounted;
+mod replacement;
+#[path = "../../../../crates/extension/tests/extension/semantics.rs"]
+mod semantics;

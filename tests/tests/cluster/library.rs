@@ -1,0 +1,59 @@
+//! `sqlrep library` and `sqlrep run`. These tests need `python3`.
+
+use crate::command::{Run, program, run};
+use sqlrep_extension::LIBRARY;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Runs `sqlrep` with all of its cache directories inside `home`.
+fn sqlrep_in(home: &Path, arguments: &[&str]) -> Run {
+    let mut command = program();
+    command.args(arguments).current_dir(home);
+    command.env("XDG_CACHE_HOME", home.join("with space"));
+    command.env("HOME", home).env("TMPDIR", home);
+    command.env("NODE_OPTIONS", "--no-warnings");
+    run(command, "")
+}
+
+#[test]
+fn library_is_written_to_a_file_a_directory_or_a_private_cache() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let written = |arguments: &[&str]| {
+        let run = sqlrep_in(home, arguments);
+        assert_eq!(run.code, Some(0), "{run:?}");
+        let path = home.join(run.out.trim_end());
+        assert!(fs::read(&path).unwrap() == LIBRARY);
+        path
+    };
+    assert_eq!(written(&["library", "a.so"]), home.join("a.so"));
+    assert_eq!(written(&["library", "."]), home.join("libsqlrep.so"));
+    let failed = sqlrep_in(home, &["library", "absent/"]);
+    assert!(failed.err.contains("failed to write absent/"), "{failed:?}");
+
+    let (cached, cache) = (written(&["library"]), home.join(".cache/sqlrep"));
+    assert!(cached.starts_with(&cache));
+    fs::write(&cached, "damaged").unwrap();
+    assert_eq!(written(&["library"]), cached);
+    fs::set_permissions(&cache, fs::Permissions::from_mode(0o777)).unwrap();
+    assert!(!written(&["library"]).starts_with(&cache));
+}
+
+#[test]
+fn run_preloads_the_library_and_passes_on_arguments_and_status() {
+    let home = tempfile::tempdir().unwrap();
+    fs::write(home.path().join("app.db"), "sqlrep marker 9\n").unwrap();
+    let script = "import os, sqlite3, sys\n\
+                  print(sys.argv[1:], os.environ['NODE_OPTIONS'])\n\
+                  try: sqlite3.connect('app.db')\n\
+                  except sqlite3.OperationalError: sys.exit(42)";
+    let run = sqlrep_in(home.path(), &["run", "--", "python3", "-c", script, "-h"]);
+    assert_eq!(run.code, Some(42), "{run:?}");
+    assert!(run.out.starts_with("['-h'] --no-warnings --require=/"));
+    assert!(run.err.contains("app.db: invalid marker file"), "{run:?}");
+
+    let run = sqlrep_in(home.path(), &["run", "./absent"]);
+    assert_eq!(run.code, Some(1));
+    assert!(run.err.contains("failed to run ./absent"), "{run:?}");
+}
