@@ -41,6 +41,8 @@ pub(crate) struct Session {
     holds_writer: bool,
     /// The process that began the write transaction.
     writing_process: Owner,
+    /// Whether the last commit preceded SQLite's own commit point, which SQLite has yet to reach.
+    is_commit_early: bool,
     /// Whether SQLite has yet to read the header that it reads when it opens a file.
     is_opening: bool,
     pragmas: pragma::Pragmas,
@@ -63,6 +65,7 @@ impl Session {
             validity: CacheValidity::default(),
             holds_writer: false,
             writing_process: Owner::current(),
+            is_commit_early: false,
             is_opening: true,
             pragmas,
         }
@@ -128,6 +131,9 @@ impl Session {
 
     /// Lowers the lock to `lock`.
     pub(crate) fn unlock(&mut self, lock: Lock) {
+        if let Err(error) = self.reject_rollback_of_commit() {
+            self.record_error(&error);
+        }
         self.discard_writes();
         self.release_writer();
         if lock == Lock::None && self.snapshot.take().is_some() {
@@ -220,6 +226,7 @@ impl Session {
     }
 
     pub(crate) fn write(&mut self, offset: u64, image: &[u8]) -> Result<()> {
+        self.reject_rollback_of_commit()?;
         let snapshot = self.snapshot.as_mut().ok_or_else(not_locked)?;
         let number = snapshot.whole_pages(offset + image.len() as u64)?;
         if number != 1 || image.len() != snapshot.page_size() {
@@ -238,6 +245,7 @@ impl Session {
 
     /// Commits the written pages, if there are any, and releases the writer.
     pub(crate) fn commit(&mut self) -> Result<()> {
+        self.is_commit_early = false;
         let result = match &mut self.snapshot {
             Some(snapshot) if snapshot.has_writes() => {
                 self.client.end_lease();
@@ -262,6 +270,31 @@ impl Session {
         // In exclusive locking mode, no unlock follows.
         self.unlock(Lock::Read);
         result
+    }
+
+    /// Commits in phase one of a transaction that also writes other files, which can still fail.
+    pub(crate) fn commit_early(&mut self) -> Result<()> {
+        self.commit()?;
+        self.is_commit_early = true;
+        Ok(())
+    }
+
+    /// Fails if SQLite is rolling back an early commit. The rollback restores the old pages in
+    /// SQLite's cache, so a later write would mix them with the committed pages. An error makes
+    /// SQLite discard that cache, even if a cursor is open.
+    fn reject_rollback_of_commit(&mut self) -> Result<()> {
+        if !std::mem::take(&mut self.is_commit_early) {
+            return Ok(());
+        }
+        self.validity.invalidate();
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.forbid_writes();
+        }
+        Err(Error::Rejected(
+            "the transaction was committed to the replicated database, but failed in another \
+             attached database"
+                .into(),
+        ))
     }
 }
 

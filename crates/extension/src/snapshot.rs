@@ -76,6 +76,10 @@ impl Snapshot {
         self.base
     }
 
+    pub(crate) fn forbid_writes(&mut self) {
+        self.base = None;
+    }
+
     pub(crate) fn page_size(&self) -> usize {
         self.pinned.page_size as usize
     }

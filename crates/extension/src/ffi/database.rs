@@ -110,16 +110,33 @@ impl Database {
         unsafe { self.db.get().as_ref() }.copied()
     }
 
-    /// Returns the name under which the connection has this file, or null if it is unknown.
-    fn schema(&self, db: *mut Db) -> Text {
-        let names = (0..).map(|index| match (index, self.api.db_name) {
+    /// Returns the names of the connection's databases. Before SQLite 3.39, only `main` is known.
+    fn schemas(&self, db: *mut Db) -> impl Iterator<Item = Text> {
+        let names = (0..).map(move |index| match (index, self.api.db_name) {
             (0, _) => c"main".as_ptr(),
             // SAFETY: The connection is open, and this thread is inside one of its calls.
             (_, Some(db_name)) => unsafe { db_name(db, index) },
             (_, None) => std::ptr::null(),
         });
-        let mut names = names.take_while(|name| !name.is_null());
-        // SAFETY: As above.
+        names.take_while(|name| !name.is_null())
+    }
+
+    /// Returns whether the connection runs VACUUM, which attaches its output under a name of its
+    /// own.
+    fn is_vacuuming(&self, db: *mut Db) -> bool {
+        self.schemas(db).last().is_some_and(|name| {
+            // SAFETY: The name is a C string.
+            let suffix = unsafe { CStr::from_ptr(name) }
+                .to_bytes()
+                .strip_prefix(b"vacuum_");
+            suffix.is_some_and(|suffix| suffix == b"db" || suffix.len() == 16)
+        })
+    }
+
+    /// Returns the name under which the connection has this file, or null if it is unknown.
+    fn schema(&self, db: *mut Db) -> Text {
+        let mut names = self.schemas(db);
+        // SAFETY: The connection is open, and has a database of this name.
         let own = names.find(|name| unsafe { (self.api.db_filename)(db, *name) } == self.name);
         own.unwrap_or(std::ptr::null())
     }
@@ -148,7 +165,9 @@ impl Host for Database {
 
     fn is_in_explicit_transaction(&self) -> bool {
         // SAFETY: The connection is open.
-        (self.db()).is_some_and(|db| unsafe { (self.api.get_autocommit)(db) } == 0)
+        let has_begun = |db| unsafe { (self.api.get_autocommit)(db) } == 0;
+        // VACUUM INTO runs a BEGIN of its own, but only reads.
+        (self.db()).is_some_and(|db| has_begun(db) && !self.is_vacuuming(db))
     }
 
     fn call_busy_handler(&self) -> bool {
@@ -199,7 +218,7 @@ impl Methods for Database {
             // The argument names a super-journal. SQLite then ignores the result of phase two, so
             // this is the last point at which a failure reaches the application.
             FCNTL_SYNC if !argument.is_null() => {
-                self.with_session(types::IOERR_WRITE, Session::commit)?;
+                self.with_session(types::IOERR_WRITE, Session::commit_early)?;
             }
             FCNTL_PDB => self.db.set(argument.cast()),
             FCNTL_BUSYHANDLER => {

@@ -3,6 +3,7 @@
 import os
 import sqlite3
 import sys
+import traceback
 
 connection = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
 connection.execute("CREATE TABLE forks AS SELECT 0 v")
@@ -15,6 +16,8 @@ def fork(action):
     try:
         action()
         status = 0
+    except Exception:
+        traceback.print_exc()
     finally:
         os._exit(status)
 

@@ -91,3 +91,12 @@ fn library_can_be_loaded_as_an_extension() {
     let connection = crate::application::Application::Bundled.open(marker);
     assert_eq!(connection.run("SELECT * FROM t"), "7");
 }
+
+#[test]
+fn failure_of_an_attached_file_after_the_commit_damages_nothing() {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("app.db", |_| {});
+    let mut python = library.preloaded("python3");
+    python.args(["-c", include_str!("full_attachment.py")]);
+    assert_eq!(output(python.arg(marker)), "[('ok',)] [(4,)]\n");
+}

@@ -1,4 +1,5 @@
 //! Tests of the extension against a stand-in for the node.
+#![cfg(target_os = "linux")]
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -74,7 +74,7 @@ fn immediate_mode_takes_the_writer_at_the_first_read() {
     let marker = node.marker("app.db", |marker| marker.begin = BeginMode::Immediate);
     let (a, b) = (Bundled.open(&marker), Bundled.open(&marker));
     a.run("CREATE TABLE t (v); BEGIN; SELECT v FROM t");
-    b.run("PRAGMA busy_timeout = 10; SELECT v FROM t; BEGIN");
+    b.run("PRAGMA busy_timeout = 10; SELECT v FROM t; VACUUM INTO ':memory:'; BEGIN");
     assert_eq!(b.try_run("SELECT v FROM t"), Err(SQLITE_BUSY));
     a.run("INSERT INTO t VALUES ('a'); COMMIT");
     assert_eq!(b.run("SELECT v FROM t"), "a");
