@@ -54,12 +54,13 @@ pub(super) struct Insert<'a> {
     create: Option<String>,
     /// The INSERT statement, up to its FROM clause.
     insert: String,
+    table: &'a str,
     source: Source<'a>,
 }
 
 impl<'a> Insert<'a> {
-    pub(super) fn new(table: &str, mapping: &Mapping, source: Source<'a>) -> Self {
-        let (table, columns) = (quote(table), mapping.columns.iter());
+    pub(super) fn new(name: &'a str, mapping: &Mapping, source: Source<'a>) -> Self {
+        let (table, columns) = (quote(name), mapping.columns.iter());
         let (names, values): (Vec<_>, Vec<_>) = columns
             .map(|(name, field)| (quote(name), format!("fields ->> {}", field + 1)))
             .unzip();
@@ -68,6 +69,7 @@ impl<'a> Insert<'a> {
         Self {
             create: definition.map(|columns| format!("CREATE TABLE {table} {columns}")),
             insert: format!("INSERT INTO {table} ({names}) SELECT {values}"),
+            table: name,
             source,
         }
     }
@@ -137,6 +139,11 @@ impl<'a> Insert<'a> {
         }
     }
 
+    fn refers_to_itself(&self, database: &mut impl Database) -> Result<bool, ShellError> {
+        let sql = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"table\" = ?1 COLLATE NOCASE";
+        Ok(!database.run(sql, &[self.table])?.values.is_empty())
+    }
+
     /// Adds the line of the row that causes an error, if a binary search finds one.
     fn add_line(
         &self,
@@ -151,6 +158,10 @@ impl<'a> Insert<'a> {
             return error;
         }
         let search = transaction(database, "ROLLBACK", |database| {
+            // A valid row may refer to a later row, and would then fail in a part of the file.
+            if message.contains("FOREIGN KEY") && self.refers_to_itself(database)? {
+                return Ok(None);
+            }
             // If inserting no rows fails too, the cause isn't in the file.
             self.run(database, 0..0)?;
             while !lines.is_empty() {

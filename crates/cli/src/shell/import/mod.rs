@@ -23,6 +23,7 @@ use crate::files::Progress;
 use batches::{Batch, Batches};
 use columns::{Mapping, quote};
 use insert::{Insert, Source};
+use rusqlite::types::Value;
 use sqlrep_script::{ScriptError, Table, TableOptions};
 use std::fs::File;
 use std::io::Read;
@@ -96,6 +97,7 @@ impl Import {
             let insert = Insert::new(&self.table, &mapping, Source::Batch(&first.json));
             insert.atomically(database, batches.lines())?;
         } else {
+            warn_about_staging_tables(database)?;
             let staging = format!("_import_{:016x}", database.random());
             let imported = self.run_staged(database, &staging, &mapping, first, &mut batches);
             if let Err(error) = database.run(&format!("DROP TABLE IF EXISTS {staging}"), &[]) {
@@ -148,6 +150,21 @@ impl Import {
         let insert = Insert::new(&self.table, mapping, Source::Staging(staging));
         insert.in_few_transactions(database, batches.lines(), batches.count())
     }
+}
+
+/// Names the staging tables of other imports. They aren't dropped, because those imports may still
+/// be running.
+fn warn_about_staging_tables(database: &mut impl Database) -> Result<(), ShellError> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?";
+    let pattern = format!("_import_{}*", "[0-9a-f]".repeat(16));
+    for row in database.run(sql, &[&pattern])?.values {
+        if let [Value::Text(name)] = &row[..] {
+            database.warn(&format!(
+                "the table {name} belongs to another import; drop it if that import was interrupted"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Creates a table, unless it couldn't be renamed later. SQLite rejects every rename while a view

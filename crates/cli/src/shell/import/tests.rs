@@ -71,7 +71,7 @@ fn import_with(schema: &str, csv: &str, import: &Import, limits: (usize, u64)) -
     let progress = Progress::new("sent", None);
     let result = import.run_on(&mut sqlite, csv.as_bytes(), progress, limits.0);
     assert!(sqlite.is_autocommit());
-    let staging = "SELECT name FROM sqlite_schema WHERE name GLOB '_import*'";
+    let staging = "SELECT name FROM sqlite_schema WHERE name GLOB '_import*7*'";
     assert_eq!(sqlite.run(staging, &[]).unwrap(), Rows::default());
     let field = |value: &Value| match value {
         Value::Text(text) => format!("'{text}'"),
@@ -234,4 +234,24 @@ fn rows_that_exceed_one_transaction_are_imported_in_several() {
         (&*failed.error, failed.rows),
         (error, Some(all[..28].to_vec()))
     );
+}
+
+#[test]
+fn a_valid_reference_to_a_later_row_is_not_blamed() {
+    let csv = "id,parent\n1,3\n2,3\n3,3\n4,99\n";
+    let parents = "PRAGMA foreign_keys = ON; CREATE TABLE p (id INTEGER PRIMARY KEY);
+                   INSERT INTO p VALUES (3)";
+    for (parent, line) in [("p", "line 5: "), ("T", "")] {
+        let columns = format!("id INTEGER PRIMARY KEY, parent INT REFERENCES {parent}");
+        let imported = import(&format!("{parents}; CREATE TABLE t ({columns})"), csv);
+        let error = format!("{line}FOREIGN KEY constraint failed");
+        assert_eq!((imported.error, imported.rows), (error, Some(Vec::new())));
+    }
+}
+
+#[test]
+fn the_table_of_an_interrupted_import_is_named() {
+    let schema = "CREATE TABLE _import_00000000000000ab (line, fields)";
+    let imported = import_with(schema, "a\n1\n", &into_t(), (1, u64::MAX));
+    assert_rows(&imported, &["'1'"], "_import_00000000000000ab belongs");
 }
