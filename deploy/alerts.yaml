@@ -48,6 +48,13 @@ groups:
         expr: sqlrep_backup_proof_age_seconds > 172800
         annotations:
           summary: "The backup of {{ $labels.instance }} hasn't been verified for two days"
+      - alert: SqlrepBackupMaintenanceFails
+        expr: >-
+          sqlrep_backup_snapshot_failing + sqlrep_backup_compaction_failing
+          + sqlrep_backup_retention_failing > 0
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} fails to maintain its continuous backup; see /status"
       - alert: SqlrepAutoBackupFails
         expr: sqlrep_auto_backup_failing == 1
         for: 10m

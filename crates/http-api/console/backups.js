@@ -10,6 +10,9 @@ const TASK_TITLES = {
   auto_restore: "Automatic restore",
   auto_vacuum: "Scheduled VACUUM",
   auto_optimize: "Scheduled PRAGMA optimize",
+  backup_snapshot: "Backup snapshots",
+  backup_compaction: "Backup compaction",
+  backup_retention: "Backup retention",
 };
 
 /** @param {number | null} unixMs */

@@ -397,6 +397,7 @@ fn run(
                 backup,
                 takeover: options.backup_takeover.clone(),
                 tracker: Arc::new(tracker),
+                tasks: service.info.tasks.clone(),
                 shared,
                 env: env.clone(),
             })

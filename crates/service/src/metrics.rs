@@ -35,7 +35,7 @@ pub enum MetricValue {
 
 /// Name and help text of each metric. The names omit the `sqlrep_` prefix.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 82] = [
+pub const METRICS: [(&str, &str); 85] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
     ("raft_term", "Current Raft term"),
     ("raft_voter", "1 if this node is a voter"),
@@ -113,6 +113,9 @@ pub const METRICS: [(&str, &str); 82] = [
     ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),
     ("backup_proof_age_seconds", "Time since the backup was last read back and verified"),
     ("backup_failing", "1 while uploads to the continuous backup are failing; the node logs the cause"),
+    ("backup_*_failing", "1 if the last snapshot, compaction or retention run of the continuous backup on this node failed; /status shows the cause"),
+    ("backup_*_failures_total", "Failed snapshot, compaction or retention runs"),
+    ("backup_*_successes_total", "Completed snapshot, compaction or retention runs"),
     ("auto_*_failing", "1 if the last run of a background task (backup, restore, vacuum or optimize) on this node failed; /status shows the cause"),
     ("auto_*_failures_total", "Failed runs of a background task"),
     ("auto_*_successes_total", "Completed runs of a background task"),

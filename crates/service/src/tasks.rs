@@ -14,6 +14,12 @@ pub enum Task {
     Vacuum,
     /// Scheduled `PRAGMA optimize`.
     Optimize,
+    /// The periodic snapshots of the continuous backup.
+    BackupSnapshot,
+    /// The compaction of the continuous backup's files.
+    BackupCompaction,
+    /// The deletion of the continuous backup's expired files.
+    BackupRetention,
 }
 
 impl Task {
@@ -25,6 +31,9 @@ impl Task {
             Self::Restore => "auto_restore",
             Self::Vacuum => "auto_vacuum",
             Self::Optimize => "auto_optimize",
+            Self::BackupSnapshot => "backup_snapshot",
+            Self::BackupCompaction => "backup_compaction",
+            Self::BackupRetention => "backup_retention",
         }
     }
 }

@@ -9,7 +9,10 @@ use crate::terminal::{self, escape_control};
 use clap::ValueEnum;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::json;
-use sqlrep_backup::{BackupError, Database, Destination, Goal, Plan, redact_url, restore_goal};
+use sqlrep_backup::{
+    BackupError, Database, Destination, Goal, Plan, Store, Txid, log_index_warning, redact_url,
+    restore_goal,
+};
 use sqlrep_env::Env;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -100,6 +103,9 @@ async fn restore_once(
     let plan = Plan::find(&store, goal).await?;
     let (name, place) = (to.display().to_string(), place.to_string());
     let kind = place.split_once("://").map_or("file", |(scheme, _)| scheme);
+    if arguments.dry_run {
+        warn_if_before_index(&*store, arguments, plan.txid).await?;
+    }
     if arguments.dry_run && arguments.json {
         let summary = json!({
             "source": redact_url(&arguments.address.replica.0),
@@ -115,7 +121,8 @@ async fn restore_once(
         return Ok(list::table(&plan.files));
     }
     create_parent(to)?;
-    let restored = restore_goal(store, plan, goal, to.to_owned()).await?;
+    let restored = restore_goal(store.clone(), plan, goal, to.to_owned()).await?;
+    warn_if_before_index(&*store, arguments, restored.txid).await?;
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
     restored.persist(arguments.force)?;
@@ -134,6 +141,20 @@ async fn restore_once(
     Ok(format!(
         "{name}: {bytes} bytes, transaction {txid} from {time}\n"
     ))
+}
+
+/// Prints a warning if the state at `txid` precedes the log entry that `--raft-index` requested.
+async fn warn_if_before_index(
+    store: &dyn Store,
+    arguments: &RestoreArguments,
+    txid: Txid,
+) -> Result<(), BackupError> {
+    if let Some(index) = arguments.raft_index
+        && let Some(warning) = log_index_warning(store, index, txid).await?
+    {
+        terminal::note(&format!("warning: {warning}\n"));
+    }
+    Ok(())
 }
 
 /// Restores the newest state of `database` unless its file exists or its backup is empty.

@@ -41,11 +41,13 @@ use crate::peer::{self, PeerRequest, PeerResponse};
 use sqlrep_backup::{Levels, Owner, Store};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Actor, Clock, Env};
+use sqlrep_service::{Task, TaskOutcome, TaskStatus};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 /// Minimum interval between polls for changes. Entries applied within it are processed together.
@@ -82,6 +84,8 @@ pub(crate) struct BackupManager {
     pub(crate) takeover: Vec<Owner>,
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) shared: Arc<BackupState>,
+    /// The node's background tasks, which include the maintenance of the backup.
+    pub(crate) tasks: watch::Sender<BTreeMap<Task, TaskStatus>>,
     pub(crate) env: Env,
 }
 
@@ -152,6 +156,14 @@ impl BackupManager {
             ));
         }
         loop {
+            // The maintenance is listed on every node, and a former leader's errors are outdated.
+            for task in [
+                Task::BackupSnapshot,
+                Task::BackupCompaction,
+                Task::BackupRetention,
+            ] {
+                self.reporter()(task, TaskOutcome::Idle);
+            }
             match self.member.leadership() {
                 Ok(leadership) => tokio::select! {
                     biased;
@@ -163,6 +175,15 @@ impl BackupManager {
                     () = self.wait_until_elected() => {}
                 },
             }
+        }
+    }
+
+    /// Returns a function that records a run of a task in the node's status and metrics.
+    fn reporter(&self) -> impl Fn(Task, TaskOutcome) + Send + Sync + use<> {
+        let (tasks, clock) = (self.tasks.clone(), self.env.clock.clone());
+        move |task, outcome| {
+            let now = clock.wall().0;
+            tasks.send_modify(|tasks| tasks.entry(task).or_default().record(outcome, now));
         }
     }
 

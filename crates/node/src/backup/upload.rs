@@ -5,9 +5,10 @@ use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN, BackupManager};
-use sqlrep_backup::{BackupError, Compactor, Grant, Lease, Provenance, Writer};
+use sqlrep_backup::{BackupError, Compactor, Grant, Job, Lease, Provenance, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
+use sqlrep_service::{Task, TaskOutcome};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -85,11 +86,11 @@ impl BackupManager {
         cluster: ClusterId,
         backoff: &mut Duration,
     ) -> Result<Infallible, BackupError> {
-        let (store, clock) = (&self.backup.store, &self.env.clock);
+        let clock = &self.env.clock;
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
         let (mut chain, mut grant) = self.open(cluster).await?;
-        let mut compactor = Compactor::new(store.clone(), self.backup.levels.clone());
+        let mut compactor = self.compactor();
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         loop {
             applied.borrow_and_update();
@@ -133,6 +134,21 @@ impl BackupManager {
                 () = wait => {}
             }
         }
+    }
+
+    /// Creates a compactor whose jobs are reported as background tasks.
+    fn compactor(&self) -> Compactor {
+        let compactor = Compactor::new(self.backup.store.clone(), self.backup.levels.clone());
+        let report = self.reporter();
+        compactor.with_observer(move |job, error| {
+            let task = match job {
+                Job::Snapshot => Task::BackupSnapshot,
+                Job::Compaction => Task::BackupCompaction,
+                Job::Retention => Task::BackupRetention,
+            };
+            let failed = error.map(|error| TaskOutcome::Failed(error.to_string()));
+            report(task, failed.unwrap_or(TaskOutcome::Succeeded));
+        })
     }
 
     /// Waits for the rest of the upload interval, and keeps monitoring the destination meanwhile.
@@ -218,11 +234,10 @@ impl BackupManager {
         } else if compactor.is_time_for_snapshot(chain.newest(), now_ms).await {
             let (mut chain, tracker) = (chain.clone(), self.tracker.clone());
             let (state, _) = tracker.since(None);
-            compactor.begin(async move {
-                if let Err(error) = chain.put_whole(&tracker, state, now_ms).await {
-                    tracing::warn!(%error, "failed to store a snapshot");
-                }
-            });
+            compactor.begin_snapshot(async move { chain.put_whole(&tracker, state, now_ms).await });
+        } else if !compactor.is_snapshot_pending() {
+            // A failed snapshot isn't retried if it was stored after all, or another one was.
+            self.reporter()(Task::BackupSnapshot, TaskOutcome::Idle);
         }
     }
 
