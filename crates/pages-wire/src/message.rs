@@ -218,7 +218,8 @@ pub enum Response {
     Pinned(Pinned),
     /// The requested pages.
     Pages(Pages),
-    /// Other transactions are ahead. Another response to the same request follows.
+    /// Other transactions are ahead, or the leader has been occupied for seconds. Another response
+    /// to the same request follows.
     Queued,
     /// The connection has the writer, and its base is the newest state. The node keeps the writer
     /// for it until a commit, a release, the end of the connection or the node's time limit. The

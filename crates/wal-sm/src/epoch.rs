@@ -132,7 +132,6 @@ impl PageEpoch {
             stop: stop.clone(),
             writer: None,
             transaction: None,
-            schema_pages: None,
             tail,
             version,
             last_stamp,
@@ -142,6 +141,7 @@ impl PageEpoch {
             batched: 0,
             seed: 0,
             sealing: None,
+            schema_pages: None,
             ended: None,
         };
         (epoch, StopHandle(stop))

@@ -222,7 +222,8 @@ fn schema_may_use_what_only_the_application_has() {
         CREATE INDEX i ON u (abs(a), b);
         PRAGMA writable_schema = ON;
         UPDATE sqlite_schema SET sql = replace(replace(sql, 'abs', 'own'), 'nocase', 'own');
-        INSERT INTO sqlite_schema VALUES ('table', 'v', 'v', 0, 'CREATE VIRTUAL TABLE v USING own')";
+        INSERT INTO sqlite_schema VALUES
+            ('table', 'v', 'v', 0, 'CREATE VIRTUAL TABLE v USING own')";
     cluster.execute(sql).unwrap();
     cluster.run_on_leader("INSERT INTO t VALUES (1, 1)");
 }

@@ -4,7 +4,11 @@
 #[path = "../../../../crates/extension/tests/extension/application.rs"]
 mod application;
 mod compatibility;
+mod failures;
+mod history;
+mod limits;
 mod mounted;
 mod replacement;
 #[path = "../../../../crates/extension/tests/extension/semantics.rs"]
 mod semantics;
+mod stepped;
