@@ -249,7 +249,9 @@ proptest! {
     #![proptest_config(fuzzing())]
 
     #[test]
-    fn decoders_survive_mutated_input(edits in prop::collection::vec(any::<(u8, Index, u8)>(), 1..6)) {
+    fn decoders_survive_mutated_input(
+        edits in prop::collection::vec(any::<(u8, Index, u8)>(), 1..6),
+    ) {
         requests().iter().for_each(|request| check_mutation(request, &edits));
         responses().iter().for_each(|response| check_mutation(response, &edits));
         let text = mutate(marker().to_text().unwrap().into_bytes(), &edits);

@@ -156,7 +156,11 @@ fn prepare(name: &CStr) -> Option<Pointer> {
 macro_rules! wrapper {
     ($function:ident, $symbol:literal $(, $argument:ident: $type:ty)*) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
-        unsafe extern "C" fn $function(name: Text, db: *mut *mut Db $(, $argument: $type)*) -> c_int {
+        unsafe extern "C" fn $function(
+            name: Text,
+            db: *mut *mut Db,
+            $($argument: $type),*
+        ) -> c_int {
             let Some(address) = catching(None, || prepare($symbol)) else {
                 // SAFETY: The output pointer is valid.
                 unsafe { db.write(ptr::null_mut()) };

@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use super::application::{Application, Connection};
 
 /// Inserts enough rows to make a small page cache spill.
-const BULK_INSERT: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) \
-                           INSERT INTO t SELECT printf('%.1000c', 'x') FROM n";
+const BULK_INSERT: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+                           LIMIT 300) INSERT INTO t SELECT printf('%.1000c', 'x') FROM n";
 
 /// Makes the node reject the open transaction at its COMMIT.
 const POISON: &str = "PRAGMA writable_schema = ON; \
@@ -78,7 +78,8 @@ pub(crate) fn check_all(application: &Application, marker: &Path, load: &dyn Fn(
             b: application.open(marker),
         };
         context.a.run(
-            "BEGIN; DROP TABLE IF EXISTS t; CREATE TABLE t (v); INSERT INTO t VALUES ('old'); COMMIT",
+            "BEGIN; DROP TABLE IF EXISTS t; CREATE TABLE t (v); \
+             INSERT INTO t VALUES ('old'); COMMIT",
         );
         context.expect("old");
         check(&mut context);
@@ -282,7 +283,8 @@ fn ordinary_files_keep_their_locks(c: &mut Context<'_>) {
 /// Runs a statement in a process without the extension, and returns its error message.
 fn run_without_extension(path: &Path, sql: &str) -> String {
     let program = "import sqlite3, sys\n\
-                   try: sqlite3.connect(sys.argv[1], 0, isolation_level=None).execute(sys.argv[2])\n\
+                   connection = sqlite3.connect(sys.argv[1], 0, isolation_level=None)\n\
+                   try: connection.execute(sys.argv[2])\n\
                    except sqlite3.Error as error: print(error, end='')";
     let mut python = Command::new("python3");
     let output = python.args(["-c", program]).arg(path).arg(sql).output();

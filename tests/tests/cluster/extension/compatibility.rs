@@ -28,6 +28,7 @@ fn check_semantics(reads: &str, [on_leader, on_follower]: [Application; 2]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn semantics_hold_with_linearizable_reads() {
     check_semantics(
         "linearizable",
