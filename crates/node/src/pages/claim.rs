@@ -9,7 +9,7 @@ use crate::service::NodeService;
 use sqlrep_core::{LogIndex, NodeId, Retry, WriteError};
 use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -69,8 +69,16 @@ pub(super) struct Claim {
     service: Arc<NodeService>,
     client: Arc<Client>,
     at: Option<HoldAt>,
-    /// The time until which the client may keep the writer, and the task that enforces it.
-    kept: Option<(Instant, JoinSet<()>)>,
+    kept: Option<Kept>,
+}
+
+/// The time until which the client may keep the writer, and the task that enforces it.
+struct Kept {
+    until: Instant,
+    /// Set by whichever comes first: the task ends the hold, or the connection extends it. The two
+    /// run on different threads, so comparing the time can't decide that.
+    is_decided: Arc<AtomicBool>,
+    _task: JoinSet<()>,
 }
 
 /// Returns whether a call that failed with `error` had no effect, and may soon succeed.
@@ -105,8 +113,15 @@ impl Claim {
 
     /// Returns whether the claim has the writer, as far as this node knows.
     pub(super) fn has_writer(&self) -> bool {
-        let until = self.kept.as_ref().map(|(until, _)| *until);
+        let until = self.kept.as_ref().map(|kept| kept.until);
         until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Prevents the hold from reaching its time limit. Returns false if the claim doesn't have the
+    /// writer. Otherwise the caller must keep or release the writer next.
+    pub(super) fn cancel_limit(&mut self) -> bool {
+        let cancel = |kept: &Kept| !kept.is_decided.swap(true, Ordering::AcqRel);
+        self.has_writer() && self.kept.as_ref().is_some_and(cancel)
     }
 
     /// Joins the queue if necessary, and waits for the writer. While another transaction is ahead,
@@ -168,9 +183,14 @@ impl Claim {
             .pages
             .writer_process
             .store(process, Ordering::Relaxed);
-        let mut task = JoinSet::new();
+        let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
+        let was_extended = is_decided.clone();
         task.spawn(async move {
-            if timeout_at(until, renew(&service, at)).await.is_ok() {
+            let has_ended = timeout_at(until, renew(&service, at)).await.is_ok();
+            if was_extended.swap(true, Ordering::AcqRel) {
+                return;
+            }
+            if has_ended {
                 // The hold has ended early. The commit will obtain the writer again.
                 service.forget_writer_process(&client);
                 return;
@@ -189,7 +209,11 @@ impl Claim {
             service.forget_writer_process(&client);
             service.release_hold(at).await;
         });
-        self.kept = Some((until, task));
+        self.kept = Some(Kept {
+            until,
+            is_decided,
+            _task: task,
+        });
     }
 
     /// Stops renewing the hold, and returns it.

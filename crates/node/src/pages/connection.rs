@@ -299,7 +299,7 @@ impl Connection {
         let newest = service.newest_state();
         let is_hopeless =
             !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
-        if !is_hopeless && !self.claim.has_writer() {
+        if !is_hopeless && !self.claim.cancel_limit() {
             let granted = self.wait_for_writer(frames).await;
             if !matches!(granted, Ok(true)) {
                 let released = self.release().await;
