@@ -12,11 +12,16 @@ use crate::{Connection, VfsError};
 use rusqlite::ffi;
 use std::ffi::c_int;
 use std::ptr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-/// The expected marker, set once two consecutive connections agree. The lock is held while a
-/// connection is opened.
-static MARKER: Mutex<Option<String>> = Mutex::new(None);
+/// Held while a connection is opened, so that another thread doesn't restore the default seeding.
+static OPENING: Mutex<()> = Mutex::new(());
+
+/// The marker that results from [`SEED`] on a little-endian processor.
+const MARKER: &str = "E28B907C73993236593C393E2FA9CD37";
+
+/// Number of consecutive connections that must agree on any other marker.
+const AGREEMENTS_MIN: u32 = 16;
 
 const SEED: c_int = 1;
 /// Restores SQLite's default seeding.
@@ -26,9 +31,8 @@ const UNSEEDED: c_int = 0;
 pub(crate) fn open_with_stable_marker(
     open: impl Fn() -> Result<Connection, VfsError>,
 ) -> Result<Connection, VfsError> {
-    let mut marker: MutexGuard<'_, Option<String>> =
-        MARKER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut last = None;
+    let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+    let (mut last, mut agreements) = (String::new(), 0);
     loop {
         seed(SEED);
         let opened = open();
@@ -38,18 +42,17 @@ pub(crate) fn open_with_stable_marker(
             operation: "read the FTS5 locale marker",
             source,
         })?;
-        if marker.is_none() && last.as_ref() == Some(&found) {
-            *marker = Some(found.clone());
-        }
-        if marker.as_ref() == Some(&found) {
+        agreements = if found == last { agreements + 1 } else { 1 };
+        if found == MARKER || agreements == AGREEMENTS_MIN {
             return Ok(connection);
         }
-        last = Some(found);
+        last = found;
     }
 }
 
 fn read_marker(sqlite: &rusqlite::Connection) -> rusqlite::Result<String> {
-    let sql = "SELECT hex(substr(fts5_locale('', ''), 1, 16))";
+    // With an empty locale, the function returns the text without a marker.
+    let sql = "SELECT hex(substr(fts5_locale('en', ''), 1, 16))";
     sqlite.query_row(sql, [], |row| row.get(0))
 }
 

@@ -149,7 +149,15 @@ fn fts5_locale_marker_is_stable_on_replicated_connections() {
         one::<String>(&writer, "SELECT hex(fts5_locale('de', 'x'))")
     };
     let expected = "E28B907C73993236593C393E2FA9CD3764650078";
-    assert_eq!([marked(), marked()], [expected, expected]);
+    let markers = std::thread::scope(|scope| {
+        let opener = scope.spawn(|| Vec::from_iter((0..200).map(|_| marked())));
+        // Each plain connection takes its own marker from the same generator.
+        while !opener.is_finished() {
+            rusqlite::Connection::open_in_memory().unwrap();
+        }
+        opener.join().unwrap()
+    });
+    assert_eq!(markers, [expected; 200]);
 }
 
 #[test]
