@@ -12,6 +12,10 @@ class Increment < ActiveRecord::Base
   self.primary_key = 'previous'
 end
 
+# Active Record reads a table's definition on first use. Inside the transaction, that read would
+# make the first write fail if another client has committed, as it would in WAL mode.
+[Counter, Increment].each { |model| [model.columns, model.primary_key] }
+
 Integer(ARGV[1]).times do
   Counter.transaction do
     Counter.update_all('n = n + 1')

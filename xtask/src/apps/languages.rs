@@ -75,7 +75,10 @@ fn install(setup: &Setup) -> TaskResult<Vec<(&'static str, Command)>> {
         ("shell", interpret("sh", "counter.sh")),
         ("Node", node?),
         ("Go", go),
-        ("Rust", Command::new(target.join("debug/examples/counter"))),
+        (
+            "Rust",
+            Command::new(target.join("debug/examples/mounted_counter")),
+        ),
     ])
 }
 
