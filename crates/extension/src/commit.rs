@@ -47,8 +47,12 @@ pub(crate) fn commit(
             digest: overlay.digest(),
         });
         let timeout = client.timeout() + REPLICATION_TIME;
-        let sent = client.send(&request);
-        let response = sent.and_then(|()| client.receive_within(timeout));
+        // After a failed send the request is incomplete, so the node can't have acted on it.
+        if let Err(error) = client.send(&request) {
+            backoff.pause_after(error)?;
+            continue;
+        }
+        let response = client.receive_within(timeout);
         let is_reported = matches!(response, Ok(Response::Failed(_)));
         let error = match response {
             Ok(Response::Committed(state)) => return Ok(state),
@@ -75,13 +79,20 @@ pub(crate) fn commit(
 fn send_pages(client: &mut Client, overlay: &mut Overlay, page_size: usize) -> Result<u32> {
     client.connect()?;
     let numbers = overlay.written_numbers();
+    // Reusing the buffer avoids a page fault for each image.
+    let mut images = Vec::new();
     for numbers in numbers.chunks(IMAGE_BYTES_MAX / page_size) {
-        let mut images = vec![0; numbers.len() * page_size];
+        images.resize(numbers.len() * page_size, 0);
         for (number, image) in numbers.iter().zip(images.chunks_mut(page_size)) {
             overlay.read(*number, image)?;
         }
         let numbers = numbers.to_vec();
-        client.send(&Request::Write(Pages { numbers, images }))?;
+        let request = Request::Write(Pages { numbers, images });
+        client.send(&request)?;
+        images = match request {
+            Request::Write(pages) => pages.images,
+            _ => Vec::new(),
+        };
     }
     Ok(u32::try_from(numbers.len()).unwrap_or(u32::MAX))
 }

@@ -17,6 +17,9 @@ use crate::process::{self, DatabaseId, Owner};
 /// Size of the receive buffer, and the size to which an idle link reduces its other buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
+/// Maximum size of the requests that are held back.
+const UNSENT_BYTES_MAX: usize = 64 << 10;
+
 /// A socket whose reads fail at a deadline, however many signals interrupt them.
 struct Socket {
     /// `None` only during the drop.
@@ -76,6 +79,8 @@ struct Lease {
 pub(crate) struct Link {
     socket: BufReader<Socket>,
     buffer: Vec<u8>,
+    /// The length of the requests at the start of `buffer` that are held back.
+    unsent_bytes: usize,
     /// The board and the offset of this link's slot.
     slot: Option<(Arc<Mapping>, usize)>,
     lease: Option<Lease>,
@@ -94,6 +99,7 @@ impl Link {
         Ok(Self {
             socket: BufReader::with_capacity(BUFFER_BYTES, socket),
             buffer: Vec::new(),
+            unsent_bytes: 0,
             slot: None,
             lease: None,
         })
@@ -107,9 +113,15 @@ impl Link {
         self.socket.get_ref().stream().as_raw_fd()
     }
 
+    /// Sends a request. A few pages are held back until the next request, normally their commit, so
+    /// that the node wakes up only once.
     pub(crate) fn send(&mut self, request: &Request) -> io::Result<()> {
-        self.buffer.clear();
+        self.buffer.truncate(std::mem::take(&mut self.unsent_bytes));
         request.encode(&mut self.buffer);
+        if matches!(request, Request::Write(_)) && self.buffer.len() <= UNSENT_BYTES_MAX {
+            self.unsent_bytes = self.buffer.len();
+            return Ok(());
+        }
         self.socket.get_ref().stream().write_all(&self.buffer)
     }
 
@@ -163,7 +175,7 @@ impl Link {
 
     /// Tells the node that the transaction has ended.
     pub(crate) fn deactivate(&mut self) -> io::Result<()> {
-        if self.buffer.capacity() > BUFFER_BYTES {
+        if self.unsent_bytes == 0 && self.buffer.capacity() > BUFFER_BYTES {
             self.buffer = Vec::new();
         }
         match &self.slot {

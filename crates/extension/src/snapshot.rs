@@ -15,8 +15,8 @@ const LOCK_OFFSET: u32 = 1 << 30;
 const SCAN_GAP_MAX: u32 = 8;
 
 /// Maximum number of committed pages that are copied to the process's cache. A bulk write would
-/// otherwise displace the pages that are being read.
-const CACHED_COMMIT_PAGES_MAX: usize = 256;
+/// otherwise displace the pages that are being read, and its COMMIT would wait for the copies.
+const CACHED_COMMIT_PAGES_MAX: usize = 32;
 
 /// The two most recent series of ascending reads, each as its next page and its last read size.
 /// With two, the occasional interior page of a b-tree doesn't interrupt the scan of its leaves.
