@@ -254,7 +254,7 @@ with s3() as replica:
 with azure() as replica:
     Fixture("azure", replica).run_interop()
 with google() as replica:
-    Fixture("google", replica).run_interop()
+    Fixture("gcs", replica).run_interop()
 with sftp() as replica:
     Fixture("sftp", replica).run_interop()
     cut("cut-sftp", replica | {"path": f"{replica['path']}/cut"})

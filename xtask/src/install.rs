@@ -112,6 +112,8 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
     let mut package = cargo(root);
     package
         .args(["package", "--workspace", "--no-verify", "--locked"])
+        // The simulation isn't published, and depends on a crate that isn't either.
+        .args(["--exclude", "sqlrep-sim"])
         .args(["--allow-dirty", "--quiet"])
         .env("CARGO_TARGET_DIR", target);
     run_command("cargo package", &mut package)?;
