@@ -5,7 +5,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 34] = [
+const LEVELS: [(&str, u32); 37] = [
     ("env", 0),
     ("lexer", 0),
     ("pages-wire", 0),
@@ -16,7 +16,9 @@ const LEVELS: [(&str, u32); 34] = [
     ("disk", 1),
     ("ltx", 1),
     ("store", 2),
+    ("changes", 2),
     ("vfs", 3),
+    ("row-diff", 3),
     ("page-client", 3),
     ("sql", 10),
     ("core", 10),
@@ -34,6 +36,7 @@ const LEVELS: [(&str, u32); 34] = [
     ("dqlite", 40),
     ("http-api", 40),
     ("otlp", 40),
+    ("webhook", 40),
     ("node", 50),
     ("server", 55),
     ("bench", 60),
@@ -45,7 +48,10 @@ const LEVELS: [(&str, u32); 34] = [
 /// External packages that only the listed crates may depend on.
 const RESTRICTED: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
-    ("hyper", &["http-api", "backup", "server", "bench", "cli"]),
+    (
+        "hyper",
+        &["http-api", "backup", "webhook", "server", "bench", "cli"],
+    ),
     (
         "rustix",
         &["env", "disk", "launcher", "server", "bench", "cli"],

@@ -1,14 +1,15 @@
 //! The administrative interface of a node: status, health, membership, settings and backups.
 
 use crate::{
-    AutoBackupStatus, Backup, BackupOptions, BackupStatus, ByteStream, FileError, LoadOptions,
-    Loaded, Task, TaskStatus,
+    AutoBackupStatus, Backup, BackupOptions, BackupStatus, ByteStream, ChangeFeed, FileError,
+    LoadOptions, Loaded, Task, TaskStatus,
 };
 use async_trait::async_trait;
 use serde::Serialize;
 use sqlrep_core::{ClusterId, Comparison, DirectoryId, EntryId, LogIndex, NodeId, Retry, Term};
 use sqlrep_sql::Counters;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The Raft role of a node.
@@ -432,5 +433,10 @@ pub trait Admin: Send + Sync {
         options: LoadOptions,
     ) -> Result<(Loaded, Counters), FileError> {
         Ok((self.load(file, options).await?, Counters::default()))
+    }
+
+    /// Returns the change feed, or `None` if this implementation has none.
+    fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
+        None
     }
 }

@@ -18,6 +18,7 @@
 
 mod admin;
 mod backup;
+mod changes;
 mod database;
 mod deprecated;
 mod files;
@@ -34,6 +35,7 @@ pub use admin::{
     SqliteStatus, Status, TWO_VOTERS,
 };
 pub use backup::{AutoBackupStatus, BackupStatus};
+pub use changes::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
 pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use deprecated::{Answer, Measured, NoSessionId, Pieces};

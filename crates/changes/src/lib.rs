@@ -1,0 +1,21 @@
+//! The events of the change feed, their positions and encoding, and the log that stores them on
+//! each node.
+//!
+//! ```text
+//!   SQLite commit ─► Transaction ─► EntryChanges ─► the node's change log ─► Record ─► consumers
+//! ```
+//!
+//! This crate doesn't know how changes are captured or delivered.
+#![forbid(unsafe_code)]
+
+mod codec;
+mod error;
+mod event;
+mod position;
+
+pub use error::ChangesError;
+pub use event::{
+    Column, EntryChanges, Event, GapReason, Item, Record, RowChange, SchemaChange, SchemaObject,
+    Table, TableChanges, Transaction, Value,
+};
+pub use position::{Cursor, Position};

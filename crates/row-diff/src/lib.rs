@@ -1,0 +1,1 @@
+//! Finds the rows that differ between two versions of a SQLite database file.

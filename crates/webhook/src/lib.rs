@@ -1,0 +1,1 @@
+//! Delivers the change feed to an HTTP endpoint in rqlite's format.
