@@ -53,9 +53,9 @@ pub(crate) fn has_random_column(
     let mut statement = sqlite.prepare_cached(sql)?;
     let names = statement.query_map([object], |row| row.get(0))?;
     let names: Vec<String> = names.collect::<rusqlite::Result<_>>()?;
-    Ok(match rules {
-        Rules::V1 => names.iter().any(|name| may_be_random(name)),
-        Rules::V2 | Rules::V3 | Rules::V4 | Rules::V5 | Rules::V6 => has_random_name(&names),
+    Ok(match rules >= Rules::V2 {
+        true => has_random_name(&names),
+        false => names.iter().any(|name| may_be_random(name)),
     })
 }
 

@@ -33,8 +33,11 @@ pub enum Rules {
     /// The schema is trusted, so views and triggers may use full-text search. libSQL's ALTER COLUMN
     /// is supported. `PRAGMA optimize` gathers statistics, and new statistics increment the schema
     /// cookie.
-    #[default]
     V6,
+    /// The REGEXP operator and the functions and tables of sqlite-vec are built in. A cluster whose
+    /// members all support this version can turn on the change feed.
+    #[default]
+    V7,
 }
 
 impl Rules {
@@ -48,6 +51,7 @@ impl Rules {
             Self::V4 => 4,
             Self::V5 => 5,
             Self::V6 => 6,
+            Self::V7 => 7,
         }
     }
 
@@ -61,6 +65,7 @@ impl Rules {
             4 => Some(Self::V4),
             5 => Some(Self::V5),
             6 => Some(Self::V6),
+            7 => Some(Self::V7),
             _ => None,
         }
     }

@@ -245,6 +245,8 @@ mod tests {
         assert_eq!(Batch::decode(&expected).unwrap(), batch);
         batch.rules = Rules::V6;
         assert_eq!(batch.encode()[..], [&[6], &expected[1..]].concat());
+        batch.rules = Rules::V7;
+        assert_eq!(batch.encode()[..], [&[7], &expected[1..]].concat());
     }
 
     proptest! {
