@@ -11,6 +11,7 @@
 mod codec;
 mod error;
 mod event;
+pub mod json;
 mod position;
 
 pub use error::ChangesError;
