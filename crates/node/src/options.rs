@@ -240,6 +240,9 @@ pub struct NodeOptions {
     pub rules_max: Rules,
     /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,
+    /// Maximum size in bytes of the change events that this node stores while the cluster setting
+    /// `change_feed` is on. The oldest events are deleted first. Defaults to 256 MiB.
+    pub change_feed_bytes_max: u64,
     /// The thresholds at which the state is checkpointed to the database file.
     pub checkpoint: CheckpointPolicy,
     /// Application-defined SQL functions, registered on every connection of the node. They are
@@ -325,6 +328,7 @@ impl NodeOptions {
             log_retention_max_bytes: settings.log_retention_max_bytes,
             rules_max: Rules::default(),
             log_segment_bytes: 64 << 20,
+            change_feed_bytes_max: 256 << 20,
             checkpoint: CheckpointPolicy::default(),
             functions: Functions::default(),
             enter_wait_max: Duration::from_secs(10 * 365 * 24 * 3600),
