@@ -12,6 +12,7 @@ mod codec;
 mod error;
 mod event;
 pub mod json;
+mod log;
 mod position;
 
 pub use error::ChangesError;
@@ -19,4 +20,5 @@ pub use event::{
     Column, EntryChanges, Event, GapReason, Item, Record, RowChange, SchemaChange, SchemaObject,
     Table, TableChanges, Transaction, Value,
 };
+pub use log::{ChangeLog, LogRead, LogStatus};
 pub use position::{Cursor, Position};

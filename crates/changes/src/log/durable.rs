@@ -1,0 +1,212 @@
+//! The operations whose effects are durable when they return.
+
+use super::record::{self, Manifest};
+use super::segment::{self, Frame, Frames};
+use super::state::{State, Tail};
+use super::write::Writer;
+use super::{ChangeLog, DIRECTORY, lock};
+use crate::{ChangesError, Cursor, EntryChanges};
+use sqlrep_disk::{DiskError, OpenMode};
+
+/// The right to sync files and to replace records.
+#[derive(Default)]
+pub(super) struct Syncer {
+    /// The manifest that this process has made durable, or nothing.
+    manifest: Vec<u8>,
+    /// Whether this process has made the log's directory itself durable.
+    has_directory: bool,
+}
+
+impl ChangeLog {
+    /// Makes the events, the coverage and the rest of the log's state durable. Appends can proceed
+    /// while this call waits for the disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error. The log remains usable, and what it couldn't store becomes a hole.
+    pub fn sync(&self) -> Result<(), ChangesError> {
+        self.report(self.sync_all(&mut lock(&self.syncer)))
+    }
+
+    /// Stores a range that was fetched from another node. `entries` are all entries with events
+    /// after `after` and up to `through`. Only the parts that this log lacks are used.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `entries` are out of order or outside the range, and on a disk error.
+    pub fn fill(
+        &self,
+        after: u64,
+        through: u64,
+        entries: &[EntryChanges],
+    ) -> Result<(), ChangesError> {
+        let mut indexes = entries.iter().map(|entry| entry.index);
+        let last = indexes.try_fold(after, |last, index| (last < index).then_some(index));
+        if last.is_none_or(|last| last > through) {
+            let what = format!("the entries are not in order between {after} and {through}");
+            return Err(ChangesError::Malformed { what });
+        }
+        let frames: Vec<_> = entries.iter().filter_map(Frame::of).collect();
+        let mut writer = lock(&self.writer);
+        let through = through.min(lock(&self.state).head);
+        let stored = self.store(&mut writer, after, through, &frames);
+        drop(writer);
+        self.report(stored.and_then(|()| self.sync_all(&mut lock(&self.syncer))))
+    }
+
+    /// Deletes everything except the delivered cursor.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error. The log is empty nevertheless, and deletes the old files before it
+    /// writes new ones, but a restart until then may find some of the old files.
+    pub fn clear(&self) -> Result<(), ChangesError> {
+        self.report(self.wipe(&mut lock(&self.syncer), &mut lock(&self.writer)))
+    }
+
+    /// Deletes the entries after `index`, because the log continues there with other entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error. The call must then be repeated before anything is appended, also
+    /// after a restart.
+    pub fn truncate_after(&self, index: u64) -> Result<(), ChangesError> {
+        let (mut syncer, mut writer) = (lock(&self.syncer), lock(&self.writer));
+        if lock(&self.state).start > Some(index) || index == 0 {
+            return self.report(self.wipe(&mut syncer, &mut writer));
+        }
+        let cut = self.flush(&mut writer);
+        let cut = cut.and_then(|()| self.cut(&mut writer, index));
+        drop(writer);
+        // Rewriting the manifest syncs the directory, and with it the deletions.
+        syncer.manifest.clear();
+        self.report(cut.and_then(|()| self.sync_all(&mut syncer)))
+    }
+
+    /// Stores the cursor up to which the webhook has received the events. Does nothing while the
+    /// feed is off.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error. A restart then finds this cursor or an earlier one.
+    pub fn set_delivered(&self, cursor: Cursor) -> Result<(), ChangesError> {
+        let mut syncer = lock(&self.syncer);
+        if !lock(&self.state).is_on() {
+            return Ok(());
+        }
+        *lock(&self.delivered) = Some(cursor);
+        let bytes = record::encode_delivered(cursor);
+        record::replace(&*self.disk, record::DELIVERED_FILE, &bytes)?;
+        Ok(self.sync_names(&mut syncer)?)
+    }
+
+    fn wipe(&self, syncer: &mut Syncer, writer: &mut Writer) -> Result<(), DiskError> {
+        *lock(&self.state) = State::default();
+        syncer.manifest.clear();
+        writer.must_wipe = true;
+        self.delete_garbage(writer)
+    }
+
+    fn cut(&self, writer: &mut Writer, index: u64) -> Result<(), DiskError> {
+        let mut state = lock(&self.state);
+        state.tail = Tail::default();
+        state.head = state.head.min(index);
+        state.lost.retain_mut(|[after, through]| {
+            *through = index.min(*through);
+            after < through
+        });
+        let first_dropped = if state.floor >= index { 0 } else { index };
+        state.floor = state.floor.min(index);
+        let dropped = state.segments.split_off(&first_dropped);
+        state.garbage.extend(dropped.values().map(|s| s.number));
+        // Bytes after a segment's valid end may hold later entries too, which a scan would find.
+        let segments = state.segments.values();
+        let long = segments.filter(|s| s.end.index > index || s.size > s.end.offset);
+        let long: Vec<_> = long.map(|s| (s.number, s.seek(index), s.end)).collect();
+        drop(state);
+        for (number, mut valid, end) in long {
+            let file = self.disk.open(&segment::path(number), OpenMode::Create)?;
+            let mut frames = Frames::new(&*file, number, valid, end.offset);
+            while frames.next_frame().is_some_and(|f| f.index <= index) {
+                valid = frames.place;
+            }
+            file.set_len(valid.offset)?;
+            file.sync()?;
+            let mut state = lock(&self.state);
+            let begin = state.find(number).map(|(after, segment)| {
+                segment.size = valid.offset;
+                after.max(valid.index)
+            });
+            state.shrink(number, valid);
+            drop(state);
+            // The first deleted frame also covered the entries without events before it.
+            if let Some(begin) = begin.filter(|_| frames.place.index > index) {
+                self.store(writer, begin, index, &[])?;
+            }
+        }
+        self.delete_garbage(writer)
+    }
+
+    fn sync_all(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
+        let mut writer = lock(&self.writer);
+        let flushed = self.flush(&mut writer);
+        if writer.must_wipe || !lock(&self.state).is_on() {
+            return flushed;
+        }
+        drop(writer);
+        let synced = self.sync_segments(syncer);
+        flushed.and(synced).and(self.sync_manifest(syncer))
+    }
+
+    fn sync_segments(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
+        let (mut unsynced, mut has_new) = (Vec::new(), false);
+        for segment in lock(&self.state).segments.values_mut() {
+            if segment.durable < segment.end {
+                has_new |= segment.durable == segment.first();
+                unsynced.push((segment.number, segment.file.clone(), segment.end));
+            } else if segment.capacity.is_none() {
+                segment.file = None;
+            }
+        }
+        if has_new {
+            self.sync_names(syncer)?;
+        }
+        let mut result = Ok(());
+        for (number, file, end) in unsynced {
+            let open = || self.disk.open(&segment::path(number), OpenMode::Existing);
+            let synced = file.map_or_else(open, Ok).and_then(|file| file.sync());
+            let mut state = lock(&self.state);
+            let Some((_, segment)) = state.find(number) else {
+                continue;
+            };
+            if synced.is_ok() {
+                segment.durable = end.min(segment.end);
+            } else {
+                // The unsynced frames may be gone (fsync rule 5), so the file isn't used for them.
+                let durable = segment.durable;
+                state.shrink(number, durable);
+                result = result.and(synced);
+            }
+        }
+        result
+    }
+
+    fn sync_manifest(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
+        let manifest = lock(&self.state).manifest().encode();
+        if manifest != syncer.manifest {
+            syncer.manifest.clear();
+            record::replace(&*self.disk, Manifest::FILE, &manifest)?;
+            self.sync_names(syncer)?;
+            syncer.manifest = manifest;
+        }
+        Ok(())
+    }
+
+    fn sync_names(&self, syncer: &mut Syncer) -> Result<(), DiskError> {
+        if !syncer.has_directory {
+            self.disk.sync_dir("")?;
+            syncer.has_directory = true;
+        }
+        self.disk.sync_dir(DIRECTORY)
+    }
+}

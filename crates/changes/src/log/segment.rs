@@ -1,0 +1,192 @@
+//! The format of a segment file: a header, and then one frame for each entry with events.
+//!
+//! A frame covers the log indexes after the previous frame up to its own index. A frame without a
+//! body only extends the coverage. Every valid prefix of a segment is therefore a valid segment.
+
+use super::{DIRECTORY, record};
+use crate::{ChangesError, EntryChanges, Item};
+use bytes::{Buf, BufMut, Bytes};
+use sqlrep_disk::{DiskError, File};
+
+const MAGIC: [u8; 8] = *b"SQLRCSEG";
+pub(super) const HEADER_BYTES: u64 = 40;
+const FRAME_HEADER_BYTES: u64 = 20;
+
+/// Minimum size of a read, and the distance between the places at which a read can begin.
+pub(super) const BLOCK_BYTES: u64 = 64 << 10;
+
+pub(super) fn path(number: u64) -> String {
+    format!("{DIRECTORY}/{number:016x}.seg")
+}
+
+/// Returns the number of the segment with the file name `name`, if it is a segment.
+pub(super) fn parse_name(name: &str) -> Option<u64> {
+    let number = u64::from_str_radix(name.strip_suffix(".seg")?, 16).ok()?;
+    (path(number) == format!("{DIRECTORY}/{name}")).then_some(number)
+}
+
+pub(super) struct Header {
+    pub(super) number: u64,
+    /// The index after which the segment's coverage begins.
+    pub(super) after: u64,
+    /// The expiry floor when the segment was created. Recording it here spares the apply thread a
+    /// sync of the manifest when it deletes segments.
+    pub(super) floor: u64,
+}
+
+impl Header {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        record::encode(MAGIC, &[self.number, self.after, self.floor], &[])
+    }
+
+    /// Reads the header of `file`. Returns `None` if the header is torn or corrupt.
+    pub(super) fn read(file: &dyn File) -> Result<Option<Self>, DiskError> {
+        let mut bytes = [0; 40];
+        let length = file.read_at(0, &mut bytes)?;
+        let numbers = record::decode(MAGIC, &bytes[..length]);
+        let numbers = numbers.and_then(|mut input| record::take(&mut input));
+        Ok(numbers.map(|[number, after, floor]| Self {
+            number,
+            after,
+            floor,
+        }))
+    }
+}
+
+/// A boundary between frames. The frames before `offset` cover the log up to `index`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) offset: u64,
+    pub(super) index: u64,
+}
+
+/// An entry in its stored form.
+#[derive(Clone)]
+pub(super) struct Frame {
+    pub(super) index: u64,
+    body: Bytes,
+}
+
+impl Frame {
+    /// Returns a frame that only extends the coverage.
+    pub(super) const fn empty(index: u64) -> Self {
+        let body = Bytes::new();
+        Self { index, body }
+    }
+
+    /// Returns the frame of an entry, or `None` if the entry has no events. The events are copied,
+    /// because they may be slices of a much larger log entry.
+    pub(super) fn of(changes: &EntryChanges) -> Option<Self> {
+        if changes.items.is_empty() {
+            return None;
+        }
+        let size = |item: &Item| match item {
+            Item::Transaction(bytes) => bytes.len() + 6,
+            Item::Replaced | Item::Gap(_) => 2,
+        };
+        let mut body = Vec::with_capacity(12 + changes.items.iter().map(size).sum::<usize>());
+        body.put_u64_le(changes.timestamp_millis);
+        Item::encode_all(&changes.items, &mut body);
+        Some(Self {
+            index: changes.index,
+            body: body.into(),
+        })
+    }
+
+    pub(super) const fn has_events(&self) -> bool {
+        !self.body.is_empty()
+    }
+
+    /// Returns the number of bytes that the frame takes in a file.
+    pub(super) const fn size(&self) -> u64 {
+        FRAME_HEADER_BYTES + self.body.len() as u64
+    }
+
+    pub(super) fn decode(&self) -> Result<EntryChanges, ChangesError> {
+        let mut body = self.body.clone();
+        let timestamp = body.try_get_u64_le();
+        let timestamp_millis = timestamp.map_err(|error| ChangesError::Malformed {
+            what: error.to_string(),
+        })?;
+        Ok(EntryChanges {
+            index: self.index,
+            timestamp_millis,
+            items: Item::decode_all(&body)?,
+        })
+    }
+
+    /// The checksum includes the segment's number, so that a frame is valid only in its own file.
+    fn checksum(&self, number: u64) -> u32 {
+        let mut hasher = crc32fast::Hasher::new();
+        for field in [number, self.body.len() as u64, self.index] {
+            hasher.update(&field.to_le_bytes());
+        }
+        hasher.update(&self.body);
+        hasher.finalize()
+    }
+
+    pub(super) fn write(&self, number: u64, out: &mut Vec<u8>) {
+        out.put_u64_le(self.body.len() as u64);
+        out.put_u64_le(self.index);
+        out.put_u32_le(self.checksum(number));
+        out.put_slice(&self.body);
+    }
+}
+
+/// Reads consecutive frames. It stops at the first frame that is invalid or can't be read.
+pub(super) struct Frames<'a> {
+    file: &'a dyn File,
+    number: u64,
+    /// The end of the last frame that was returned.
+    pub(super) place: Place,
+    length: u64,
+    /// The bytes that follow `place`.
+    buffer: Bytes,
+}
+
+impl<'a> Frames<'a> {
+    /// Reads the frames of segment `number` between `place` and the offset `length`.
+    pub(super) fn new(file: &'a dyn File, number: u64, place: Place, length: u64) -> Self {
+        Self {
+            file,
+            number,
+            place,
+            length,
+            buffer: Bytes::new(),
+        }
+    }
+
+    /// Returns the `count` bytes that follow `place`.
+    fn peek(&mut self, count: u64) -> Option<Bytes> {
+        let left = self.length.checked_sub(self.place.offset)?;
+        if count > left {
+            return None;
+        }
+        if count > self.buffer.len() as u64 {
+            let mut bytes = vec![0; usize::try_from(count.max(BLOCK_BYTES).min(left)).ok()?];
+            let read = self.file.read_at(self.place.offset, &mut bytes);
+            let read = read.inspect_err(|error| tracing::warn!(%error, "failed to read changes"));
+            bytes.truncate(read.ok()?);
+            self.buffer = bytes.into();
+        }
+        let count = usize::try_from(count).ok()?;
+        (count <= self.buffer.len()).then(|| self.buffer.slice(..count))
+    }
+
+    pub(super) fn next_frame(&mut self) -> Option<Frame> {
+        let mut header = self.peek(FRAME_HEADER_BYTES)?;
+        let header_bytes = header.len();
+        let size = header.get_u64_le().checked_add(FRAME_HEADER_BYTES)?;
+        let (index, checksum) = (header.get_u64_le(), header.get_u32_le());
+        let whole = self.peek(size)?;
+        let body = whole.slice(header_bytes..);
+        let frame = Frame { index, body };
+        if index <= self.place.index || frame.checksum(self.number) != checksum {
+            return None;
+        }
+        self.buffer.advance(whole.len());
+        let offset = self.place.offset + size;
+        self.place = Place { offset, index };
+        Some(frame)
+    }
+}
