@@ -1,7 +1,7 @@
 //! The claims of libSQL's tokens, and the access that they grant.
 //!
-//! Invariant: each claim can only restrict a token. If a token has both the older claims `a` and
-//! `id` and the newer claim `p`, all of them apply.
+//! Invariant: each of libSQL's claims can only restrict a token. If a token has both the older
+//! claims `a` and `id` and the newer claim `p`, all of them apply.
 
 use super::{JwtAccess, JwtRejection};
 use serde::Deserialize;
@@ -26,6 +26,8 @@ pub(super) struct Claims {
     exp: Option<f64>,
     nbf: Option<f64>,
     aud: Option<IgnoredAny>,
+    /// Grants the change feed. Read access doesn't imply it, because the feed has deleted rows too.
+    sqlrep_changes: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -83,6 +85,7 @@ impl Claims {
                 Some(Level::Ro) => JwtAccess::ReadOnly,
                 Some(Level::Rw) | None => scoped,
             },
+            allows_changes: self.sqlrep_changes == Some(true),
             not_before: self.nbf,
             expires: self.exp,
         })
@@ -93,6 +96,7 @@ impl Claims {
 #[derive(Clone, Copy)]
 pub(super) struct Grant {
     access: JwtAccess,
+    pub(super) allows_changes: bool,
     not_before: Option<f64>,
     expires: Option<f64>,
 }

@@ -63,6 +63,9 @@ pub enum JwtRejection {
     /// The token has an `aud` claim, so it was issued for another service.
     #[error("the JWT has an aud claim, which is not supported")]
     Audience,
+    /// The token is valid, but doesn't grant the change feed.
+    #[error("the JWT grants no access to the change feed; add the claim \"sqlrep_changes\": true")]
+    NoChanges,
 }
 
 impl JwtRejection {
@@ -74,7 +77,7 @@ impl JwtRejection {
             Self::Invalid => "AUTH_JWT_INVALID",
             Self::Expired => "AUTH_JWT_EXPIRED",
             Self::Immature => "AUTH_JWT_IMMATURE",
-            Self::OtherNamespace | Self::Audience => "AUTH_FAILED",
+            Self::OtherNamespace | Self::Audience | Self::NoChanges => "AUTH_FAILED",
         }
     }
 }
@@ -131,6 +134,18 @@ impl JwtKeys {
     /// Returns the reason why the token grants no access.
     pub fn verify(&self, token: &str) -> Result<JwtAccess, JwtRejection> {
         self.keys.get().grant(token)?.at(self.clock.wall())
+    }
+
+    /// Checks that `token` grants the change feed at this moment.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the token doesn't grant the change feed.
+    pub fn verify_changes(&self, token: &str) -> Result<(), JwtRejection> {
+        let grant = self.keys.get().grant(token)?;
+        grant.at(self.clock.wall())?;
+        let allowed = grant.allows_changes.then_some(());
+        allowed.ok_or(JwtRejection::NoChanges)
     }
 }
 

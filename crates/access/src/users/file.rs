@@ -10,7 +10,7 @@ use std::path::Path;
 /// The user name whose permissions apply to all clients, including anonymous ones.
 const WILDCARD_USER: &str = "*";
 
-/// A permission, as defined by rqlite.
+/// A permission. All but [`Changes`](Self::Changes) are defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
     /// All permissions.
@@ -41,10 +41,12 @@ pub enum Permission {
     LeaderOps,
     /// Open the web console.
     Ui,
+    /// Read the change feed.
+    Changes,
 }
 
 impl Permission {
-    const NAMES: [(&'static str, Self); 14] = [
+    const NAMES: [(&'static str, Self); 15] = [
         ("all", Self::All),
         ("join", Self::Join),
         ("join-read-only", Self::JoinReadOnly),
@@ -59,6 +61,7 @@ impl Permission {
         ("snapshot", Self::Snapshot),
         ("leader-ops", Self::LeaderOps),
         ("ui", Self::Ui),
+        ("changes", Self::Changes),
     ];
 
     fn from_name(name: &str) -> Option<Self> {
