@@ -74,3 +74,26 @@ groups:
         for: 10m
         annotations:
           summary: "Automatic PRAGMA optimize failed on {{ $labels.instance }}; see /status"
+      - alert: SqlrepChangeFeedFails
+        expr: sqlrep_change_feed_failing == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} fails to store or fetch change events; see /status"
+      - alert: SqlrepChangeFeedGap
+        expr: increase(sqlrep_change_feed_gaps_total[15m]) > 0
+        annotations:
+          summary: "A consumer of the change feed on {{ $labels.instance }} has missed changes"
+      - alert: SqlrepWebhookBehind
+        expr: max by (job) (sqlrep_webhook_lag_seconds) > 60
+        for: 5m
+        annotations:
+          summary: "The webhook's receiver is lagging, and misses changes if the backlog overflows"
+      - alert: SqlrepWebhookFails
+        expr: max by (job) (sqlrep_webhook_failing) == 1
+        for: 5m
+        annotations:
+          summary: "Requests to the webhook fail; see /status on the leader"
+      - alert: SqlrepWebhookDropsEvents
+        expr: increase(sqlrep_webhook_dropped_bodies_total[15m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} dropped events after its last attempt to deliver them"

@@ -14,6 +14,7 @@
 //! | `request` | query parameters, bodies and idempotency keys |
 //! | `sql` | handlers that run SQL: queries, writes, queued writes, sessions and Hrana |
 //! | `admin` | handlers for membership, settings, checkpoints, backup and load |
+//! | `changes` | the change feed as a stream of server-sent events |
 //! | `monitoring` | handlers for status, metrics, checksum comparison and the web console |
 //! | `response` | status codes, error responses and the rendering of results |
 //! | `format` | JSON, dates and durations, formatted as in Go |
@@ -36,6 +37,7 @@
 
 mod access;
 mod admin;
+mod changes;
 mod deprecated;
 mod format;
 mod in_process;

@@ -5,6 +5,8 @@
 use crate::access::auth::Authorizer;
 use crate::access::browser::BrowserPolicy;
 use crate::access::client_limits::{ClientLimiter, ConnectionPermit};
+use crate::changes::Streams;
+use crate::monitoring::change_feed::FeedReport;
 use crate::monitoring::metrics;
 use crate::options::{API_VERSION, RELEASE};
 use crate::request::params::Params;
@@ -34,10 +36,11 @@ const INDEX: HeaderName = HeaderName::from_static("x-sqlrep-index");
 const CLUSTER: HeaderName = HeaderName::from_static("x-sqlrep-cluster");
 
 /// Request headers that cross-origin pages may send.
-const ALLOWED_HEADERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index";
+const ALLOWED_HEADERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index, Last-Event-ID";
 
 /// Request headers that cross-origin pages may send when authentication is enabled.
-const ALLOWED_WITH_USERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index, Authorization";
+const ALLOWED_WITH_USERS: &str =
+    "Content-Type, Idempotency-Key, Idempotency-Index, Last-Event-ID, Authorization";
 
 /// Value of `WWW-Authenticate`. The realm is rqlite's, because browsers store passwords by realm.
 const BASIC_CHALLENGE: &str = "Basic realm=\"rqlite\"";
@@ -67,11 +70,12 @@ impl Call<'_> {
 pub(crate) struct Router {
     pub(crate) api: Api,
     pub(crate) local_addr: SocketAddr,
-    pub(crate) authorizer: Authorizer,
+    pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) browsers: BrowserPolicy,
     pub(crate) queue: Queue,
     pub(crate) limiter: Arc<ClientLimiter>,
     pub(crate) hrana: Hrana,
+    pub(crate) streams: Arc<Streams>,
     /// Memory budget for request bodies.
     pub(crate) bodies: Arc<MemoryBudget>,
     /// Memory budget for large responses that are being sent.
@@ -96,9 +100,10 @@ impl Router {
                 api.options.connections_max,
                 api.options.bodies_bytes_max,
             ),
-            authorizer: Authorizer::new(api.options.users.clone(), access.jwt_keys.clone()),
+            authorizer: Authorizer::new(api.options.users.clone(), access.jwt_keys.clone()).into(),
             browsers: BrowserPolicy::new(&api.options, local_addr, &access.browser_hosts),
             hrana: hrana::new(&api),
+            streams: Streams::new(&api.options),
             bodies: MemoryBudget::inside(&traffic, api.options.bodies_bytes_max),
             responses: MemoryBudget::inside(&traffic, api.options.answers_bytes_max),
             api,
@@ -164,7 +169,8 @@ impl Router {
     }
 
     pub(crate) fn metrics(&self) -> Vec<Metric> {
-        metrics::collect(&self.api.admin.status(), self.queue.counts())
+        let feed = FeedReport::of(self);
+        metrics::collect(&self.api.admin.status(), self.queue.counts(), &feed)
     }
 
     fn add_headers(&self, headers: &mut HeaderMap) {

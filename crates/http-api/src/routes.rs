@@ -5,6 +5,7 @@
 
 use crate::access::client_limits::ConnectionPermit;
 use crate::admin::{backup, checkpoint, members, settings};
+use crate::changes;
 use crate::monitoring::{check, console, metrics, status, vars};
 use crate::options::RELEASE;
 use crate::request::body;
@@ -167,6 +168,9 @@ routes! {
             backup::backup(router, call).await,
         Dump(Exact("/dump"), GET, CheckedByHandler) =>
             backup::dump(router, call).await,
+        // A stream checks its permission again before each message.
+        Changes(Exact("/v1/changes"), GET, CheckedByHandler) =>
+            Box::pin(changes::handle(router, call, permit)).await,
 
         // libSQL's liveness probe, which must not fail during an election.
         Health(Exact("/health"), GET_HEAD, Needs(&[])) =>

@@ -3,6 +3,7 @@
 
 mod auth;
 mod browser;
+mod changes;
 mod fixture;
 mod hrana;
 mod jwt;

@@ -35,7 +35,7 @@ pub enum MetricValue {
 
 /// Name and help text of each metric. The names omit the `sqlrep_` prefix.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 85] = [
+pub const METRICS: [(&str, &str); 100] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
     ("raft_term", "Current Raft term"),
     ("raft_voter", "1 if this node is a voter"),
@@ -108,6 +108,21 @@ pub const METRICS: [(&str, &str); 85] = [
     ("mount_commits_total", "Transactions that applications have committed through this node's mounts"),
     ("mount_writer_timeouts_total", "Transactions that lost the writer at --mount-writer-timeout"),
     ("mount_writer_process_id", "Process ID of the application on this node that holds the writer; 0 if there is none"),
+    ("change_feed_enabled", "1 while the cluster captures changes for the change feed"),
+    ("change_feed_bytes", "Size of the events that this node stores, in bytes"),
+    ("change_feed_bytes_max", "Limit on the size of the stored events, from --change-feed-size"),
+    ("change_feed_complete_after_index", "Log index after which this node has every event"),
+    ("change_feed_newest_index", "Log index of the newest event"),
+    ("change_feed_failing", "1 while this node fails to store events or to fetch missing events; /status shows the cause"),
+    ("change_feed_gaps_total", "Gaps that this node has reported to streams and to the webhook"),
+    ("change_feed_streams", "Open streams of /v1/changes on this node"),
+    ("webhook_delivered_index", "Log index up to which the webhook (--cdc-config) has received the events"),
+    ("webhook_lag_seconds", "Age of the oldest event that the webhook has not received; 0 on followers"),
+    ("webhook_failing", "1 if the last request to the webhook failed; /status shows the cause"),
+    ("webhook_successes_total", "Requests that the webhook accepted"),
+    ("webhook_failures_total", "Failed requests to the webhook"),
+    ("webhook_dropped_bodies_total", "Request bodies that were dropped after their last attempt"),
+    ("webhook_sent_bytes_total", "Bytes of the request bodies that the webhook accepted"),
     ("backup_index", "Log index up to which the continuous backup (--backup) is complete"),
     ("backup_age_seconds", "Time since the last upload to the continuous backup"),
     ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),

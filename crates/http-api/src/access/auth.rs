@@ -1,8 +1,9 @@
 //! Authentication and authorization of requests, by users with rqlite's permissions and by libSQL's
 //! JSON Web Tokens.
 //!
-//! A JWT stands for the permission `query` and, unless it is read-only, `execute`. On a node that
-//! has JWT keys but no users, the only other permission that any client has is `ready`.
+//! A JWT stands for the permission `query` and, unless it is read-only, `execute`. A claim can add
+//! `changes`. On a node that has JWT keys but no users, the only other permission that any client
+//! has is `ready`.
 //!
 //! Nodes trust each other: the leader doesn't authorize a request again after a follower has
 //! forwarded it.
@@ -10,7 +11,7 @@
 use crate::response::ApiError;
 use crate::router::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
+use sqlrep_access::Permission::{self, Backup, Changes, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl<'a> Login<'a> {
     /// Returns the login in a request's `Authorization` header.
     pub(crate) fn from_call(call: &Call<'a>) -> Self {
         Self {
-            token: bearer_token(call),
+            token: bearer_token(header(call)),
             header: header(call),
         }
     }
@@ -44,13 +45,14 @@ impl<'a> Login<'a> {
     }
 }
 
-fn header<'a>(call: &Call<'a>) -> &'a [u8] {
+/// Returns the `Authorization` header, which is empty if there is none.
+pub(crate) fn header<'a>(call: &Call<'a>) -> &'a [u8] {
     let value = call.headers.get(AUTHORIZATION);
     value.map(HeaderValue::as_bytes).unwrap_or_default()
 }
 
-fn bearer_token<'a>(call: &Call<'a>) -> Option<&'a str> {
-    let (scheme, token) = std::str::from_utf8(header(call)).ok()?.split_once(' ')?;
+fn bearer_token(header: &[u8]) -> Option<&str> {
+    let (scheme, token) = std::str::from_utf8(header).ok()?.split_once(' ')?;
     let token = token.trim();
     (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
 }
@@ -86,13 +88,16 @@ impl Authorizer {
     /// Returns the access that a client's JWT grants, or `None` if the users decide instead. A
     /// rejected JWT is an error, even if anonymous clients have access.
     fn verify_jwt(&self, token: Option<&str>) -> Result<Option<JwtAccess>, ApiError> {
-        let Some(keys) = &self.jwt_keys else {
+        let Some(keys) = self.keys_for(token) else {
             return Ok(None);
         };
-        if self.has_users() && !token.is_some_and(JwtKeys::is_jwt) {
-            return Ok(None);
-        }
         Ok(Some(keys.verify(token.ok_or(JwtRejection::Missing)?)?))
+    }
+
+    /// Returns the JWT keys, unless the users decide about a client that presents `token`.
+    fn keys_for(&self, token: Option<&str>) -> Option<&JwtKeys> {
+        let needs_jwt = !self.has_users() || token.is_some_and(JwtKeys::is_jwt);
+        self.jwt_keys.as_deref().filter(|_| needs_jwt)
     }
 
     /// Checks that a request has all of the permissions in `needs`.
@@ -104,7 +109,7 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         let grants = |access: JwtAccess| needs.iter().all(|need| access.allows(*need));
         let is_data = !needs.is_empty() && grants(JwtAccess::ReadWrite);
-        if is_data && let Some(access) = self.verify_jwt(bearer_token(call))? {
+        if is_data && let Some(access) = self.verify_jwt(bearer_token(header(call)))? {
             return allow_if(grants(access));
         }
         if let Some(users) = &self.users {
@@ -148,6 +153,20 @@ impl Authorizer {
                 allow_if(users.allow(login.credentials().as_ref(), &[Backup]).await)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that a client with this `Authorization` header may read the change feed.
+    pub(crate) async fn authorize_changes(
+        &self,
+        header: &[u8],
+        cache: &AuthCache,
+    ) -> Result<(), ApiError> {
+        let token = bearer_token(header);
+        match (self.keys_for(token), &self.users) {
+            (Some(keys), _) => Ok(keys.verify_changes(token.ok_or(JwtRejection::Missing)?)?),
+            (None, Some(users)) => allow_if(cache.allows(users, header, &[Changes]).await),
+            (None, None) => Ok(()),
         }
     }
 }

@@ -8,6 +8,7 @@ use sqlrep_access::AuthCache;
 use sqlrep_env::MemoryBudget;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -56,6 +57,8 @@ pub(crate) struct ConnectionPermit {
     pub(crate) client: IpAddr,
     pub(crate) bodies: Arc<MemoryBudget>,
     pub(crate) auth_cache: AuthCache,
+    /// Whether the connection's last response is a change stream.
+    pub(crate) is_streaming: AtomicBool,
 }
 
 fn limit_key(address: IpAddr) -> IpAddr {
@@ -118,6 +121,7 @@ impl ClientLimiter {
             client: client.to_canonical(),
             bodies: caller.bodies.clone(),
             auth_cache: AuthCache::default(),
+            is_streaming: AtomicBool::new(false),
         })
     }
 }

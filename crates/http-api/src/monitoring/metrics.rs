@@ -4,6 +4,7 @@
 //! A metric whose name ends in `_total` is a counter, and any other scalar metric is a gauge. Names
 //! get the prefix `sqlrep_`, and characters that Prometheus doesn't allow are replaced with `_`.
 
+use crate::monitoring::change_feed::FeedReport;
 use crate::response::{Response, plain};
 use hyper::StatusCode;
 use sqlrep_core::EntryId;
@@ -20,7 +21,7 @@ const ROLES: [(Role, &str); 5] = [
 ];
 
 /// Collects all metrics of a node. `queued` holds the write queue's length and its failure count.
-pub(crate) fn collect(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
+pub(crate) fn collect(status: &Status, queued: [u64; 2], feed: &FeedReport) -> Vec<Metric> {
     let mut all = MetricList(Vec::with_capacity(128));
     for (role, name) in ROLES {
         all.0.push(Metric {
@@ -55,6 +56,9 @@ pub(crate) fn collect(status: &Status, queued: [u64; 2]) -> Vec<Metric> {
     all.gauge("uptime_seconds", status.uptime.as_secs_f64());
     all.named("queue_waiting_requests", number(queued[0]));
     all.named("queue_failures_total", number(queued[1]));
+    for (name, value) in feed.metrics() {
+        all.named(name, value);
+    }
     for (name, value) in &status.metrics {
         all.named(name, *value);
     }

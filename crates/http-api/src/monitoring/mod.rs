@@ -1,5 +1,6 @@
 //! Handlers that report the state of a node or the cluster.
 
+pub(crate) mod change_feed;
 pub(crate) mod check;
 pub(crate) mod console;
 pub(crate) mod metrics;

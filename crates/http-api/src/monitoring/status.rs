@@ -4,6 +4,7 @@
 
 use crate::Tls;
 use crate::format::{date, duration};
+use crate::monitoring::change_feed::FeedReport;
 use crate::options::{API_VERSION, RELEASE};
 use crate::response::{Response, json};
 use crate::router::{Call, Router};
@@ -85,6 +86,7 @@ fn full_status(router: &Router, status: &Status) -> Value {
         })
     });
     whole["sqlrep"]["writer"] = json!(writer);
+    FeedReport::of(router).add_to_status(&mut whole, status);
     if let Some(origin) = &router.api.options.allow_origin {
         whole["http"]["allow_origin"] = json!(origin);
     }

@@ -1,6 +1,7 @@
 //! `/debug/vars`: the counters that have an equivalent in rqlite, under rqlite's expvar names. All
 //! other metrics are in `/metrics`.
 
+use crate::monitoring::change_feed::FeedReport;
 use crate::response::{Response, json};
 use crate::router::{Call, Router};
 use serde_json::{Value, json};
@@ -49,6 +50,7 @@ fn all(router: &Router, status: &Status) -> Value {
             "execute_transactions": counted("proposed_requests_total"),
         },
         "queue": { "waiting": waiting, "failed": failed },
+        "cdc.service": FeedReport::of(router).vars(),
         "uploader": {
             "num_uploads_ok": uploads.successes,
             "num_uploads_fail": uploads.failures,

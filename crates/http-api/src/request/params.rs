@@ -75,6 +75,11 @@ impl<'a> Params<'a> {
         Some(&found.1)
     }
 
+    /// Returns the names and values of all parameters, in the order of the query string.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pairs.iter().map(|(name, value)| (&**name, &**value))
+    }
+
     /// Returns whether a parameter is present.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()

@@ -4,11 +4,11 @@
 use crate::Options;
 use crate::response::ApiError;
 use bytes::Bytes;
-use sqlrep_env::{MemoryBudget, Reservation};
+use sqlrep_env::MemoryBudget;
 use std::sync::Arc;
 
 /// Responses up to this size aren't charged. The connection limit bounds their total size.
-const SMALL_BYTES_MAX: usize = 64 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Reserves memory for a response body until the last reference to the returned bytes is dropped.
 pub(crate) fn reserve(budget: &Arc<MemoryBudget>, body: Vec<u8>) -> Result<Bytes, ApiError> {
@@ -18,7 +18,7 @@ pub(crate) fn reserve(budget: &Arc<MemoryBudget>, body: Vec<u8>) -> Result<Bytes
     }
     let mut reservation = budget.reservation();
     match reservation.grow(bytes) {
-        true => Ok(Bytes::from_owner(ReservedBody { body, reservation })),
+        true => Ok(ReservedBody::bytes(body, reservation)),
         false => Err(ApiError::ResponseMemoryFull { bytes }),
     }
 }
@@ -36,14 +36,22 @@ pub(crate) fn name_limit(error: ApiError, options: &Options, request_bytes: usiz
     }
 }
 
-struct ReservedBody {
+/// A body together with the reservation of its memory.
+pub(crate) struct ReservedBody<R> {
     body: Vec<u8>,
     /// Released when the body is dropped.
     #[expect(dead_code, reason = "held only to be released on drop")]
-    reservation: Reservation,
+    reservation: R,
 }
 
-impl AsRef<[u8]> for ReservedBody {
+impl<R: Send + 'static> ReservedBody<R> {
+    /// Returns `body` as bytes that hold `reservation` until their last reference is dropped.
+    pub(crate) fn bytes(body: Vec<u8>, reservation: R) -> Bytes {
+        Bytes::from_owner(Self { body, reservation })
+    }
+}
+
+impl<R> AsRef<[u8]> for ReservedBody<R> {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }

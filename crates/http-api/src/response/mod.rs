@@ -28,7 +28,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use sqlrep_access::JwtRejection;
 use sqlrep_core::{ReadError, Retry, WriteError};
-use sqlrep_service::{AdminError, End, FileError, SessionError};
+use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
 use std::io;
 
 /// A response body, either buffered or streamed.
@@ -119,6 +119,11 @@ pub(crate) enum ApiError {
     Session(SessionError),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    Feed(#[from] FeedError),
+    /// The server has its maximum number of change streams.
+    #[error("this node serves its maximum of {limit} change streams; try again later")]
+    TooManyStreams { limit: usize },
     /// An `Admin` call failed. `call` names the operation in the message.
     #[error("{call}: {source}")]
     Admin {
@@ -146,13 +151,14 @@ impl ApiError {
             Self::Read(error) => error.retry(),
             Self::Session(error) => error.retry(),
             Self::File(error) => error.retry(),
+            Self::Feed(error) => error.retry(),
             Self::Admin { source, .. } => source.retry(),
             Self::BodyTimeout
             | Self::BodyUnreadable(_)
             | Self::RequestMemoryFull
             | Self::ResponseMemoryFull { .. } => Retry::Safe,
             Self::NoLeader | Self::LeaderUnreachable => Retry::Safe,
-            Self::RateLimited => Retry::Safe,
+            Self::RateLimited | Self::TooManyStreams { .. } => Retry::Safe,
             Self::QueueTimeout => Retry::Ambiguous,
             _ => Retry::Useless,
         }
@@ -164,12 +170,14 @@ impl ApiError {
             Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::RateLimited | Self::RequestMemoryFull | Self::ResponseMemoryFull { .. } => {
-                StatusCode::TOO_MANY_REQUESTS
-            }
+            Self::RateLimited
+            | Self::TooManyStreams { .. }
+            | Self::RequestMemoryFull
+            | Self::ResponseMemoryFull { .. } => StatusCode::TOO_MANY_REQUESTS,
             Self::BodyTimeout | Self::QueueTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::Redirect(_) => StatusCode::MOVED_PERMANENTLY,
-            Self::NoLeader => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Feed(FeedError::Disabled) => StatusCode::CONFLICT,
+            Self::NoLeader | Self::Feed(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::LeaderUnreachable => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Write(error) => write_error_status(error),
             Self::Read(error) => read_error_status(error),

@@ -26,6 +26,7 @@ use std::borrow::Cow;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tls::Transport;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -35,6 +36,9 @@ use write_timeout::WriteTimeout;
 
 /// Maximum size of a request line and its headers, which is also the size of the read buffer.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// Time that a shutdown gives the consumer of a change stream to receive its last message.
+const STREAM_DRAIN_MAX: Duration = Duration::from_millis(200);
 
 const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\nRetry-After: 1\r\n\
 X-Sqlrep-Outcome: refused\r\nContent-Length: 21\r\nConnection: close\r\n\r\ntoo many connections\n";
@@ -109,8 +113,9 @@ impl Server {
 
     /// Stops accepting connections, waits up to `drain_max` for requests in flight, and then aborts
     /// the rest. The outcome of an aborted write is unknown to its client, as with any lost
-    /// response.
+    /// response. Change streams end immediately.
     pub async fn stop(self, drain_max: Duration) {
+        self.router.streams.close();
         self.listener.stop(drain_max).await;
     }
 }
@@ -188,7 +193,11 @@ async fn serve_requests(
         result = poll_eagerly(connection.as_mut()) => result,
         () = shutdown.wait() => {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            match tokio::time::timeout(STREAM_DRAIN_MAX, connection.as_mut()).await {
+                Ok(result) => result,
+                Err(_) if permit.is_streaming.load(Ordering::Relaxed) => return,
+                Err(_) => connection.await,
+            }
         }
     };
     match result {

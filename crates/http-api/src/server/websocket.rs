@@ -93,7 +93,7 @@ impl Upgrade {
                 options.connection.client = format!("Hrana over WebSocket from {client}");
                 let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
-                    &router.authorizer,
+                    &*router.authorizer,
                     shutdown.wait(),
                     options,
                 );

@@ -7,8 +7,8 @@ use sqlrep_env::Env;
 use sqlrep_service::mock::Mock;
 use std::sync::Arc;
 
-/// rqlite's permissions. Each has a test user of the same name with the password `pw`.
-const PERMISSIONS: [&str; 14] = [
+/// All permissions. Each has a test user of the same name with the password `pw`.
+const PERMISSIONS: [&str; 15] = [
     "all",
     "join",
     "join-read-only",
@@ -23,10 +23,11 @@ const PERMISSIONS: [&str; 14] = [
     "snapshot",
     "leader-ops",
     "ui",
+    "changes",
 ];
 
 /// Method, path and required permissions of each endpoint.
-pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 26] = [
+pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 27] = [
     ("POST", "/db/execute", &["execute"]),
     ("POST", "/db/query", &["query"]),
     ("GET", "/db/query?q=x", &["query"]),
@@ -34,6 +35,7 @@ pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 26] = [
     ("POST", "/v1/sessions", &["query", "execute"]),
     ("GET", "/db/backup", &["backup"]),
     ("GET", "/dump", &["backup"]),
+    ("GET", "/v1/changes", &["changes"]),
     ("POST", "/v1/split", &["query"]),
     ("POST", "/db/load", &["load"]),
     ("POST", "/boot", &["load"]),

@@ -4,7 +4,7 @@ use super::auth::with_users;
 use super::fixture::Serve;
 use sqlrep_service::mock::Mock;
 
-const PATHS: [&str; 9] = [
+const PATHS: [&str; 10] = [
     "/db/execute",
     "/db/execute?queue",
     "/db/request",
@@ -12,6 +12,7 @@ const PATHS: [&str; 9] = [
     "/db/load",
     "/boot",
     "/v1/sessions",
+    "/v1/changes",
     "/v2/pipeline",
     "/snapshot",
 ];

@@ -1,5 +1,6 @@
 //! Serves the HTTP API over the service mock.
 
+use crate::response::Response;
 use crate::router::Router;
 use crate::{AccessOptions, Api, Options};
 use bytes::Bytes;
@@ -81,6 +82,24 @@ impl TestApi {
         headers: &[(&str, &str)],
         body: &str,
     ) -> TestResponse {
+        let response = self.respond(method, target, headers, body).await;
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.unwrap().to_bytes().to_vec();
+        TestResponse {
+            status: head.status.as_u16(),
+            headers: head.headers,
+            body: String::from_utf8(body).unwrap(),
+        }
+    }
+
+    /// Returns the response without reading its body.
+    pub(super) async fn respond(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         let mut builder = HttpRequest::builder().method(method).uri(target);
         for (name, value) in headers {
             builder = builder.header(*name, *value);
@@ -91,14 +110,7 @@ impl TestApi {
             .router
             .limiter
             .admit(std::net::Ipv4Addr::LOCALHOST.into());
-        let response = self.router.handle(request, &permit.unwrap()).await;
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.unwrap().to_bytes().to_vec();
-        TestResponse {
-            status: head.status.as_u16(),
-            headers: head.headers,
-            body: String::from_utf8(body).unwrap(),
-        }
+        self.router.handle(request, &permit.unwrap()).await
     }
 
     pub(super) async fn close(&self, wait_max: Duration) {

@@ -1,6 +1,7 @@
 //! libSQL's JSON Web Tokens over HTTP and WebSocket, with and without users.
 
 use super::auth::{ENDPOINTS, options_with_users};
+use super::changes::feed::{Consumer, FakeFeed};
 use super::fixture::{TestApi, TestResponse, build_api};
 use crate::{AccessOptions, Options, Server};
 use base64::Engine;
@@ -85,6 +86,14 @@ async fn token_opens_only_the_data_routes() {
         for (token, granted) in [
             (issuer.token(&json!({})), &["query", "execute"][..]),
             (issuer.token(&json!({"a": "ro"})), &["query"]),
+            (
+                issuer.token(&json!({"a": "ro", "sqlrep_changes": true})),
+                &["query", "changes"],
+            ),
+            (
+                issuer.token(&json!({"a": "ro", "sqlrep_changes": false})),
+                &["query"],
+            ),
             (issuer.token(&json!({"exp": 1})), &[]),
             (String::new(), &[]),
         ] {
@@ -100,6 +109,23 @@ async fn token_opens_only_the_data_routes() {
             assert_eq!(send(&api, "GET", "/health", &token, "").await.status, 200);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_stream_ends_when_its_token_expires() {
+    let issuer = Issuer::new();
+    let (_, mock) = FakeFeed::with_mock(Mock::new());
+    let api = TestApi::with_access(mock, Options::default(), &issuer.access);
+    let expires = issuer.clock.wall().0 / 1000 + 100;
+    let token = issuer.token(&json!({"sqlrep_changes": true, "exp": expires}));
+    let header = format!("Bearer {token}");
+    let mut consumer = Consumer::open(&api, "", &[("authorization", &header)]).await;
+    assert_eq!(consumer.next().await.unwrap(), "start 0");
+    assert_eq!(consumer.next().await.unwrap(), "heartbeat 0");
+    issuer.clock.jump(Duration::from_secs(100));
+    let last = consumer.data().await.unwrap();
+    assert_eq!(last["message"], "The JWT has expired");
+    assert_eq!(consumer.next().await, None);
 }
 
 #[tokio::test(start_paused = true)]

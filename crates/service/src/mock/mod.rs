@@ -16,7 +16,7 @@ pub use samples::{entry, failed, node, response_with, rows, session, status, tex
 pub use sqlite::SqliteBackend;
 
 use crate::{
-    Admin, AdminError, CallNumber, CommitName, Committed, ConnectionDefaults, Database,
+    Admin, AdminError, CallNumber, ChangeFeed, CommitName, Committed, ConnectionDefaults, Database,
     FoundCommit, Health, NodeStatus, QueryOptions, Response, Role, Session, SessionError,
     SessionId, SessionOptions, Sessions, Status, WriteOptions, WriterWait,
 };
@@ -86,6 +86,8 @@ pub struct Mock {
     pub health: Health,
     /// Result of the administrative calls that change the cluster.
     pub admin: Result<(), AdminError>,
+    /// Result of [`Admin::change_feed`].
+    pub change_feed: Option<Arc<dyn ChangeFeed>>,
     /// If set, every write and query consumes a permit before it returns.
     pub gate: Option<Arc<Semaphore>>,
     /// Calls received so far, in order.
@@ -130,6 +132,7 @@ impl Mock {
                 database: Ok(()),
             },
             admin: Ok(()),
+            change_feed: None,
             gate: None,
             calls: Mutex::default(),
             in_flight: AtomicUsize::new(0),
@@ -420,6 +423,10 @@ impl Admin for Mock {
     async fn remove(&self, node: NodeId, _: Duration) -> Result<(), AdminError> {
         self.record(Call::Remove(node));
         self.admin.clone()
+    }
+
+    fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
+        self.change_feed.clone()
     }
 
     async fn checkpoint(&self) -> Result<bool, AdminError> {

@@ -1,0 +1,102 @@
+//! The limits that all streams of a server share, and the signal that ends the streams.
+//!
+//! Streams have their own memory budget, so that they never cause a query to be rejected.
+
+use crate::Options;
+use crate::response::ApiError;
+use crate::response::budget::SMALL_BYTES_MAX;
+use sqlrep_service::FeedError;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+/// Streams may use one in this many of the server's connections, and as large a share of the size
+/// of its budget for responses.
+const SERVER_SHARES: usize = 4;
+
+/// A chunk is charged at most one of this many shares of the budget. A message of any size can
+/// therefore be sent, and a stalled consumer leaves room for the others.
+const BUDGET_SHARES: usize = 4;
+
+/// The state that the streams of a server share.
+pub(crate) struct Streams {
+    slots: Arc<Semaphore>,
+    slots_max: usize,
+    /// One permit for each byte of the large chunks that consumers haven't read yet.
+    memory: Arc<Semaphore>,
+    charge_max: u32,
+    is_closed: watch::Sender<bool>,
+}
+
+/// The admission of one stream. The stream counts as open until this value is dropped.
+pub(super) struct Slot {
+    pub(super) streams: Arc<Streams>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Streams {
+    pub(crate) fn new(options: &Options) -> Arc<Self> {
+        let share = |all: usize| (all / SERVER_SHARES).clamp(1, Semaphore::MAX_PERMITS);
+        let (slots_max, bytes) = (
+            share(options.connections_max),
+            share(options.answers_bytes_max),
+        );
+        Arc::new(Self {
+            slots: Arc::new(Semaphore::new(slots_max)),
+            slots_max,
+            memory: Arc::new(Semaphore::new(bytes)),
+            charge_max: u32::try_from(bytes.div_ceil(BUDGET_SHARES)).unwrap_or(u32::MAX),
+            is_closed: watch::Sender::new(false),
+        })
+    }
+
+    /// Returns the number of open streams.
+    pub(crate) fn count(&self) -> usize {
+        self.slots_max - self.slots.available_permits()
+    }
+
+    /// Ends all streams, including those that open later.
+    pub(crate) fn close(&self) {
+        self.is_closed.send_replace(true);
+    }
+
+    /// Waits for [`close`](Self::close), and returns the error with which streams then end.
+    pub(super) async fn closed(&self) -> ApiError {
+        let mut receiver = self.is_closed.subscribe();
+        let closed = receiver.wait_for(|is_closed| *is_closed).await;
+        drop(closed.expect("the sender outlives this call"));
+        FeedError::Unavailable("the node is shutting down".to_owned()).into()
+    }
+
+    pub(super) fn admit(self: &Arc<Self>) -> Result<Slot, ApiError> {
+        let limit = self.slots_max;
+        let permit = self.slots.clone().try_acquire_owned();
+        Ok(Slot {
+            _permit: permit.map_err(|_| ApiError::TooManyStreams { limit })?,
+            streams: self.clone(),
+        })
+    }
+
+    fn charge(&self, bytes: usize) -> u32 {
+        match bytes {
+            ..=SMALL_BYTES_MAX => 0,
+            _ => u32::try_from(bytes).map_or(self.charge_max, |all| all.min(self.charge_max)),
+        }
+    }
+
+    /// Reserves the memory for a chunk without waiting. `earlier` is used if it is large enough.
+    pub(super) fn try_reserve(
+        &self,
+        bytes: usize,
+        earlier: Option<OwnedSemaphorePermit>,
+    ) -> Option<OwnedSemaphorePermit> {
+        let charge = self.charge(bytes);
+        let enough = earlier.filter(|earlier| earlier.num_permits() >= charge as usize);
+        enough.or_else(|| self.memory.clone().try_acquire_many_owned(charge).ok())
+    }
+
+    /// Waits until the memory for a chunk is free, and reserves it.
+    pub(super) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let permit = self.memory.clone().acquire_many_owned(self.charge(bytes));
+        permit.await.expect("the semaphore is never closed")
+    }
+}
