@@ -80,13 +80,22 @@ pub(crate) fn is_installed() -> bool {
 
 /// Runs `act` with `meter` active on this thread.
 pub(crate) fn with_meter<T>(meter: &Meter, act: impl FnOnce() -> T) -> T {
+    with_active(Some(meter), act)
+}
+
+/// Runs `act` without an active meter on this thread.
+pub(crate) fn without_meter<T>(act: impl FnOnce() -> T) -> T {
+    with_active(None, act)
+}
+
+fn with_active<T>(meter: Option<&Meter>, act: impl FnOnce() -> T) -> T {
     struct Restore(*const Meter);
     impl Drop for Restore {
         fn drop(&mut self) {
             ACTIVE.set(self.0);
         }
     }
-    let _restore = Restore(ACTIVE.replace(meter));
+    let _restore = Restore(ACTIVE.replace(meter.map_or(ptr::null(), ptr::from_ref)));
     act()
 }
 

@@ -7,6 +7,7 @@ use crate::error::{Refusal, VfsError};
 use crate::main_file::Role;
 use crate::memory_pool::MemoryPool;
 use crate::meter::{Allowance, Meter};
+use crate::observer::CommitObserver;
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
 use crate::writer::Writer;
@@ -257,6 +258,12 @@ impl Connection {
     /// that runs the same statements (safety rule 36: replies and failures).
     pub fn set_transaction_pages_max(&self, pages_max: u32) {
         self.context.set_transaction_pages_max(pages_max);
+    }
+
+    /// Sets or removes the observer of the commits that this connection publishes. Only a
+    /// [`Kind::Writer`] publishes commits.
+    pub fn set_commit_observer(&self, observer: Option<Arc<dyn CommitObserver>>) {
+        *self.context.observer() = observer;
     }
 
     /// Whether the open transaction already exceeds the page limit, counting only the pages that

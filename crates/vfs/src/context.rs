@@ -5,6 +5,7 @@ use crate::budget::Budget;
 use crate::code::Code;
 use crate::error::Refusal;
 use crate::meter::Meter;
+use crate::observer::CommitObserver;
 use crate::random::Random;
 use crate::time;
 use sqlrep_env::{Clock, Env, UnixMillis};
@@ -28,6 +29,7 @@ pub(crate) struct Context {
     /// The fixed current time. If `None`, the clock is read.
     stamp: Mutex<Option<UnixMillis>>,
     records: Mutex<Records>,
+    observer: Mutex<Option<Arc<dyn CommitObserver>>>,
     /// Maximum number of distinct pages that a transaction may change.
     transaction_pages_max: AtomicU32,
     /// Whether the open transaction has exceeded `transaction_pages_max`.
@@ -59,6 +61,7 @@ impl Context {
             meter: Arc::default(),
             stamp: Mutex::new(None),
             records: Mutex::default(),
+            observer: Mutex::new(None),
             transaction_pages_max: AtomicU32::new(u32::MAX),
             is_too_large: AtomicBool::new(false),
             open: AtomicBool::new(false),
@@ -93,6 +96,10 @@ impl Context {
     fn records(&self) -> MutexGuard<'_, Records> {
         // No code that can panic runs under this lock.
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn observer(&self) -> MutexGuard<'_, Option<Arc<dyn CommitObserver>>> {
+        self.observer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_time(&self, stamp: Option<UnixMillis>) {

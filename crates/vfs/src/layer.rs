@@ -138,6 +138,18 @@ impl Layer {
         zeros: &'a Image,
         skipped: PageNumber,
     ) -> impl Iterator<Item = Result<(PageNumber, Image), StoreError>> + 'a {
+        self.changed(skipped).map(|(page, stored)| {
+            let image =
+                stored.map_or_else(|| Ok(zeros.clone()), |stored| images.image(page, stored));
+            Ok((page, image?))
+        })
+    }
+
+    /// Like [`changes`](Self::changes), but doesn't read the images. `None` stands for zeros.
+    pub(crate) fn changed(
+        &self,
+        skipped: PageNumber,
+    ) -> impl Iterator<Item = (PageNumber, Option<&StoredImage>)> {
         let within = self
             .pages
             .iter()
@@ -148,11 +160,7 @@ impl Layer {
         let grown = grown.map(|number| PageNumber::new(number).expect("the range begins at 1"));
         let grown = grown.filter(move |page| *page != skipped);
         let grown = grown.map(|page| (page, self.pages.get(&page)));
-        within.chain(grown).map(|(page, stored)| {
-            let image =
-                stored.map_or_else(|| Ok(zeros.clone()), |stored| images.image(page, stored));
-            Ok((page, image?))
-        })
+        within.chain(grown)
     }
 }
 

@@ -101,6 +101,7 @@ mod main_file;
 mod math;
 mod memory_pool;
 mod meter;
+mod observer;
 mod pages;
 mod pragma;
 mod random;
@@ -121,6 +122,7 @@ pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;
 pub use meter::{MemoryExceeded, Meter, read_value};
+pub use observer::{Commit, CommitObserver};
 pub use settings::PRAGMAS;
 pub use writer::PAGE_ONE_VERSION;
 

@@ -7,11 +7,13 @@
 //! memory up to the connection's budget and in a scratch file beyond it, and are passed to the
 //! store page by page.
 
+use crate::allocator;
 use crate::code::Code;
 use crate::context::Context;
 use crate::error::Refusal;
 use crate::images::{Images, StoredImage};
 use crate::layer::{Layer, Location};
+use crate::observer::Commit;
 use crate::reader::read_pinned;
 use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
 use std::sync::Arc;
@@ -246,11 +248,27 @@ impl Writer {
             Base::Newest { locked } => {
                 let lock_page = context.page_size().lock_page();
                 let count = transaction.count();
+                let observer = context.observer().clone();
+                if let (Some(observer), Some(base)) = (&observer, *locked) {
+                    let commit = Commit {
+                        store: context.store(),
+                        base,
+                        layer: &transaction,
+                        images: &self.images,
+                        zeros: &self.zeros,
+                    };
+                    // The meter decides whether statements fail, which must not depend on the
+                    // observer (safety rule 45: statement memory).
+                    allocator::without_meter(|| observer.inspect(&commit));
+                }
                 let pages = transaction.changes(&self.images, &self.zeros, lock_page);
                 let published = publish(context, *locked, count, pages);
                 transaction.release(&mut self.images);
                 *locked = Some((published?, count));
                 context.record_committed(pages_changed);
+                if let Some(observer) = observer {
+                    observer.confirm();
+                }
             }
         }
         Ok(())

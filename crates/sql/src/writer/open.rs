@@ -11,7 +11,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::Action;
 use sqlrep_env::{Env, Moment};
 use sqlrep_store::Store;
-use sqlrep_vfs::{Connection, Kind};
+use sqlrep_vfs::{CommitObserver, Connection, Kind};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,6 +27,7 @@ pub(super) struct OpenParameters {
     pub(super) role: Role,
     pub(super) stop: Stop,
     pub(super) functions: Functions,
+    pub(super) observer: Option<Arc<dyn CommitObserver>>,
 }
 
 impl fmt::Debug for Writer {
@@ -71,6 +72,16 @@ impl Writer {
         Ok(self)
     }
 
+    /// Sets or removes the observer of this writer's commits. While there is one, requests don't
+    /// [share a transaction](Self::run_shared), so that it sees each client transaction separately.
+    ///
+    /// That changes the bytes of the database. If other nodes execute the same entries, they must
+    /// all call this method before the same entry.
+    pub fn set_commit_observer(&mut self, observer: Option<Arc<dyn CommitObserver>>) {
+        self.connection.set_commit_observer(observer.clone());
+        self.parameters.observer = observer;
+    }
+
     fn of(
         store: &Arc<Store>,
         env: &Env,
@@ -100,6 +111,7 @@ impl Writer {
             role,
             stop,
             functions: Functions::default(),
+            observer: None,
         };
         let (connection, state) = parameters.open()?;
         Ok(Self {
@@ -121,6 +133,7 @@ impl OpenParameters {
             source,
         })?;
         connection.set_transaction_pages_max(settings.transaction_pages_max);
+        connection.set_commit_observer(self.observer.clone());
         connection.set_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         let sqlite = connection.sqlite_mut();
         let page_bytes = self.store.page_size().bytes();

@@ -109,12 +109,14 @@ impl Writer {
     /// not save a transaction.
     ///
     /// Application-defined functions disable sharing, because they may have side effects and a
-    /// request may run twice. Before [`Rules::V6`], so do foreign keys.
+    /// request may run twice. Before [`Rules::V6`], so do foreign keys. A commit observer disables
+    /// sharing because it would see only the combined effect of the requests.
     fn shareable_prefix<'r>(&self, requests: &'r [Request]) -> Option<&'r [Request]> {
         let (rules, enforces) = (self.state.rules, self.state.settings.foreign_keys);
         if rules < Rules::V4
             || (rules < Rules::V6 && enforces)
             || !self.parameters.functions.is_empty()
+            || self.parameters.observer.is_some()
         {
             return None;
         }
