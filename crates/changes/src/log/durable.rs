@@ -1,12 +1,13 @@
 //! The operations whose effects are durable when they return.
 
 use super::record::{self, Manifest};
-use super::segment::{self, Frame, Frames};
+use super::segment::{self, Frame, Frames, Place};
 use super::state::{State, Tail};
 use super::write::Writer;
 use super::{ChangeLog, DIRECTORY, lock};
 use crate::{ChangesError, Cursor, EntryChanges};
 use sqlrep_disk::{DiskError, OpenMode};
+use std::ops::Range;
 
 /// The right to sync files and to replace records.
 #[derive(Default)]
@@ -68,15 +69,15 @@ impl ChangeLog {
     ///
     /// # Errors
     ///
-    /// Fails on a disk error. The call must then be repeated before anything is appended, also
-    /// after a restart.
+    /// Fails on a disk error. The entries are gone nevertheless, possibly with earlier ones, but a
+    /// restart may find them again.
     pub fn truncate_after(&self, index: u64) -> Result<(), ChangesError> {
         let (mut syncer, mut writer) = (lock(&self.syncer), lock(&self.writer));
         if lock(&self.state).start > Some(index) || index == 0 {
             return self.report(self.wipe(&mut syncer, &mut writer));
         }
-        let cut = self.flush(&mut writer);
-        let cut = cut.and_then(|()| self.cut(&mut writer, index));
+        let flushed = self.flush(&mut writer);
+        let cut = flushed.and(self.cut(&mut writer, index));
         drop(writer);
         // Rewriting the manifest syncs the directory, and with it the deletions.
         syncer.manifest.clear();
@@ -124,27 +125,46 @@ impl ChangeLog {
         let long = segments.filter(|s| s.end.index > index || s.size > s.end.offset);
         let long: Vec<_> = long.map(|s| (s.number, s.seek(index), s.end)).collect();
         drop(state);
-        for (number, mut valid, end) in long {
-            let file = self.disk.open(&segment::path(number), OpenMode::Create)?;
-            let mut frames = Frames::new(&*file, number, valid, end.offset);
+        let mut result = Ok(());
+        for (number, from, end) in long {
+            result = result.and(self.cut_segment(writer, number, from..end, index));
+        }
+        result.and(self.delete_garbage(writer))
+    }
+
+    /// Cuts a segment at the last frame in `range` whose index is at most `index`.
+    fn cut_segment(
+        &self,
+        writer: &mut Writer,
+        number: u64,
+        range: Range<Place>,
+        index: u64,
+    ) -> Result<(), DiskError> {
+        let (mut valid, mut covered) = (range.start, range.start.index);
+        let file = self.disk.open(&segment::path(number), OpenMode::Existing);
+        let cut = file.and_then(|file| {
+            let mut frames = Frames::new(&*file, number, valid, range.end.offset);
             while frames.next_frame().is_some_and(|f| f.index <= index) {
                 valid = frames.place;
             }
-            file.set_len(valid.offset)?;
-            file.sync()?;
-            let mut state = lock(&self.state);
-            let begin = state.find(number).map(|(after, segment)| {
-                segment.size = valid.offset;
-                after.max(valid.index)
-            });
-            state.shrink(number, valid);
-            drop(state);
             // The first deleted frame also covered the entries without events before it.
-            if let Some(begin) = begin.filter(|_| frames.place.index > index) {
-                self.store(writer, begin, index, &[])?;
-            }
+            covered = frames.place.index.min(index);
+            file.set_len(valid.offset)?;
+            file.sync()
+        });
+        let mut state = lock(&self.state);
+        let Some((after, segment)) = state.find(number) else {
+            return cut;
+        };
+        if cut.is_err() {
+            let first = segment.first();
+            state.shrink(number, first);
+            return cut;
         }
-        self.delete_garbage(writer)
+        segment.size = valid.offset;
+        state.shrink(number, valid);
+        drop(state);
+        self.store(writer, after.max(valid.index), covered, &[])
     }
 
     fn sync_all(&self, syncer: &mut Syncer) -> Result<(), DiskError> {

@@ -220,15 +220,6 @@ impl ChangeLog {
         state.head = state.head.max(index);
     }
 
-    /// Like [`turn_on`](Self::turn_on), for an index that another node reported. Does nothing while
-    /// the feed is off.
-    pub fn adopt_start(&self, index: u64) {
-        let mut state = lock(&self.state);
-        if state.is_on() {
-            state.raise_start(index);
-        }
-    }
-
     /// Expires the events up to `index`. Does nothing while the feed is off.
     pub fn adopt_floor(&self, index: u64) {
         let mut state = lock(&self.state);
@@ -249,18 +240,6 @@ impl ChangeLog {
     /// hole, but can still be filled.
     pub fn close_as_lost(&self, after: u64, through: u64) {
         lock(&self.state).mark_lost(after, through);
-    }
-
-    /// Returns the bytes that were passed to [`set_label`](Self::set_label).
-    #[must_use]
-    pub fn label(&self) -> Vec<u8> {
-        lock(&self.state).label.clone()
-    }
-
-    /// Sets a few bytes that identify the history to which the events belong. They become durable
-    /// with the next sync, and are erased when the log is cleared.
-    pub fn set_label(&self, label: &[u8]) {
-        lock(&self.state).label = label.to_vec();
     }
 
     /// Returns the cursor that was last passed to [`set_delivered`](Self::set_delivered).

@@ -10,12 +10,11 @@ const VERSION: u32 = 1;
 /// Size above which a file can't be a record, and isn't read.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 
-/// Returns a record that consists of `magic`, the version, `numbers`, `rest` and a checksum.
-pub(super) fn encode(magic: [u8; 8], numbers: &[u64], rest: &[u8]) -> Vec<u8> {
+/// Returns a record that consists of `magic`, the version, `numbers` and a checksum.
+pub(super) fn encode(magic: [u8; 8], numbers: &[u64]) -> Vec<u8> {
     let mut bytes = magic.to_vec();
     bytes.put_u32_le(VERSION);
     numbers.iter().for_each(|number| bytes.put_u64_le(*number));
-    bytes.put_slice(rest);
     bytes.put_u32_le(crc32fast::hash(&bytes));
     bytes
 }
@@ -74,7 +73,6 @@ pub(super) struct Manifest {
     /// The segments that are complete and durable, and therefore need no scan at startup. Each has
     /// its number, its range, its valid length and the index of its newest event.
     pub(super) segments: Vec<[u64; 5]>,
-    pub(super) label: Vec<u8>,
 }
 
 impl Manifest {
@@ -91,7 +89,7 @@ impl Manifest {
         ];
         numbers.extend(self.lost.as_flattened());
         numbers.extend(self.segments.as_flattened());
-        encode(Self::MAGIC, &numbers, &self.label)
+        encode(Self::MAGIC, &numbers)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -102,7 +100,6 @@ impl Manifest {
             floor,
             lost: (0..lost).map(|_| take(input)).collect::<Option<_>>()?,
             segments: (0..segments).map(|_| take(input)).collect::<Option<_>>()?,
-            label: input.to_vec(),
         })
     }
 }
@@ -117,7 +114,7 @@ pub(super) fn encode_delivered(Cursor { position, cluster }: Cursor) -> Vec<u8> 
         cluster.is_some().into(),
         cluster.unwrap_or(0).into(),
     ];
-    encode(DELIVERED_MAGIC, &numbers, &[])
+    encode(DELIVERED_MAGIC, &numbers)
 }
 
 pub(super) fn decode_delivered(bytes: &[u8]) -> Option<Cursor> {

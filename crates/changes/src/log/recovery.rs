@@ -26,7 +26,6 @@ pub(super) fn recover(disk: &dyn Disk, names: &[String]) -> (State, u64) {
         start: manifest.start,
         head: ends.max().unwrap_or(0),
         lost: manifest.lost,
-        label: manifest.label,
         ..State::default()
     };
     let (mut floor, mut segments) = (manifest.floor, Vec::new());

@@ -36,7 +36,7 @@ pub(super) struct Header {
 
 impl Header {
     pub(super) fn encode(&self) -> Vec<u8> {
-        record::encode(MAGIC, &[self.number, self.after, self.floor], &[])
+        record::encode(MAGIC, &[self.number, self.after, self.floor])
     }
 
     /// Reads the header of `file`. Returns `None` if the header is torn or corrupt.

@@ -131,7 +131,6 @@ pub(super) struct State {
     pub(super) segments: BTreeMap<u64, Segment>,
     pub(super) tail: Tail,
     pub(super) lost: Vec<[u64; 2]>,
-    pub(super) label: Vec<u8>,
     /// The numbers of the segment files that are yet to be deleted.
     pub(super) garbage: Vec<u64>,
     pub(super) failure: Option<String>,
@@ -300,7 +299,6 @@ impl State {
             floor: self.floor,
             lost: self.lost.clone(),
             segments: complete.map(describe).collect(),
-            label: self.label.clone(),
         }
     }
 

@@ -61,7 +61,6 @@ fn nothing_is_created_while_the_feed_is_off() {
     let disk = SimulatedDisk::new(1);
     let log = open(&disk, LIMIT);
     log.turn_off(7).unwrap();
-    log.adopt_start(3);
     log.adopt_floor(4);
     log.fill(0, 5, &[entry(5, 10)]).unwrap();
     log.set_delivered("5".parse().unwrap()).unwrap();
@@ -150,10 +149,9 @@ fn a_hole_is_filled_or_closed_as_lost() {
     log.skip_to(20);
     append(&log, 21..=22, 10);
     assert_eq!(read(&log, 0), LogRead::Hole { through: 20 });
-    log.adopt_start(4);
+    log.turn_on(4);
     log.adopt_floor(6);
     log.close_as_lost(6, 10);
-    log.set_label(b"cluster");
     log.fill(10, 12, &[entry(11, 10), entry(12, 10)]).unwrap();
     assert!(log.fill(12, 14, &[entry(15, 10)]).is_err());
     let (_, log) = after_power_loss(&disk, LIMIT);
@@ -163,7 +161,6 @@ fn a_hole_is_filled_or_closed_as_lost() {
     assert_eq!(read(&log, 10), entries(11..=12, 10));
     assert_eq!(log.holes(), [(12, 20)]);
     assert_eq!(log.status().complete_after, 20);
-    assert_eq!(log.label(), b"cluster");
     log.fill(6, 7, &[entry(7, 10)]).unwrap();
     assert_eq!(read(&log, 6), entries(7..=7, 10));
 }
@@ -221,6 +218,26 @@ fn events_are_written_again_after_a_failed_sync() {
     log.sync().unwrap();
     let (_, log) = after_power_loss(&disk, LARGE);
     assert_eq!(read(&log, 0), entries(1..=10, 300));
+}
+
+#[test]
+fn a_failed_truncation_still_hides_the_abandoned_entries() {
+    let (disk, log) = create(LIMIT);
+    append(&log, 1..=40, 300);
+    log.sync().unwrap();
+    for call in 1.. {
+        let (disk, log) = after_power_loss(&disk, LIMIT);
+        disk.inject(Fault::io(call));
+        let is_complete = log.truncate_after(15).is_ok() && disk.injected() == 0;
+        disk.heal();
+        append(&log, 16..=100, 200);
+        log.sync().unwrap();
+        assert_eq!(read(&log, 15), entries(16..=100, 200), "call {call}");
+        if is_complete {
+            assert_eq!(log.holes(), []);
+            break;
+        }
+    }
 }
 
 #[test]
@@ -295,7 +312,6 @@ fn file_formats_are_stable() {
     log.append(3, &entry(4, 1));
     append(&log, 5..=5, 0);
     log.close_as_lost(2, 3);
-    log.set_label(b"L");
     log.sync().unwrap();
     let (disk, log) = after_power_loss(&disk, LIMIT);
     log.sync().unwrap();
@@ -317,7 +333,7 @@ fn file_formats_are_stable() {
         "changes/manifest \
          53514c52434d414e0100000001000000000000000200000000000000000000000000000001000000\
          00000000010000000000000002000000000000000300000000000000010000000000000003000000\
-         0000000005000000000000005d0000000000000004000000000000004c7206fb7e",
+         0000000005000000000000005d00000000000000040000000000000067bf1045",
     ];
     assert_eq!(files, expected);
 }
