@@ -1,0 +1,223 @@
+//! The comparison of two versions, and the caches that make it cheap.
+
+use crate::catalog::{Catalog, Entry, SCHEMA_ROOT};
+use crate::conversion::Conversion;
+use crate::error::{Result, RowDiffError};
+use crate::file::{File, HEADER_BYTES, Pages};
+use crate::layout::Layouts;
+use crate::locate::{Dirty, locate};
+use crate::pairing::{Schema, pair};
+use crate::parents::Parents;
+use crate::rows::{Versions, diff_table};
+use crate::size::{Budget, schema_change_bytes};
+use sqlrep_changes::{SchemaChange, TableChanges, Transaction};
+use std::fmt;
+
+/// Finds the changes of commits.
+///
+/// Keep one differ for each database, because it caches the schema and 4 bytes for each page. The
+/// caches are verified on use and never affect a result. They need no invalidation after an aborted
+/// commit, a skipped commit or a replaced database.
+#[derive(Default)]
+pub struct RowDiffer {
+    parents: Parents,
+    catalog: Catalog,
+    layouts: Layouts,
+}
+
+impl fmt::Debug for RowDiffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RowDiffer").finish_non_exhaustive()
+    }
+}
+
+impl RowDiffer {
+    /// Creates a differ with empty caches.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns the changes that lead from `before` to `after`.
+    ///
+    /// `written` must list every page that exists in both versions and differs between them. It may
+    /// be in any order, and may contain duplicates and other pages. For valid databases, the result
+    /// depends only on the two versions and on `bytes_max`.
+    ///
+    /// Memory use is proportional to `bytes_max`, the largest row and the number of written pages.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RowDiffError::TooLarge`] if the changes exceed `bytes_max`, by an estimate that is
+    /// slightly above the length of [`Transaction::encode`]. Also fails if a page can't be read, or
+    /// if a part of the database that the commit changed is corrupt.
+    pub fn diff(
+        &mut self,
+        before: &dyn Pages,
+        after: &dyn Pages,
+        written: &[u32],
+        bytes_max: usize,
+    ) -> Result<Transaction, RowDiffError> {
+        let (before, after) = (&File::open(before)?, &File::open(after)?);
+        let budget = &mut Budget::new(bytes_max);
+        self.layouts.trim(&self.catalog);
+        let mut versions = Versions {
+            before,
+            after,
+            dirty: None,
+        };
+        if !before.has_format_of(after) {
+            self.catalog = Catalog::read(after)?;
+            return self.diff_all_objects(versions, budget);
+        }
+
+        let written = normalize(before, after, written)?;
+        let dirty = locate(before, &written, &mut self.parents, &mut self.catalog)?;
+        versions.dirty = Some(&dirty);
+        let has_new_schema = dirty.tops(SCHEMA_ROOT).next().is_some();
+        if has_new_schema {
+            self.catalog = Catalog::read(after)?;
+        }
+        // This comes first because a commit stands even if its changes are too large.
+        self.update_hints(versions, &dirty, &written, has_new_schema)?;
+        if has_new_schema {
+            return self.diff_all_objects(versions, budget);
+        }
+
+        let mut tables = Vec::new();
+        for subtrees in dirty.subtrees.chunk_by(|left, right| left.0 == right.0) {
+            if let Some(table) = self.catalog.by_root(subtrees[0].0)
+                && table.has_rows()
+                && table.is_reported()
+            {
+                let layout = self.layouts.get(&table.object, after.encoding)?;
+                let same = Conversion::identity(layout.clone(), layout);
+                let root = table.root;
+                tables.extend(diff_table(versions, Some(root), root, &same, budget)?);
+            }
+        }
+        Ok(transaction(Vec::new(), tables))
+    }
+
+    /// Records the pointers that the commit wrote. It descends from pages that are known to be in
+    /// use, because SQLite also writes freed pages, whose pointers are obsolete.
+    fn update_hints(
+        &mut self,
+        versions: Versions<'_>,
+        dirty: &Dirty,
+        written: &[u32],
+        has_new_schema: bool,
+    ) -> Result<()> {
+        let is_changed = |page: u32| {
+            page > versions.before.page_count
+                || written.binary_search(&page).is_ok()
+                || dirty.contains(page)
+        };
+        let starts: Vec<u32> = if has_new_schema {
+            self.catalog
+                .roots()
+                .filter(|root| is_changed(*root))
+                .collect()
+        } else {
+            dirty.subtrees.iter().map(|(_, top)| *top).collect()
+        };
+        self.parents
+            .scan(versions.after, starts, |target| is_changed(target.page))?;
+        Ok(())
+    }
+
+    /// Compares versions whose schemas may differ. `self.catalog` must be the later schema.
+    fn diff_all_objects(
+        &mut self,
+        versions: Versions<'_>,
+        budget: &mut Budget,
+    ) -> Result<Transaction> {
+        let before = Schema {
+            file: versions.before,
+            catalog: &Catalog::read(versions.before)?,
+        };
+        let after = Schema {
+            file: versions.after,
+            catalog: &self.catalog,
+        };
+        let pairs = pair(before, after, &mut self.layouts)?;
+
+        let object = |entry: Option<&Entry>| entry.map(|entry| entry.object.clone());
+        let change = |old, new, conversion: Option<&Conversion>| SchemaChange {
+            before: object(old),
+            after: object(new),
+            columns: conversion.map(Conversion::columns).unwrap_or_default(),
+        };
+        let dropped = pairs
+            .dropped
+            .iter()
+            .map(|old| change(Some(*old), None, None));
+        let changed = (pairs.successors.iter())
+            .filter(|next| next.old.is_none_or(|old| old.object != next.new.object))
+            .map(|next| change(next.old, Some(next.new), next.conversion.as_ref()));
+        let schema: Vec<SchemaChange> = dropped.chain(changed).collect();
+        budget.charge(schema.iter().map(schema_change_bytes).sum())?;
+
+        let mut tables = Vec::new();
+        for next in pairs.successors {
+            let (old_root, root) = (next.old.map(|old| old.root), next.new.root);
+            let is_untouched = old_root == Some(root)
+                && (versions.dirty).is_some_and(|dirty| dirty.tops(root).next().is_none());
+            let conversion = match next.conversion {
+                Some(conversion) => conversion,
+                None if is_untouched || !next.new.has_rows() => continue,
+                None => {
+                    let layout = self.layouts.get(&next.new.object, after.file.encoding)?;
+                    Conversion::identity(layout.clone(), layout)
+                }
+            };
+            tables.extend(diff_table(versions, old_root, root, &conversion, budget)?);
+        }
+        Ok(transaction(schema, tables))
+    }
+}
+
+fn transaction(schema: Vec<SchemaChange>, mut tables: Vec<TableChanges>) -> Transaction {
+    tables.sort_by(|left, right| left.table.name.cmp(&right.table.name));
+    Transaction { schema, tables }
+}
+
+/// Returns the written pages that need to be located, in ascending order. An appended or truncated
+/// page needn't be, because the page that points to it has changed too.
+fn normalize(before: &File<'_>, after: &File<'_>, written: &[u32]) -> Result<Vec<u32>> {
+    // Most commits change the header, but not the root of the schema that shares its page.
+    let is_schema_root_equal = before.read(1)?[HEADER_BYTES..] == after.read(1)?[HEADER_BYTES..];
+    let mut pages = written.to_vec();
+    pages
+        .retain(|page| *page != SCHEMA_ROOT && *page <= after.page_count && before.has_page(*page));
+    pages.extend((!is_schema_root_equal).then_some(SCHEMA_ROOT));
+    pages.sort_unstable();
+    pages.dedup();
+    Ok(pages)
+}
+
+/// Returns whether two unrelated files have the same schema objects, and the same rows with the
+/// same rowids. Their page sizes and layouts may differ, as they do after `VACUUM`.
+///
+/// The comparison stops at the first difference, and holds one row of each file at a time. Like
+/// [`RowDiffer::diff`], it ignores the header and SQLite's own tables. WITHOUT ROWID tables in
+/// different text encodings count as different, because their rows may be in different orders.
+///
+/// # Errors
+///
+/// Fails if a page can't be read or a table is corrupt.
+pub fn is_logically_equal(before: &dyn Pages, after: &dyn Pages) -> Result<bool, RowDiffError> {
+    let versions = Versions {
+        before: &File::open(before)?,
+        after: &File::open(after)?,
+        dirty: None,
+    };
+    let mut differ = RowDiffer {
+        catalog: Catalog::read(versions.after)?,
+        ..RowDiffer::default()
+    };
+    match differ.diff_all_objects(versions, &mut Budget::new(0)) {
+        Err(RowDiffError::TooLarge { .. }) => Ok(false),
+        other => other.map(|changes| changes.is_empty()),
+    }
+}

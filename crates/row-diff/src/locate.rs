@@ -1,0 +1,231 @@
+//! Finds the b-trees that the written pages belonged to before the commit.
+
+use crate::catalog::Catalog;
+use crate::error::{Result, RowDiffError, corrupt};
+use crate::file::{File, u32_at};
+use crate::node::{DEPTH_MAX, height};
+use crate::parents::{Parents, Role, Target, verify};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The verified position of a page in the earlier version.
+#[derive(Clone, Copy)]
+struct Place {
+    root: u32,
+    role: Role,
+    /// The page itself, or for an overflow page, the b-tree page that holds its cell.
+    owner: u32,
+    /// The parent of `owner`, or 0, and the distance of `owner` from the root.
+    parent: u32,
+    depth: u8,
+}
+
+/// The part of the earlier version that a commit may have changed.
+#[derive(Default)]
+pub(crate) struct Dirty {
+    /// At least the written pages that were in use, and their ancestors.
+    places: BTreeMap<u32, Place>,
+    /// Pairs of a root and the top of a subtree that contains changes, in ascending order. The
+    /// ancestors of a top are unchanged, so it covers the same range of keys in both versions.
+    pub(crate) subtrees: Vec<(u32, u32)>,
+    /// Whether the commit wrote to an overflow page that was in use.
+    pub(crate) has_overflow_pages: bool,
+}
+
+impl Dirty {
+    /// Returns whether `page`, which was in use, or any page below it may have changed.
+    pub(crate) fn contains(&self, page: u32) -> bool {
+        self.places.contains_key(&page)
+    }
+
+    /// Returns the tops of the subtrees that contain the changes of one b-tree.
+    pub(crate) fn tops(&self, root: u32) -> impl Iterator<Item = u32> {
+        let start = self.subtrees.partition_point(|subtree| subtree.0 < root);
+        let rest = self.subtrees[start..].iter();
+        rest.map_while(move |subtree| (subtree.0 == root).then_some(subtree.1))
+    }
+}
+
+/// Locates `written`, which is sorted, in `file`. Afterwards, `catalog` has a correct entry for the
+/// root of every dirty subtree.
+pub(crate) fn locate(
+    file: &File<'_>,
+    written: &[u32],
+    parents: &mut Parents,
+    catalog: &mut Catalog,
+) -> Result<Dirty> {
+    let mut search = Search {
+        file,
+        written,
+        parents,
+        catalog,
+        places: BTreeMap::new(),
+        missing: written.to_vec(),
+    };
+    search.run()?;
+    let places = search.places;
+    let located = || written.iter().filter_map(|page| places.get(page));
+    let mut owners: Vec<u32> = located().map(|place| place.owner).collect();
+    owners.sort_unstable();
+    owners.dedup();
+    let parent = |page: &u32| Some(places.get(page)?.parent);
+    let is_top = |page: &&u32| {
+        let mut ancestors = std::iter::successors(parent(page), parent);
+        !ancestors.any(|ancestor| owners.binary_search(&ancestor).is_ok())
+    };
+    let tops = owners.iter().filter(is_top);
+    let mut subtrees: Vec<_> = tops.map(|top| (places[top].root, *top)).collect();
+    subtrees.sort_unstable();
+    Ok(Dirty {
+        has_overflow_pages: located().any(|place| place.role == Role::Overflow),
+        places,
+        subtrees,
+    })
+}
+
+struct Search<'a> {
+    file: &'a File<'a>,
+    written: &'a [u32],
+    parents: &'a mut Parents,
+    catalog: &'a mut Catalog,
+    places: BTreeMap<u32, Place>,
+    /// The written pages that have not been found yet, in ascending order.
+    missing: Vec<u32>,
+}
+
+impl Search<'_> {
+    /// Tries the ways to find the pages in order of their cost.
+    fn run(&mut self) -> Result<()> {
+        if self.follow_hints()? || self.search_freelist(false)? || self.scan_written_cells()? {
+            return Ok(());
+        }
+        *self.catalog = Catalog::read(self.file)?;
+        if self.follow_hints()? || self.search_freelist(true)? {
+            return Ok(());
+        }
+        if self.scan_interior_pages()? || self.scan_written_cells()? {
+            return Ok(());
+        }
+        let corruption = self
+            .parents
+            .scan(self.file, self.catalog.roots(), |_| true)?;
+        // A page that an intact file doesn't refer to holds no rows.
+        match (self.follow_hints()?, corruption) {
+            (false, Some(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Locates the missing pages whose hints are correct. Like the other steps, it returns whether
+    /// all pages have been found.
+    fn follow_hints(&mut self) -> Result<bool> {
+        let mut tried = BTreeSet::new();
+        let mut path = Vec::new();
+        for index in 0..self.missing.len() {
+            let mut page = self.missing[index];
+            path.clear();
+            while page != 0 && !self.places.contains_key(&page) && tried.insert(page) {
+                if self.catalog.is_root(self.file, page)? {
+                    let place = Place {
+                        root: page,
+                        role: Role::Tree,
+                        owner: page,
+                        parent: 0,
+                        depth: 0,
+                    };
+                    self.places.insert(page, place);
+                } else {
+                    path.push(page);
+                    page = self.parents.get(page);
+                }
+            }
+            // A freed page keeps its content, so a pointer counts only if its own page is in use.
+            // The path is therefore verified from the top.
+            while let Some(child) = path.pop()
+                && let Some(place) = self.place_below(page, child)?
+            {
+                self.places.insert(child, place);
+                page = child;
+            }
+        }
+        self.missing.retain(|page| !self.places.contains_key(page));
+        Ok(self.missing.is_empty())
+    }
+
+    fn place_below(&self, parent: u32, page: u32) -> Result<Option<Place>> {
+        let Some(&above) = self.places.get(&parent) else {
+            return Ok(None);
+        };
+        let role = unless_corrupt(verify(self.file, parent, above.role, page))?;
+        Ok(match role.flatten() {
+            None => None,
+            Some(role @ Role::Overflow) => Some(Place { role, ..above }),
+            Some(Role::Tree) if above.depth == DEPTH_MAX => {
+                return Err(corrupt(format!("page {page} is too deep in its b-tree")));
+            }
+            Some(Role::Tree) => Some(Place {
+                owner: page,
+                parent,
+                depth: above.depth + 1,
+                ..above
+            }),
+        })
+    }
+
+    /// Finds the missing pages that were free. SQLite normally allocates from the start of the
+    /// freelist, so a search that isn't exhaustive ends with the first trunk that wasn't written.
+    fn search_freelist(&mut self, is_exhaustive: bool) -> Result<bool> {
+        let mut is_free = vec![false; self.missing.len()];
+        let mut left = self.missing.len();
+        let mut trunks = BTreeSet::new();
+        let mut trunk = self.file.first_trunk();
+        while left > 0 && self.file.has_page(trunk) && trunks.insert(trunk) {
+            let bytes = self.file.read(trunk)?;
+            let count = (u32_at(&bytes, 4) as usize).min(self.file.usable / 4 - 2);
+            let leaves = (0..count).map(|index| u32_at(&bytes, 8 + 4 * index));
+            for page in std::iter::once(trunk).chain(leaves) {
+                if let Ok(index) = self.missing.binary_search(&page) {
+                    left -= usize::from(!std::mem::replace(&mut is_free[index], true));
+                    if left == 0 {
+                        break;
+                    }
+                }
+            }
+            if !is_exhaustive && self.written.binary_search(&trunk).is_err() {
+                break;
+            }
+            trunk = u32_at(&bytes, 0);
+        }
+        let mut is_free = is_free.into_iter();
+        self.missing.retain(|_| is_free.next() == Some(false));
+        Ok(self.missing.is_empty())
+    }
+
+    /// Scans the overflow chains that start on written pages.
+    fn scan_written_cells(&mut self) -> Result<bool> {
+        let role = |page: &u32| self.places.get(page).map(|place| place.role);
+        let written = self.written.iter().copied();
+        let starts = written.filter(|page| role(page) == Some(Role::Tree));
+        let is_overflow = |target: Target| target.role == Role::Overflow;
+        self.parents.scan(self.file, starts, is_overflow)?;
+        self.follow_hints()
+    }
+
+    fn scan_interior_pages(&mut self) -> Result<bool> {
+        for root in self.catalog.roots() {
+            if let Some(height @ 1..) = unless_corrupt(height(self.file, root))? {
+                let is_interior =
+                    |target: Target| target.role == Role::Tree && target.depth < height.into();
+                self.parents.scan(self.file, [root], is_interior)?;
+            }
+        }
+        self.follow_hints()
+    }
+}
+
+/// Turns corruption into `None`, for pages that are read only because of the state of the hints.
+fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(RowDiffError::Corrupt { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,77 @@
+//! The size limit of a result. The sizes here are close upper bounds of the encoded sizes, and
+//! depend on nothing but the result.
+
+use crate::error::{Result, RowDiffError};
+use sqlrep_changes::{Column, SchemaChange, Table, Value};
+
+/// Maximum size of a length or count.
+const LENGTH_BYTES: usize = 5;
+
+/// Maximum size of a row change without its images: the rowid and three flags.
+pub(crate) const ROW_BYTES: usize = 13;
+
+/// The part of the size limit that is still available.
+pub(crate) struct Budget {
+    bytes_max: usize,
+    used: usize,
+}
+
+impl Budget {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        // The format's version, and the counts of schema changes and tables.
+        let used = 1 + 2 * LENGTH_BYTES;
+        Self { bytes_max, used }
+    }
+
+    /// Fails if the result can't grow by `bytes`.
+    pub(crate) fn check(&self, bytes: usize) -> Result<()> {
+        let bytes_max = self.bytes_max;
+        if bytes > bytes_max.saturating_sub(self.used) {
+            return Err(RowDiffError::TooLarge { bytes_max });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<()> {
+        self.check(bytes)?;
+        self.used += bytes;
+        Ok(())
+    }
+}
+
+fn number_bytes(number: u64) -> usize {
+    1 + (u64::BITS - number.leading_zeros()) as usize / 7
+}
+
+fn string_bytes(string: impl AsRef<[u8]>) -> usize {
+    let length = string.as_ref().len();
+    number_bytes(length as u64) + length
+}
+
+fn value_bytes(value: &Value) -> usize {
+    1 + match value {
+        Value::Null => 0,
+        Value::Integer(number) => number_bytes(number.unsigned_abs()),
+        Value::Real(_) => 8,
+        Value::Text(bytes) | Value::Blob(bytes) => string_bytes(bytes),
+    }
+}
+
+pub(crate) fn image_bytes(image: &[Value]) -> usize {
+    number_bytes(image.len() as u64) + image.iter().map(value_bytes).sum::<usize>()
+}
+
+pub(crate) fn table_bytes(table: &Table) -> usize {
+    let names: usize = table.columns.iter().map(string_bytes).sum();
+    string_bytes(&table.name) + names + (3 + table.primary_key.len()) * LENGTH_BYTES
+}
+
+pub(crate) fn schema_change_bytes(change: &SchemaChange) -> usize {
+    let objects = change.before.iter().chain(&change.after);
+    let texts = objects.flat_map(|object| [&object.kind, &object.name, &object.table, &object.sql]);
+    let columns = change.columns.iter().map(|column| match column {
+        Column::Kept { name, from } => 1 + string_bytes(name) + string_bytes(from),
+        Column::Added { name, value } => 1 + string_bytes(name) + value_bytes(value),
+    });
+    2 + LENGTH_BYTES + texts.map(string_bytes).chain(columns).sum::<usize>()
+}

@@ -1,0 +1,149 @@
+//! The cost of a comparison, measured in page reads.
+
+use crate::database::{Database, fill, written};
+use sqlrep_row_diff::{Image, Pages, ReadError, RowDiffer};
+use std::borrow::Cow;
+use std::cell::Cell;
+
+pub(crate) struct Counted<'a> {
+    image: Image<'a>,
+    reads: Cell<usize>,
+}
+
+impl<'a> Counted<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        Self {
+            image: Image::new(bytes),
+            reads: Cell::new(0),
+        }
+    }
+
+    pub(crate) fn reads(&self) -> usize {
+        self.reads.get()
+    }
+}
+
+impl Pages for Counted<'_> {
+    fn page_size(&self) -> u32 {
+        self.image.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.image.page_count()
+    }
+
+    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+        self.reads.update(|reads| reads + 1);
+        self.image.read(page)
+    }
+}
+
+/// Returns a database of about 3000 pages with trees of three levels, and a differ without caches.
+fn large(pragmas: &str) -> Database {
+    let empty = Database::new("");
+    let tables: Vec<_> = (0..60).map(|n| format!("CREATE TABLE o{n}(a);")).collect();
+    Database::from_image(empty.run(&format!(
+        "PRAGMA page_size = 512; {pragmas}; {} CREATE TABLE r(k INTEGER PRIMARY KEY, a);
+         CREATE TABLE w(k PRIMARY KEY, a) WITHOUT ROWID; CREATE TABLE big(a); {} {} {}",
+        tables.concat(),
+        fill("r", 10_000, "i * 2, zeroblob(60)"),
+        fill("w", 10_000, "i * 2, zeroblob(10)"),
+        fill("big", 300, "zeroblob(2000)"),
+    )))
+}
+
+/// Commits `sql`, and returns the numbers of page reads, written pages and row changes.
+fn measure(database: &mut Database, sql: &str) -> (usize, usize, usize) {
+    let image = database.run(sql);
+    let (before, after) = (Counted::new(&database.image), Counted::new(&image));
+    let mut pages = written(&database.image, &image);
+    pages.extend(before.page_count() + 1..=after.page_count());
+    let changes = database.differ.diff(&before, &after, &pages, usize::MAX);
+    let rows = changes
+        .unwrap()
+        .tables
+        .iter()
+        .map(|table| table.rows.len())
+        .sum();
+    let reads = before.reads() + after.reads();
+    database.image = image;
+    (reads, pages.len(), rows)
+}
+
+const OVERWRITE: &str = "UPDATE big SET a = CAST(zeroblob(1999) || char(rowid % 100) AS BLOB)";
+
+#[test]
+fn the_first_commit_reads_interior_pages_and_later_commits_one_path() {
+    let mut database = large("");
+    let (reads, ..) = measure(&mut database, "UPDATE r SET a = 1 WHERE k = 5000");
+    assert!(reads < 250, "{reads}");
+    for table in ["r", "w"] {
+        let update = format!("UPDATE {table} SET a = 2 WHERE k = 9000");
+        let (reads, _, rows) = measure(&mut database, &update);
+        assert!(reads <= 10 && rows == 1, "{table}: {reads}");
+    }
+    // The leaf of a deleted row leads to its overflow pages without a scan.
+    let (reads, ..) = measure(&mut database, "DELETE FROM big WHERE rowid = 9");
+    assert!(reads < 80, "{reads}");
+}
+
+#[test]
+fn scans_are_not_repeated() {
+    for pragmas in ["", "PRAGMA auto_vacuum = FULL"] {
+        let mut database = large(pragmas);
+        let (reads, ..) = measure(&mut database, &format!("{OVERWRITE} WHERE rowid = 1"));
+        assert!(reads > 3000, "{reads}");
+        for step in 0..300_usize {
+            let (key, row) = (step * 7919 % 19_000, step + 2);
+            let sql = match step % 10 {
+                0 => format!("REPLACE INTO r VALUES ({key} + 1, zeroblob(400))"),
+                1 => format!("REPLACE INTO w VALUES ({key}, zeroblob(700))"),
+                2 => format!("DELETE FROM r WHERE k BETWEEN {key} AND {key} + 40"),
+                3 => format!("DELETE FROM w WHERE k BETWEEN {key} AND {key} + 90"),
+                4 => format!("{OVERWRITE} WHERE rowid = {row}"),
+                5 => format!("DELETE FROM big WHERE rowid = {row}"),
+                6 => "INSERT INTO big VALUES (zeroblob(2000))".into(),
+                7 => format!("{OVERWRITE} WHERE rowid = last_insert_rowid()"),
+                8 => fill("r", 30, "NULL, zeroblob(100)"),
+                _ => format!("INSERT INTO o{} VALUES (zeroblob(300))", step % 60),
+            };
+            let (reads, pages, _) = measure(&mut database, &sql);
+            assert!(
+                reads <= 20 + 10 * pages,
+                "{sql}: {reads} reads for {pages} pages"
+            );
+        }
+    }
+}
+
+#[test]
+fn adding_and_renaming_do_not_read_the_table() {
+    let mut database = large("");
+    measure(&mut database, "UPDATE r SET a = 1 WHERE k = 2");
+    for table in ["r", "w"] {
+        for change in [
+            "ADD b DEFAULT 1",
+            "RENAME k TO id",
+            &format!("RENAME TO {table}2"),
+        ] {
+            let (reads, _, rows) = measure(&mut database, &format!("ALTER TABLE {table} {change}"));
+            assert!(reads < 60 && rows == 0, "{table} {change}: {reads}");
+        }
+    }
+}
+
+#[test]
+fn a_commit_that_is_too_large_is_rejected_early() {
+    let database = large("");
+    for table in ["r", "w"] {
+        let before = database.run("");
+        let image = database.run(&format!("DELETE FROM {table}"));
+        let (pages, counted) = (written(&before, &image), Counted::new(&before));
+        let result = RowDiffer::new().diff(&counted, &Image::new(&image), &pages, 1000);
+        assert!(
+            result.is_err() && counted.reads() < 300,
+            "{}",
+            counted.reads()
+        );
+    }
+}

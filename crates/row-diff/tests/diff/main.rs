@@ -1,0 +1,11 @@
+//! Compares the differ with plain SQLite.
+#![cfg(test)]
+
+mod corruption;
+mod cost;
+mod database;
+mod equality;
+mod model;
+mod random;
+mod rows;
+mod schema;
