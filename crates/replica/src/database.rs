@@ -14,6 +14,7 @@ use crate::chunk::{self, Header};
 use crate::{ReplicaError, entry_end};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::AppliedState;
+use sqlrep_env::UnixMillis;
 use sqlrep_store::{
     Checksum, PageCount, PageNumber, PageSize, Pin, PinKind, ScratchFile, Store, page_hash,
 };
@@ -89,6 +90,8 @@ pub struct DatabaseChunks {
     page_size: PageSize,
     pages: PageCount,
     checksum: Checksum,
+    /// The encoded time of the load, or nothing.
+    time: Bytes,
     /// The next page to read, or `None` until the header has been returned.
     next: Option<u32>,
 }
@@ -111,10 +114,17 @@ impl DatabaseChunks {
             page_size,
             pages: PageCount(pages),
             checksum: Checksum(0),
+            time: Bytes::new(),
             next: None,
         };
         chunks.checksum = chunks.compute_checksum()?;
         Ok(chunks)
+    }
+
+    /// Sets the time at which the change feed reports the load. By default, that is the time of the
+    /// last write.
+    pub fn set_time(&mut self, time: UnixMillis) {
+        self.time = Bytes::copy_from_slice(&time.0.to_le_bytes());
     }
 
     fn compute_checksum(&self) -> Result<Checksum, ReplicaError> {
@@ -161,7 +171,7 @@ impl DatabaseChunks {
                 pages: self.pages,
                 checksum: self.checksum,
                 table_bytes: 0,
-                mode: Bytes::new(),
+                mode: self.time.clone(),
             })));
         };
         let pages: Vec<PageNumber> = self

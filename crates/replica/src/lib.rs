@@ -17,11 +17,15 @@
 //! 2. A checkpoint step never overlaps a snapshot install, and an install first cancels any
 //!    checkpoint in progress (safety rule 2: stale journals).
 //! 3. Readers see only applied states, and never an older applied state than they saw before.
+//! 4. The [`ChangeSink`] is synced before a checkpoint or an install ends the replay of the entries
+//!    that it has received (safety rule 47: change capture).
 //!
 //! This crate does not know which mode produced a version, what a command contains, or which node
 //! is the leader.
 #![forbid(unsafe_code)]
 
+mod capture;
+mod change_sink;
 mod checkpoint_stats;
 mod chunk;
 pub mod codec;
@@ -32,6 +36,7 @@ mod execution_context;
 mod inline_read;
 mod inline_write;
 mod local_pages;
+mod memory_sink;
 pub mod messages;
 mod mode;
 mod offer;
@@ -45,6 +50,10 @@ mod snapshot;
 mod sql_memory;
 mod stamp;
 
+pub use capture::{
+    Captured, ChangeCapture, ENTRY_EVENT_BYTES_MAX, LocalFailure, TRANSACTION_EVENT_BYTES_MAX,
+};
+pub use change_sink::{ChangeSink, EntryEvents, split_mode_metadata};
 pub use checkpoint_stats::Checkpoints;
 pub use database::{DatabaseChunks, DatabaseImage};
 #[allow(deprecated, reason = "the old names stay exported")]
@@ -52,6 +61,8 @@ pub use deprecated::Scenes;
 pub use error::ReplicaError;
 pub use execution_context::ContextGenerator;
 pub use inline_write::{InlineWrites, RequestText};
+#[doc(hidden)]
+pub use memory_sink::{MemoryChangeSink, RecordedChanges};
 pub use mode::Mode;
 pub use policy::{CheckpointPolicy, Memory, Pressure};
 pub use reader::LocalReader;

@@ -1,11 +1,13 @@
 //! Applied entries, checkpoints and snapshot installs of one database.
 
+use crate::capture::load_events;
+use crate::change_sink::{Feed, join_mode_metadata};
 use crate::checkpoint_stats::CheckpointStats;
 use crate::reader_settings::SharedSettings;
 use crate::sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SqlMemory};
 use crate::{
-    CheckpointPolicy, Checkpoints, DatabaseImage, LocalReader, Memory, Pressure, ReplicaError,
-    Sink, Source, entry_end, position, table,
+    ChangeSink, CheckpointPolicy, Checkpoints, DatabaseImage, EntryEvents, LocalReader, Memory,
+    Pressure, ReplicaError, Sink, Source, entry_end, position, split_mode_metadata, table,
 };
 use bytes::Bytes;
 use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind};
@@ -49,6 +51,7 @@ pub struct Replica {
     /// anchor during a load.
     staged: AtomicBool,
     settings: SharedSettings,
+    feed: Feed,
 }
 
 /// The state of a checkpoint between two steps.
@@ -74,7 +77,7 @@ impl Replica {
             replay: Duration::ZERO,
             last_checkpoint: env.clock.now(),
         };
-        Self {
+        let replica = Self {
             store,
             env,
             policy,
@@ -86,7 +89,43 @@ impl Replica {
             internal_errors: AtomicU64::new(0),
             staged: AtomicBool::new(false),
             settings: SharedSettings::default(),
-        }
+            feed: Feed::default(),
+        };
+        replica.resume_feed();
+        replica
+    }
+
+    /// Passes the events of the change feed to `sink`, starting with a call of
+    /// [`ChangeSink::resume`].
+    #[must_use]
+    pub fn with_change_sink(mut self, sink: Arc<dyn ChangeSink>) -> Self {
+        self.feed.sink = Some(sink);
+        self.resume_feed();
+        self
+    }
+
+    fn resume_feed(&self) {
+        let index = self.store.committed().position.map_or(0, |at| at.index);
+        self.feed.resume(index, self.change_feed_since());
+    }
+
+    /// Turns the change feed on or off with the entry that is finished next, which must change no
+    /// pages. Every node must call this before the same entry.
+    pub fn set_change_feed(&self, is_on: bool) {
+        self.feed.set_on(is_on);
+    }
+
+    /// Returns whether the changes of the next entries are captured.
+    #[must_use]
+    pub fn is_change_feed_on(&self) -> bool {
+        self.feed.is_on()
+    }
+
+    /// Returns the index of the entry that turned the change feed on, or `None` if the feed is off
+    /// after the last applied entry.
+    #[must_use]
+    pub fn change_feed_since(&self) -> Option<u64> {
+        split_mode_metadata(&self.store.committed().side.mode).0
     }
 
     /// See [`StateMachine::stage`](sqlrep_core::StateMachine::stage).
@@ -173,14 +212,29 @@ impl Replica {
     ///
     /// Returns the store's error, after which the node cannot continue.
     pub fn finish(&self, finished: Finished) -> Result<(), ReplicaError> {
+        self.finish_with_events(finished, EntryEvents::NONE)
+    }
+
+    /// Like [`finish`](Self::finish), for an entry that may have events of the change feed.
+    ///
+    /// # Errors
+    ///
+    /// As [`finish`](Self::finish).
+    pub fn finish_with_events(
+        &self,
+        finished: Finished,
+        events: EntryEvents,
+    ) -> Result<(), ReplicaError> {
         let id = finished.end.id.expect("an applied entry has an id");
-        let version = finished
-            .version
-            .unwrap_or_else(|| self.store.committed().version);
+        let before = self.store.committed();
+        let version = finished.version.unwrap_or(before.version);
+        // The sink comes first, because a checkpoint may start as soon as the entry is finished.
+        let (since, _) = split_mode_metadata(&before.side.mode);
+        let since = self.feed.report(id.index.0, since, events);
         let side = Metadata {
             table: table(&finished.end.keys),
             core: finished.end.side,
-            mode: finished.mode,
+            mode: join_mode_metadata(since, finished.mode),
         };
         let anchor = finished.anchor && !self.is_staged();
         self.store.finish(Finish {
@@ -215,7 +269,8 @@ impl Replica {
     /// entry.
     #[must_use]
     pub fn mode_metadata(&self) -> Bytes {
-        self.store.committed().side.mode.clone()
+        let stored = &self.store.committed().side.mode;
+        stored.slice_ref(split_mode_metadata(stored).1)
     }
 
     /// Performs one step of the checkpoint in progress. If there is none, starts a checkpoint when
@@ -274,6 +329,7 @@ impl Replica {
         }
         let replay = self.accumulated().replay;
         let checkpoint = self.store.begin_checkpoint(Some(position(log_durable)))?;
+        self.feed.notify(|sink| sink.sync());
         Some(RunningCheckpoint {
             checkpoint,
             began: self.env.clock.now(),
@@ -420,11 +476,26 @@ impl Replica {
     ///
     /// Fails if the snapshot is incomplete or the store fails. The database is then unchanged.
     pub fn install(&self, sink: Sink) -> Result<(), ReplicaError> {
-        let installer = sink.into_installer()?;
+        let (index, load_time) = (sink.index(), sink.load_time());
+        let mut installer = sink.into_installer()?;
+        // The log has already decided that a load replaces the database. Its event is stored first,
+        // because the entry is never replayed after the install.
+        match (load_time, self.change_feed_since()) {
+            (None, _) => self.feed.notify(|sink| sink.before_install(index)),
+            (Some(_), None) => {}
+            (Some(time), since) => {
+                let events = load_events(&self.store, &mut installer, time);
+                self.feed.report(index, since, events);
+            }
+        }
+        self.feed.notify(|sink| sink.sync());
         let mut base = self.base();
         *base = None;
         self.store.install(installer)?;
         drop(base);
+        if load_time.is_none() {
+            self.resume_feed();
+        }
         let mut accumulated = self.accumulated();
         accumulated.replay = Duration::ZERO;
         accumulated.last_checkpoint = self.env.clock.now();

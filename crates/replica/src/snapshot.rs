@@ -13,10 +13,10 @@
 use crate::chunk::{self, Chunk, Header, Run};
 use crate::local_pages::LocalPages;
 use crate::offer::Offered;
-use crate::{ReplicaError, entry_end, position, table};
+use crate::{ReplicaError, entry_end, position, split_mode_metadata, table};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
-use sqlrep_env::Executor;
+use sqlrep_env::{Executor, UnixMillis};
 use sqlrep_store::{
     InstallEnd, Installer, Metadata, PageNumber, Pin, PinKind, Store, Table, TableChunks,
 };
@@ -241,6 +241,8 @@ pub struct Sink {
     end: AppliedState,
     /// The mode's metadata. Empty until the header is received.
     mode: Bytes,
+    /// The time of the load, if the database comes from a load instead of a peer's state.
+    load_time: Option<UnixMillis>,
     store: Arc<Store>,
     executor: Arc<dyn Executor>,
     state: Receiving,
@@ -263,6 +265,7 @@ impl Sink {
         Self {
             end,
             mode: Bytes::new(),
+            load_time: None,
             store,
             executor,
             state: Receiving::Nothing,
@@ -273,7 +276,21 @@ impl Sink {
     /// Returns the mode's metadata in the snapshot. It is empty until the first chunk is received.
     #[must_use]
     pub fn mode_metadata(&self) -> &[u8] {
-        &self.mode
+        split_mode_metadata(&self.mode).1
+    }
+
+    /// Ensures that the event of a load is not older than `last`, the time of the previous entry.
+    pub fn set_earliest_time(&mut self, last: UnixMillis) {
+        self.load_time = self.load_time.map(|time| time.max(last));
+    }
+
+    pub(crate) fn load_time(&self) -> Option<UnixMillis> {
+        self.load_time
+    }
+
+    /// Returns the log index of the state that is being received.
+    pub(crate) fn index(&self) -> u64 {
+        self.end.id.map_or(0, |id| id.index.0)
     }
 
     /// Returns the completed generation for installation.
@@ -382,6 +399,9 @@ impl Sink {
         };
         let mode = side.mode.clone();
         active_installer(&mut self.state)?.set_position(position(id), side)?;
+        // Only a load is given a new position. Its header has a time in place of mode metadata.
+        let time = self.mode[..].try_into().map_or(0, u64::from_le_bytes);
+        self.load_time.get_or_insert(UnixMillis(time));
         (self.end, self.mode) = (end, mode);
         Ok(())
     }

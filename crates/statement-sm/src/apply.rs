@@ -24,8 +24,8 @@ use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome, PartialBody};
 use sqlrep_core::{AppliedState, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
-use sqlrep_replica::{Finished, Replica, Sink};
-use sqlrep_sql::{Counters, Reply, SharedOutcome, SqlSettings, Writer};
+use sqlrep_replica::{Captured, ChangeCapture, EntryEvents, Finished, LocalFailure, Replica, Sink};
+use sqlrep_sql::{Counters, Reply, SharedOutcome, SqlFailure, SqlSettings, Writer};
 use sqlrep_store::Version;
 use std::sync::Arc;
 
@@ -36,6 +36,10 @@ pub(crate) struct Apply {
     /// `None` after startup and after a reset point. The next entry opens the writer.
     writer: Option<Writer>,
     history: History,
+    /// Observes the writer's commits while the change feed is on.
+    capture: Option<Arc<ChangeCapture>>,
+    /// Whether the entry that is being applied was skipped.
+    is_skipped: bool,
     /// The metadata as of the last applied entry.
     metadata: ModeMetadata,
     prepared: Option<Prepared>,
@@ -68,6 +72,7 @@ struct Prepared {
     reset: bool,
     leader_checksum: Option<(u64, u64)>,
     history_before: History,
+    events: EntryEvents,
 }
 
 impl Apply {
@@ -82,6 +87,8 @@ impl Apply {
             settings,
             writer: None,
             history: History::None,
+            capture: None,
+            is_skipped: false,
             metadata,
             prepared: None,
             partial: None,
@@ -111,6 +118,7 @@ impl Apply {
             entry.index
         ));
         self.partial = None;
+        self.is_skipped = true;
     }
 
     /// Applies new settings to later entries. Every node closes its connection at this point. As
@@ -152,8 +160,11 @@ impl Apply {
         }
         let began = self.replica.env().clock.now();
         let history_before = std::mem::replace(&mut self.history, History::Complete);
-        match self.run(batch, skip) {
-            Ok((replies, metadata)) => {
+        let result = self.run(batch, skip);
+        // Take the events even after a failure, so that a retry starts without them.
+        let events = self.take_events(UnixMillis(batch.stamp_unix_ms));
+        match result.and_then(|result| Ok((result, events?))) {
+            Ok(((replies, metadata), events)) => {
                 self.replica.store().close_version();
                 self.prepared = Some(Prepared {
                     began,
@@ -162,10 +173,23 @@ impl Apply {
                     reset: batch.reset,
                     leader_checksum: batch.leader_checksum,
                     history_before,
+                    events,
                 });
                 Ok(replies)
             }
             Err(error) => Err(self.undo(history_before, error)),
+        }
+    }
+
+    /// Returns the events of the commits since the last call. A gap that only this node would
+    /// report is not among them (safety rule 47: change capture).
+    fn take_events(&self, time: UnixMillis) -> Result<EntryEvents, SqlFailure> {
+        let captured = self.capture.as_ref().map(|capture| capture.take());
+        let Captured { items, failure } = captured.unwrap_or_default();
+        match failure {
+            None => Ok(EntryEvents::Known(time, items)),
+            Some(LocalFailure::Store(source)) => Err(SqlFailure::Store { source }),
+            Some(LocalFailure::Other) => Ok(EntryEvents::Unknown),
         }
     }
 
@@ -182,6 +206,9 @@ impl Apply {
                 &self.settings,
             )?),
         };
+        let is_feed_on = self.replica.is_change_feed_on();
+        self.capture = is_feed_on.then(|| self.capture.take().unwrap_or_default());
+        writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
         writer.set_memory_limit(batch.memory_bytes_max.unwrap_or(u64::MAX));
         writer.begin_entry_under(batch.rules);
         self.replica.store().open_version();
@@ -259,14 +286,20 @@ impl Apply {
             Some(done) => (done.version, done.metadata, done.reset, done.began),
             None => (None, self.metadata, untouched, now),
         };
-        self.replica.finish(Finished {
+        let events = match &self.prepared {
+            Some(done) => done.events.clone(),
+            None if self.is_skipped => EntryEvents::Unknown,
+            None => EntryEvents::NONE,
+        };
+        let finished = Finished {
             version,
             end,
             mode: metadata.encode(),
             anchor,
             took: now.since(began),
-        })?;
-        self.metadata = metadata;
+        };
+        self.replica.finish_with_events(finished, events)?;
+        (self.metadata, self.is_skipped) = (metadata, false);
         if !awaits_parts {
             self.partial = None;
         }
@@ -298,8 +331,9 @@ impl Apply {
     }
 
     /// Installs a complete snapshot. A snapshot is always at a reset point.
-    pub(crate) fn install(&mut self, sink: Sink) -> Result<(), StatementError> {
+    pub(crate) fn install(&mut self, mut sink: Sink) -> Result<(), StatementError> {
         let metadata = ModeMetadata::decode(sink.mode_metadata())?;
+        sink.set_earliest_time(metadata.last_stamp);
         (self.prepared, self.partial) = (None, None);
         self.writer = None;
         self.replica.store().abort();

@@ -93,6 +93,10 @@ impl StatementEpoch {
         if self.rules == Rules::default() {
             return Ok(());
         }
+        // An earlier release would apply the entry with shared transactions, and would diverge.
+        if self.replica.is_change_feed_on() {
+            self.rules = self.rules.max(Rules::V7);
+        }
         let known = (self.rules_provider)();
         self.rules = self.rules.max(known.unwrap_or(Rules::V1));
         let what = if known.is_none() && self.rules == Rules::V1 && may_crash_first_release(request)

@@ -16,6 +16,7 @@
 use crate::StatementError;
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_env::UnixMillis;
+use sqlrep_replica::split_mode_metadata;
 use sqlrep_sql::Rules;
 
 const FORMAT: u8 = 1;
@@ -60,7 +61,7 @@ impl ModeMetadata {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let damaged = |what: String| StatementError::Side { what };
-        let (rules, fields) = match bytes {
+        let (rules, fields) = match split_mode_metadata(bytes).1 {
             [] => return Ok(Self::default()),
             [FORMAT, fields @ ..] => (1, fields),
             [FORMAT_WITH_RULES, rules, fields @ ..] => (*rules, fields),

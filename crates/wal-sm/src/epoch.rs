@@ -15,16 +15,18 @@
 //! that many requests change therefore has a single image, the image that is sent.
 
 use crate::body::Body;
+use crate::events::{self, EventChunk};
 use crate::interactive::InteractiveTransaction;
 use crate::metadata::Metadata;
 use crate::page_commit::SchemaPages;
 use crate::page_set::{encode_part, parts};
 use crate::state::{SealedSet, State};
-use crate::{NewPage, PageModeError, PageSetHeader, PreviousImage, Tail};
+use crate::{NewPage, PageModeError, PageSetHeader, Part, PreviousImage, Tail};
+use bytes::Bytes;
 use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
-use sqlrep_replica::{Replica, leader_stamp, request_seed};
+use sqlrep_replica::{ChangeCapture, Replica, leader_stamp, request_seed};
 use sqlrep_sql::{
     Counters, ExecutionContext, Reply, Request, SharedOutcome, SqlFailure, SqlSettings, Stop,
     Writer,
@@ -57,6 +59,8 @@ struct Sealing {
     from: Version,
     stamp: UnixMillis,
     counters: Counters,
+    /// The uncompressed chunk of events for each part, if the set's changes were captured.
+    events: Option<Vec<Bytes>>,
     /// Number of parts encoded so far.
     parts_encoded: usize,
 }
@@ -69,6 +73,8 @@ pub struct PageEpoch {
     pub(crate) stop: Stop,
     /// The writer connection, opened by the first request.
     pub(crate) writer: Option<Writer>,
+    /// Collects the events of the next page set while the change feed is on.
+    pub(crate) capture: Option<Arc<ChangeCapture>>,
     /// The interactive transaction that is open on the writer, if any.
     pub(crate) transaction: Option<InteractiveTransaction>,
     /// The pages of the schema, once a page commit has needed them.
@@ -131,6 +137,7 @@ impl PageEpoch {
             state,
             stop: stop.clone(),
             writer: None,
+            capture: None,
             transaction: None,
             tail,
             version,
@@ -160,6 +167,20 @@ impl PageEpoch {
         full.then_some(WriteError::Overloaded)
     }
 
+    /// Starts or stops capturing changes if the setting has changed. A page set has the events of
+    /// all of its transactions or of none, so nothing happens while there are unsealed changes.
+    pub(crate) fn follow_change_feed(&mut self) {
+        let replica = &self.lead.replica;
+        let is_on = replica.is_change_feed_on();
+        if is_on == self.capture.is_some() || replica.store().newest().0 != self.version {
+            return;
+        }
+        self.capture = is_on.then(Arc::default);
+        if let Some(writer) = &mut self.writer {
+            writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
+        }
+    }
+
     /// Returns the writer connection, opening it if necessary.
     pub(crate) fn writer(&mut self) -> Result<&mut Writer, SqlFailure> {
         Ok(match &mut self.writer {
@@ -167,7 +188,8 @@ impl PageEpoch {
             closed => {
                 let replica = &self.lead.replica;
                 let (store, env) = (replica.store(), replica.env());
-                let writer = Writer::lead(store, env, &self.lead.settings, self.stop.clone())?;
+                let mut writer = Writer::lead(store, env, &self.lead.settings, self.stop.clone())?;
+                writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
                 closed.insert(writer.with_functions(replica.functions())?)
             }
         })
@@ -176,6 +198,7 @@ impl PageEpoch {
     /// Returns the writer connection for a request that belongs to the next page set. The first
     /// call after a seal starts that set.
     pub(crate) fn batch_writer(&mut self) -> Result<&mut Writer, SqlFailure> {
+        self.follow_change_feed();
         if self.batched == 0 {
             let memory_limit = self.lead.replica.sql_memory().write_limit();
             let writer = self.writer()?;
@@ -329,6 +352,7 @@ impl PageEpoch {
         let version = delta.version;
         self.sealing = Some(Sealing {
             header,
+            events: self.take_events(&delta.pages),
             delta,
             from: self.version,
             stamp: self.last_stamp,
@@ -348,6 +372,19 @@ impl PageEpoch {
         Ok(first)
     }
 
+    /// Returns the events since the last set, divided among the parts of a set with `pages`. Only
+    /// the leader captures them, so even a gap that a local failure caused is the same on all
+    /// nodes.
+    fn take_events(&self, pages: &[PageNumber]) -> Option<Vec<Bytes>> {
+        let items = self.capture.as_ref()?.take().items;
+        let size = self.lead.replica.store().page_size();
+        let bytes_max = self.lead.part_image_bytes_max;
+        let parts = parts(pages, size, bytes_max);
+        let last_pages = parts.last().map_or(0, |(_, pages)| pages.len());
+        let room = bytes_max.saturating_sub(last_pages * size.bytes() as usize);
+        Some(events::split(&items, parts.len(), room, bytes_max))
+    }
+
     /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch
     /// was interrupted.
     fn encode_next_part(&mut self) -> Result<Option<Sealed>, PageModeError> {
@@ -361,12 +398,19 @@ impl PageEpoch {
         let pages = &sealing.delta.pages;
         let image_bytes_max = self.lead.part_image_bytes_max;
         let parts = parts(pages, sealing.header.page_size, image_bytes_max);
-        let (part, pages) = parts[sealing.parts_encoded];
+        let (index, events) = (sealing.parts_encoded, sealing.events.as_ref());
+        let pages = parts.get(index).map_or(&[][..], |(_, pages)| pages);
+        let narrow = |count| u32::try_from(count).expect("the number of parts fits in 32 bits");
+        let part = Part {
+            number: narrow(index + 1),
+            of: narrow(events.map_or(parts.len(), Vec::len)),
+        };
         let changed = self.read_changes(&sealing, pages)?;
         let pages: Vec<_> = changed.iter().map(|(page, new)| (*page, new)).collect();
         let body = Body {
             stamp: sealing.stamp,
             counters: sealing.counters,
+            events: events.map(|chunks| EventChunk::compress(chunks[index].clone())),
             part: encode_part(&sealing.header, part, &pages),
         };
         let parts_left = part.of - part.number;

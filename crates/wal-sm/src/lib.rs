@@ -31,6 +31,7 @@ mod body;
 mod deprecated;
 mod epoch;
 mod error;
+mod events;
 mod interactive;
 mod machine;
 mod metadata;

@@ -14,6 +14,7 @@ use crate::{PageModeError, Tail};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::{NodeId, OutOfRange, Term};
 use sqlrep_env::UnixMillis;
+use sqlrep_replica::split_mode_metadata;
 use sqlrep_sql::Counters;
 
 const FORMAT: u8 = 2;
@@ -44,7 +45,7 @@ impl Metadata {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, PageModeError> {
-        let rest = match bytes {
+        let rest = match split_mode_metadata(bytes).1 {
             [] => return Ok(Self::default()),
             [FORMAT, rest @ ..] => rest,
             [format, ..] => {

@@ -27,12 +27,14 @@
 
 use crate::body::Body;
 use crate::error::malformed;
+use crate::events::{self, EventChunk};
 use crate::metadata::Metadata;
 use crate::source::CommittedPages;
 use crate::{AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeader, Part, Tail};
+use sqlrep_changes::{GapReason, Item};
 use sqlrep_core::{Applied, AppliedState, Committed, LogIndex, Mismatch, Term};
 use sqlrep_env::Moment;
-use sqlrep_replica::{Finished, Replica, Sink};
+use sqlrep_replica::{EntryEvents, Finished, Replica, Sink};
 use sqlrep_store::{Change, PageCount, Store, Version};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,6 +60,8 @@ struct Staged {
     /// The next expected part.
     due: Part,
     pages: Pages,
+    /// The events in the parts so far. It is empty if the leader didn't capture the set's changes.
+    events: Vec<EventChunk>,
 }
 
 /// The origin of a page set's pages.
@@ -96,6 +100,7 @@ fn version_of(staged: &Staged) -> Version {
 struct Prepared {
     effect: Effect,
     metadata: Metadata,
+    events: EntryEvents,
     took: Duration,
 }
 
@@ -293,6 +298,7 @@ impl State {
             header,
             due: part,
             pages,
+            events: Vec::new(),
         })
     }
 
@@ -330,8 +336,10 @@ impl State {
         if let (Pages::Own { took: sealing, .. }, true) = (&staged.pages, is_last) {
             took += *sealing;
         }
-        let mut metadata = self.metadata;
+        staged.events.extend(body.events.clone());
+        let (mut metadata, mut events) = (self.metadata, EntryEvents::NONE);
         if effect.is_some() {
+            events = EntryEvents::Known(body.stamp, self.items_of(&staged));
             metadata = Metadata {
                 last_stamp: body.stamp,
                 counters: body.counters,
@@ -344,8 +352,20 @@ impl State {
         Ok(Prepared {
             effect: effect.expect("both branches set the outcome"),
             metadata,
+            events,
             took,
         })
+    }
+
+    /// Returns the events of a complete set. The setting at the set's last entry decides whether it
+    /// has any, not the setting under which the leader executed it.
+    fn items_of(&self, set: &Staged) -> Vec<Item> {
+        match set.events[..] {
+            _ if !self.replica.is_change_feed_on() => Vec::new(),
+            [] if set.header.base == set.header.post => Vec::new(),
+            [] => vec![Item::Gap(GapReason::Disabled)],
+            _ => events::join(&set.events),
+        }
     }
 
     /// Copies the pages of a part into a new version. For the last part, also returns any checksum
@@ -376,6 +396,7 @@ impl State {
         Prepared {
             effect: Effect::Rejected { header, part },
             metadata: self.metadata,
+            events: EntryEvents::NONE,
             took: self.replica.env().clock.now().since(began),
         }
     }
@@ -402,13 +423,16 @@ impl State {
         if !stays && version.is_none() {
             self.discard();
         }
-        self.replica.finish(Finished {
+        let finished = Finished {
             version,
             end,
             mode: metadata.encode(),
             anchor: !stays,
             took,
-        })?;
+        };
+        let events = self.prepared.as_ref().map(|done| done.events.clone());
+        let events = events.unwrap_or(EntryEvents::NONE);
+        self.replica.finish_with_events(finished, events)?;
         self.metadata = metadata;
         match self.prepared.take().map(|done| done.effect) {
             None => {}
@@ -496,12 +520,13 @@ impl State {
     }
 
     /// Replaces the state with a completely received snapshot. The epoch must already be dropped.
-    pub(crate) fn install(&mut self, sink: Sink) -> Result<(), PageModeError> {
+    pub(crate) fn install(&mut self, mut sink: Sink) -> Result<(), PageModeError> {
         assert!(
             self.speculation.is_none(),
             "cannot install a snapshot during an epoch"
         );
         let metadata = Metadata::decode(sink.mode_metadata())?;
+        sink.set_earliest_time(metadata.last_stamp);
         // The versions of a partly applied set are dropped together with the old database.
         self.replica.install(sink)?;
         (self.prepared, self.staged, self.rejections) = (None, None, None);

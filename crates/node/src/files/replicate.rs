@@ -191,11 +191,14 @@ impl NodeService {
     /// meantime.
     pub(super) async fn replicate(
         &self,
-        chunks: DatabaseChunks,
+        mut chunks: DatabaseChunks,
         base: Option<u64>,
     ) -> Result<EntryId, FileError> {
         self.check_members_support("a database").map_err(failed)?;
         let until = Instant::now() + REPLICATE_MAX;
+        if self.shared_settings.get().change_feed {
+            chunks.set_time(self.env.clock.wall());
+        }
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
             let load = self.env.entropy.next();

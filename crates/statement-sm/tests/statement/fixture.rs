@@ -7,7 +7,7 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, Replica};
+use sqlrep_replica::{CheckpointPolicy, MemoryChangeSink, Replica};
 use sqlrep_sql::{Outcome, Reply, Request, SqlSettings, Value};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_store::{Options, PageNumber, PinKind, Store};
@@ -19,6 +19,7 @@ pub(crate) struct Fixture {
     pub(crate) env: Env,
     pub(crate) machine: Arc<StatementMachine>,
     pub(crate) settings: SqlSettings,
+    pub(crate) sink: Arc<MemoryChangeSink>,
 }
 
 pub(crate) fn open_machine(
@@ -26,9 +27,18 @@ pub(crate) fn open_machine(
     env: &Env,
     settings: &SqlSettings,
 ) -> Arc<StatementMachine> {
+    open_with_sink(disk, env, settings, Arc::default())
+}
+
+fn open_with_sink(
+    disk: &SimulatedDisk,
+    env: &Env,
+    settings: &SqlSettings,
+    sink: Arc<MemoryChangeSink>,
+) -> Arc<StatementMachine> {
     let store = Store::open(Options::new(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap();
     let replica = Replica::new(store, env.clone(), CheckpointPolicy::default());
-    StatementMachine::open(Arc::new(replica), settings.clone()).unwrap()
+    StatementMachine::open(Arc::new(replica.with_change_sink(sink)), settings.clone()).unwrap()
 }
 
 pub(crate) fn id(index: u64) -> EntryId {
@@ -70,22 +80,33 @@ impl Fixture {
     }
 
     pub(crate) fn on(disk: SimulatedDisk, env: Env, settings: SqlSettings) -> Self {
-        let machine = open_machine(&disk, &env, &settings);
+        Self::with_sink(disk, env, settings, Arc::default())
+    }
+
+    fn with_sink(
+        disk: SimulatedDisk,
+        env: Env,
+        settings: SqlSettings,
+        sink: Arc<MemoryChangeSink>,
+    ) -> Self {
+        let machine = open_with_sink(&disk, &env, &settings, sink.clone());
         Self {
             disk,
             env,
             machine,
             settings,
+            sink,
         }
     }
 
     /// Returns the node after a power loss. Entries after the last checkpoint must be applied
     /// again.
     pub(crate) fn crashed(&self, loss: Loss) -> Self {
-        Self::on(
+        Self::with_sink(
             self.disk.crash(loss),
             self.env.clone(),
             self.settings.clone(),
+            Arc::new(self.sink.crashed()),
         )
     }
 

@@ -226,6 +226,7 @@ fn a_leader_waits_for_a_checkpoint_when_memory_is_used_up() {
         env,
         machine,
         settings,
+        sink: Arc::default(),
     };
     assert_no_errors(&fixture.write("CREATE TABLE t(a)"));
     let mut epoch = begin(&fixture.machine);

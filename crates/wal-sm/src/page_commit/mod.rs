@@ -88,6 +88,7 @@ impl PageEpoch {
     }
 
     fn publish_pages(&mut self, commit: &PageCommit, pages: &StagedPages) -> Result<(), Halt> {
+        self.follow_change_feed();
         let replica = self.lead.replica.clone();
         let store = replica.store();
         let newest = store.delta(self.version);
@@ -109,11 +110,19 @@ impl PageEpoch {
         if changes_schema {
             (self.writer, self.schema_pages) = (None, None);
         }
+        // Dropping the transaction, and comparing it with its base, both need a separate version.
+        if changes_schema || self.capture.is_some() {
+            store.close_version();
+        }
         store.publish_pages(commit.count, pages.pages())?;
         if changes_schema && let Err(halt) = self.parse_schema() {
             self.writer = None;
             store.abort_above(newest.version);
             return Err(halt);
+        }
+        if let Some(capture) = &self.capture {
+            let written: Vec<u32> = pages.numbers().collect();
+            capture.capture_newest(store, (newest.version, newest.count), &written);
         }
         next_timestamp(replica.env(), &mut self.last_stamp);
         Ok(())

@@ -8,7 +8,7 @@ use sqlrep_core::{
 };
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::Env;
-use sqlrep_replica::{CheckpointPolicy, Replica};
+use sqlrep_replica::{CheckpointPolicy, MemoryChangeSink, Replica};
 use sqlrep_sql::{Outcome, ReadLimits, Reply, Request, SqlSettings, Value};
 use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use std::sync::Arc;
@@ -30,6 +30,7 @@ pub(super) struct Fixture {
     pub(super) disk: SimulatedDisk,
     pub(super) env: Env,
     pub(super) machine: Arc<PageMachine>,
+    pub(super) sink: Arc<MemoryChangeSink>,
 }
 
 pub(super) fn id(term: u64, index: u64) -> EntryId {
@@ -41,12 +42,18 @@ pub(super) fn id(term: u64, index: u64) -> EntryId {
 
 impl Fixture {
     pub(super) fn new(node: u64) -> Self {
-        Self::on(node, SimulatedDisk::new(node), Env::inline(node))
+        Self::on(
+            node,
+            SimulatedDisk::new(node),
+            Env::inline(node),
+            Arc::default(),
+        )
     }
 
-    fn on(node: u64, disk: SimulatedDisk, env: Env) -> Self {
+    fn on(node: u64, disk: SimulatedDisk, env: Env, sink: Arc<MemoryChangeSink>) -> Self {
         let store = Store::open(Options::new(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap();
         let replica = Replica::new(store, env.clone(), CheckpointPolicy::default());
+        let replica = replica.with_change_sink(sink.clone());
         let (replica, settings) = (Arc::new(replica), SqlSettings::default());
         let machine = PageMachine::with_parts(replica, settings, PART_BYTES).unwrap();
         Self {
@@ -54,13 +61,15 @@ impl Fixture {
             disk,
             env,
             machine,
+            sink,
         }
     }
 
     /// Returns the node restarted after a power loss. The caller must have dropped its epoch, as a
     /// crash would.
     pub(super) fn crashed(&self, loss: Loss) -> Self {
-        Self::on(self.node.into(), self.disk.crash(loss), self.env.clone())
+        let (disk, sink) = (self.disk.crash(loss), Arc::new(self.sink.crashed()));
+        Self::on(self.node.into(), disk, self.env.clone(), sink)
     }
 
     pub(super) fn lead(&self, term: u64, epoch: u64) -> (PageEpoch, Box<dyn Interrupt>) {

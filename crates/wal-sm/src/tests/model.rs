@@ -1,6 +1,7 @@
 //! A randomized model test with three state machines and one log. Leaders change, proposals are
 //! lost, page sets are split and abandoned, and nodes crash, install snapshots and restart epochs.
 //! The model predicts which sets are accepted and what every node contains after every entry.
+//! In half of the scenarios, the first entry turns the change feed on.
 
 use super::fixture::{Entry, Fixture, Payload, id};
 use crate::body::Body;
@@ -8,6 +9,7 @@ use crate::{PageEpoch, PageSet, Tail};
 use proptest::prelude::*;
 use sqlrep_core::{Applied, Epoch, Sealed, Step};
 use sqlrep_disk::Loss;
+use sqlrep_replica::RecordedChanges;
 use sqlrep_sql::{Outcome, Request};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -55,6 +57,10 @@ struct World {
     expected: Vec<Expected>,
     rejected: u32,
     parted: u32,
+    /// The events of each entry, from the first node that applied it. `None` if the feed is off.
+    changes: Option<RecordedChanges>,
+    /// Whether a node has ever installed a snapshot, and may therefore lack events.
+    has_installed: [bool; NODES],
 }
 
 fn name(tail: &Tail) -> (u64, u64, u64) {
@@ -62,7 +68,7 @@ fn name(tail: &Tail) -> (u64, u64, u64) {
 }
 
 impl World {
-    fn new() -> Self {
+    fn new(captures: bool) -> Self {
         Self {
             nodes: (1..=NODES as u64).map(Fixture::new).collect(),
             log: Vec::new(),
@@ -75,6 +81,8 @@ impl World {
             expected: vec![Expected::default()],
             rejected: 0,
             parted: 0,
+            changes: captures.then(RecordedChanges::default),
+            has_installed: [false; NODES],
         }
     }
 
@@ -123,7 +131,16 @@ impl World {
         if self.leadership.as_ref().is_some_and(foreign) {
             self.leadership = None;
         }
+        if at == 0 {
+            let replica = self.nodes[node].machine.replica();
+            replica.set_change_feed(self.changes.is_some());
+        }
         let effect = self.nodes[node].apply(&entry);
+        if let Some(changes) = self.changes.as_mut().filter(|_| at > 0) {
+            let (index, recorded) = (entry.0.index.0, self.nodes[node].sink.recorded());
+            let own = &recorded.entries[&index];
+            assert_eq!(changes.entries.entry(index).or_insert(own.clone()), own);
+        }
         let (before, after) = (&self.expected[at], &self.expected[at + 1]);
         match effect {
             None => {}
@@ -296,6 +313,7 @@ impl World {
         let leads = self.leadership.as_ref().is_some_and(|led| led.node == node);
         if node != from && !leads {
             self.nodes[node].install(&self.nodes[from]);
+            self.has_installed[node] = true;
             self.assert_matches_model(node, self.nodes[node].applied());
         }
     }
@@ -335,6 +353,16 @@ impl World {
         for node in 0..NODES {
             self.apply_all(node);
         }
+        if let Some(changes) = &self.changes {
+            changes
+                .check_reproduces(self.nodes[0].machine.replica())
+                .unwrap();
+            for (fixture, has_installed) in self.nodes.iter().zip(self.has_installed) {
+                let recorded = fixture.sink.recorded();
+                assert_eq!(recorded.since, Some(1));
+                assert!(has_installed || recorded.entries == changes.entries);
+            }
+        }
         let first = self.nodes[0].pages();
         for fixture in &self.nodes {
             assert!(
@@ -356,7 +384,7 @@ fn node_index(random: u64) -> usize {
 }
 
 fn run_scenario(steps: &[(u8, u64)]) -> World {
-    let mut world = World::new();
+    let mut world = World::new(steps[0].1.is_multiple_of(2));
     world.elect(0);
     world.run(0);
     world.seal();

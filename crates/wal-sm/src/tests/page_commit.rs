@@ -9,10 +9,10 @@ use sqlrep_page_client::{Change, Image};
 use sqlrep_sql::Request;
 use sqlrep_store::{Checksum, PageCount};
 
-struct Cluster {
-    leader: Fixture,
-    follower: Fixture,
-    epoch: PageEpoch,
+pub(super) struct Cluster {
+    pub(super) leader: Fixture,
+    pub(super) follower: Fixture,
+    pub(super) epoch: PageEpoch,
 }
 
 impl Cluster {
@@ -25,12 +25,12 @@ impl Cluster {
         }
     }
 
-    fn image(&self) -> Image {
+    pub(super) fn image(&self) -> Image {
         let (page_bytes, bytes) = (4096, self.follower.pages().concat());
         Image { page_bytes, bytes }
     }
 
-    fn header(&self, change: &Change) -> PageCommit {
+    pub(super) fn header(&self, change: &Change) -> PageCommit {
         PageCommit {
             base_index: LogIndex(self.follower.applied() as u64),
             base_checksum: Checksum(self.follower.checksum()),
@@ -44,7 +44,7 @@ impl Cluster {
         StagedPages::new(store, &MemoryBudget::new(3 * 4096), 1000)
     }
 
-    fn stage(&self, change: &Change) -> StagedPages {
+    pub(super) fn stage(&self, change: &Change) -> StagedPages {
         let mut staged = self.staging();
         for (number, image) in &change.pages {
             let (numbers, images) = (vec![*number], image.clone().into());
@@ -68,16 +68,16 @@ impl Cluster {
         self.commit_on(self.header(change), change)
     }
 
-    fn execute(&mut self, sql: &str) -> Result<(), WriteError> {
+    pub(super) fn execute(&mut self, sql: &str) -> Result<(), WriteError> {
         self.commit(&self.image().execute(sql).unwrap())
     }
 
-    fn run_on_leader(&mut self, sql: &str) {
+    pub(super) fn run_on_leader(&mut self, sql: &str) {
         change(&mut self.epoch, sql);
         self.replicate();
     }
 
-    fn replicate(&mut self) {
+    pub(super) fn replicate(&mut self) {
         for part in parts(&mut self.epoch) {
             let entry = (id(1, self.leader.applied() as u64 + 1), Payload::Set(part));
             self.leader.apply(&entry);
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Checks that `change` is rejected with `reason`, and that the cluster still accepts writes.
-    fn assert_rejected(&mut self, change: &Change, reason: &str) {
+    pub(super) fn assert_rejected(&mut self, change: &Change, reason: &str) {
         let before = self.leader.checksum();
         let error = self.commit(change).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");

@@ -1,0 +1,281 @@
+//! Turns commits into the events of the change feed, by comparing the pages before and after each
+//! commit (safety rule 47: change capture).
+//!
+//! Invariant: every published commit that changes a row or the schema yields exactly one item,
+//! which is a gap if its changes can't be determined. Capturing never fails a commit.
+
+use crate::EntryEvents;
+use sqlrep_changes::{GapReason, Item};
+use sqlrep_env::UnixMillis;
+use sqlrep_row_diff::{Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
+use sqlrep_store::{Installer, PageCount, PageNumber, Store, StoreError, Version};
+use sqlrep_vfs::{Commit, CommitObserver};
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Maximum encoded size of one transaction's changes. In statement mode, this limit and the next
+/// one must be the same on all nodes.
+pub const TRANSACTION_EVENT_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum encoded size of the changes of all transactions in one log entry.
+pub const ENTRY_EVENT_BYTES_MAX: usize = 128 << 20;
+
+/// Collects the events of the commits that make up one log entry.
+#[derive(Default)]
+pub struct ChangeCapture(Mutex<Collector>);
+
+/// The events of the commits since the last call of [`ChangeCapture::take`].
+#[derive(Debug, Default)]
+pub struct Captured {
+    /// The events in commit order.
+    pub items: Vec<Item>,
+    /// The first failure that another node might not have had. Its commit is a gap in `items`.
+    pub failure: Option<LocalFailure>,
+}
+
+/// A node-local reason why the changes of a commit are unknown.
+#[derive(Debug)]
+pub enum LocalFailure {
+    /// A page could not be read.
+    Store(StoreError),
+    /// Any other failure, such as a lack of memory.
+    Other,
+}
+
+struct Collector {
+    differ: RowDiffer,
+    captured: Captured,
+    /// The event of a commit that has not been published yet.
+    pending: Option<Item>,
+    transaction_bytes_max: usize,
+    entry_bytes_max: usize,
+    /// Total size of the transactions in `captured`.
+    bytes: usize,
+    /// Whether the last commit was a gap. Only the first gap of a series is logged.
+    is_failing: bool,
+}
+
+impl Default for Collector {
+    fn default() -> Self {
+        Self {
+            differ: RowDiffer::new(),
+            captured: Captured::default(),
+            pending: None,
+            transaction_bytes_max: TRANSACTION_EVENT_BYTES_MAX,
+            entry_bytes_max: ENTRY_EVENT_BYTES_MAX,
+            bytes: 0,
+            is_failing: false,
+        }
+    }
+}
+
+impl Collector {
+    fn inspect(&mut self, before: &dyn Pages, after: &dyn Pages, written: &[u32]) {
+        let bytes_left = self.entry_bytes_max.saturating_sub(self.bytes);
+        let bytes_max = bytes_left.min(self.transaction_bytes_max);
+        let diff = || self.differ.diff(before, after, written, bytes_max);
+        let (reason, why) = match catch_unwind(AssertUnwindSafe(diff)) {
+            Ok(Ok(changes)) => {
+                self.pending = (!changes.is_empty()).then(|| Item::Transaction(changes.encode()));
+                self.is_failing = false;
+                return;
+            }
+            Ok(Err(error)) => {
+                let why = error.to_string();
+                (self.classify(error), why)
+            }
+            Err(_) => {
+                self.differ = RowDiffer::new();
+                (GapReason::CaptureFailed, "internal error".to_owned())
+            }
+        };
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!(why, "failed to capture a transaction for the change feed");
+        }
+        self.pending = Some(Item::Gap(reason));
+    }
+
+    /// Returns the reason for the gap that `error` causes, and records a node-local failure.
+    fn classify(&mut self, error: RowDiffError) -> GapReason {
+        let failure = match error {
+            RowDiffError::TooLarge { .. } => return GapReason::TooLarge,
+            RowDiffError::Read { source, .. } => match source.downcast() {
+                Ok(error) => LocalFailure::Store(*error),
+                Err(_) => LocalFailure::Other,
+            },
+            error if error.is_retryable() => LocalFailure::Other,
+            _ => return GapReason::CaptureFailed,
+        };
+        self.captured.failure.get_or_insert(failure);
+        GapReason::CaptureFailed
+    }
+
+    fn confirm(&mut self) {
+        if let Some(Item::Transaction(encoded)) = &self.pending {
+            self.bytes += encoded.len();
+        }
+        self.captured.items.extend(self.pending.take());
+    }
+}
+
+impl ChangeCapture {
+    fn collector(&self) -> MutexGuard<'_, Collector> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Captures a transaction that was published without SQLite as the newest version of `store`.
+    /// `base` is the version before the transaction and its size, and `written` are the pages that
+    /// the transaction wrote.
+    pub fn capture_newest(&self, store: &Store, base: (Version, PageCount), written: &[u32]) {
+        let (before, after) = (StorePages(store, base), StorePages(store, store.newest()));
+        let mut collector = self.collector();
+        collector.inspect(&before, &after, written);
+        collector.confirm();
+    }
+
+    /// Returns the events since the last call, and starts the next entry.
+    #[must_use]
+    pub fn take(&self) -> Captured {
+        let mut collector = self.collector();
+        collector.bytes = 0;
+        std::mem::take(&mut collector.captured)
+    }
+}
+
+impl CommitObserver for ChangeCapture {
+    fn inspect(&self, commit: &Commit<'_>) {
+        let before = StorePages(commit.store(), commit.base());
+        self.collector()
+            .inspect(&before, &CommitPages(commit), &commit.written());
+    }
+
+    fn confirm(&self) {
+        self.collector().confirm();
+    }
+}
+
+/// Returns the events of a load that is about to replace the committed state of `store`. The
+/// compaction of a large database is a load too, but it changes no rows.
+pub(crate) fn load_events(store: &Store, loaded: &mut Installer, time: UnixMillis) -> EntryEvents {
+    let committed = store.committed();
+    let before = StorePages(store, (committed.version, committed.pages));
+    let after = LoadedPages(store, RefCell::new(loaded));
+    match catch_unwind(AssertUnwindSafe(|| is_logically_equal(&before, &after))) {
+        Ok(Ok(true)) => EntryEvents::Known(time, Vec::new()),
+        Ok(Err(error)) if error.is_retryable() => {
+            tracing::warn!(%error, "failed to compare a loaded database for the change feed");
+            EntryEvents::Unknown
+        }
+        _ => EntryEvents::Known(time, vec![Item::Replaced]),
+    }
+}
+
+fn page_number(page: u32) -> Result<PageNumber, ReadError> {
+    PageNumber::new(page).ok_or_else(|| "page numbers start at 1".into())
+}
+
+/// A version of a store, which must be the committed version or a later one.
+struct StorePages<'a>(&'a Store, (Version, PageCount));
+
+impl Pages for StorePages<'_> {
+    fn page_size(&self) -> u32 {
+        self.0.page_size().bytes()
+    }
+
+    fn page_count(&self) -> u32 {
+        let Self(_, (_, count)) = self;
+        count.0
+    }
+
+    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+        let Self(store, (version, _)) = self;
+        let image = store.image_at(page_number(page)?, *version)?;
+        Ok(Cow::Owned(image.into()))
+    }
+}
+
+/// The database after a commit that has not been published yet.
+struct CommitPages<'a>(&'a Commit<'a>);
+
+impl Pages for CommitPages<'_> {
+    fn page_size(&self) -> u32 {
+        self.0.store().page_size().bytes()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.0.count().0
+    }
+
+    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+        Ok(self.0.image(page_number(page)?)?)
+    }
+}
+
+/// A completely received database that has not been installed in the store yet.
+struct LoadedPages<'a>(&'a Store, RefCell<&'a mut Installer>);
+
+impl Pages for LoadedPages<'_> {
+    fn page_size(&self) -> u32 {
+        self.0.page_size().bytes()
+    }
+
+    fn page_count(&self) -> u32 {
+        self.1.borrow().received_pages().0
+    }
+
+    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+        let mut image = vec![0; self.page_size() as usize];
+        let mut installer = self.1.borrow_mut();
+        installer.read_back(page_number(page)?, &mut image)?;
+        Ok(Cow::Owned(image))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_disk::SimulatedDisk;
+    use sqlrep_env::Env;
+    use sqlrep_sql::{Counters, ExecutionContext, Request, SqlSettings, Writer};
+    use sqlrep_store::Options;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_transaction_above_a_limit_is_a_gap_and_still_commits() {
+        let store = Store::open(Options::new(Arc::new(SimulatedDisk::new(1)))).unwrap();
+        let mut writer = Writer::open(&store, &Env::inline(1), &SqlSettings::default()).unwrap();
+        let capture = Arc::new(ChangeCapture(Mutex::new(Collector {
+            transaction_bytes_max: 10_000,
+            entry_bytes_max: 15_000,
+            ..Collector::default()
+        })));
+        writer.set_commit_observer(Some(capture.clone()));
+        let context = ExecutionContext {
+            now: UnixMillis(1),
+            seed: 1,
+        };
+        let mut counters = Counters::default();
+        let mut run = |sql: &str| {
+            let request = Request::execute(sql);
+            writer.run(&request, context, &mut counters).unwrap();
+            counters.last_insert_id
+        };
+        run("CREATE TABLE t(a)");
+        assert_eq!(capture.take().items.len(), 1);
+        let mut gaps_of_entry = |sizes: &[u32]| {
+            let insert = |size| run(&format!("INSERT INTO t VALUES (zeroblob({size}))"));
+            let rowid = sizes.iter().map(insert).max();
+            let Captured { items, failure } = capture.take();
+            assert!(failure.is_none());
+            let is_gap = |item| item == Item::Gap(GapReason::TooLarge);
+            (items.into_iter().map(is_gap).collect::<Vec<_>>(), rowid)
+        };
+        assert_eq!(
+            gaps_of_entry(&[11_000, 9_000, 9_000, 10]),
+            (vec![true, false, true, false], Some(4))
+        );
+        assert_eq!(gaps_of_entry(&[9_000]), (vec![false], Some(5)));
+    }
+}
