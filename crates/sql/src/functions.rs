@@ -97,7 +97,17 @@ impl Functions {
     ///
     /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn install(&self, sqlite: &Connection) -> Result<(), SqlFailure> {
-        for one in &self.0 {
+        // SQLite prefers an exact number of arguments, so a built-in extension would hide a function
+        // that accepts any number.
+        let variadic = self.0.iter().filter(|one| one.arguments.is_none());
+        let overrides = variadic.filter_map(|one| {
+            let arguments = Some(sqlrep_vfs::built_in_argument_count(&one.name)?);
+            Some(Function {
+                arguments,
+                ..one.clone()
+            })
+        });
+        for one in overrides.collect::<Vec<_>>().iter().chain(&self.0) {
             one.install(sqlite).map_err(|error| {
                 let (code, message) = classify_error::code_and_message(error);
                 SqlFailure::Sqlite { code, message }

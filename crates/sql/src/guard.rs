@@ -9,6 +9,7 @@
 //! The authorizer does not keep readers from writing. A reader's connection is read-only, and
 //! SQLite reports which statements would write.
 
+use crate::modules::{check_module, check_not_vector_storage};
 use crate::pragma::{self, PragmaAction, PragmaContext, Role};
 use crate::procedure::Procedure;
 use crate::{Rules, SqlSettings, step};
@@ -100,17 +101,6 @@ pub(crate) struct Guard {
 
 /// Prefix of the names that are reserved for the server.
 pub(crate) const RESERVED: &str = "sqlrep_";
-
-const MODULES: [&str; 8] = [
-    "fts5",
-    "fts5vocab",
-    "fts4",
-    "fts4aux",
-    "fts3",
-    "rtree",
-    "rtree_i32",
-    "geopoly",
-];
 
 /// Functions whose results depend on the SQLite build, with their argument counts.
 pub(crate) const VERSION_FUNCTIONS: [(&str, i32); 5] = [
@@ -314,6 +304,9 @@ impl Guard {
         if state.phase == Phase::Run && state.rules >= Rules::V6 {
             check_not_recursive(action)?;
         }
+        if state.phase == Phase::Compile && state.rules >= Rules::V7 {
+            check_not_vector_storage(action)?;
+        }
         match *action {
             A::Pragma { pragma_name, .. }
                 if state.phase == Phase::Run && pragma::internal(pragma_name) =>
@@ -338,7 +331,8 @@ impl Guard {
             A::CreateVtable {
                 table_name,
                 module_name,
-            } => check_not_reserved(table_name).and_then(|()| check_module(module_name)),
+            } => check_not_reserved(table_name)
+                .and_then(|()| check_module(module_name, state.rules, self.role)),
             A::Attach { filename } => check_attach(state, filename),
             A::Detach { .. } if state.phase == Phase::Run && state.vacuum => Ok(()),
             A::Detach { .. } => Err(attach_message()),
@@ -631,16 +625,6 @@ fn check_not_recursive(action: &AuthAction<'_>) -> Result<(), String> {
         )),
         None => Ok(()),
     }
-}
-
-fn check_module(name: &str) -> Result<(), String> {
-    if MODULES.iter().any(|own| own.eq_ignore_ascii_case(name)) {
-        return Ok(());
-    }
-    Err(format!(
-        "virtual tables of module {name} aren't allowed; these are: {}",
-        MODULES.join(", ")
-    ))
 }
 
 fn check_attach(state: &State, file: &str) -> Result<(), String> {

@@ -32,10 +32,11 @@
 //! | pragma values that the `pragma` module rejects | cluster settings ([`SqlSettings`]) |
 //! | names that begin with `sqlrep_` | other names |
 //! | version functions and build information in a write | a query |
+//! | MATCH on a `vec0` table in a write | a query, or the distance functions |
 //! | rowid 2^63-1 | other rowids |
 //! | more than four duplicates of a column name in CREATE TABLE AS | column aliases |
 //!
-//! The last three restrictions do not apply in page mode, where only the leader executes writes
+//! The last four restrictions do not apply in page mode, where only the leader executes writes
 //! ([`Writer::lead`]). Page mode also allows application-defined [`Functions`].
 //!
 //! Each request runs with its own current time and random seed ([`ExecutionContext`]), and its
@@ -43,6 +44,7 @@
 #![forbid(unsafe_code)]
 
 mod budget;
+mod built_ins;
 mod classify_error;
 mod client_message;
 mod compile;
@@ -52,6 +54,7 @@ mod error;
 mod functions;
 mod guard;
 mod memory;
+mod modules;
 mod nondeterminism;
 mod outline;
 mod panics;

@@ -601,10 +601,15 @@ impl Reader {
     }
 
     fn classify(&self, error: rusqlite::Error) -> Halt {
+        let timed_out = self.deadline.passed.load(Ordering::Relaxed);
         if error.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) {
-            return classify_error::classify(&self.connection, &self.guard, error);
+            // sqlite-vec reports an interrupted search as an ordinary error.
+            match classify_error::classify(&self.connection, &self.guard, error) {
+                Halt::Rejected(_) if timed_out => {}
+                halt => return halt,
+            }
         }
-        if self.deadline.passed.load(Ordering::Relaxed) {
+        if timed_out {
             return self.deadline.to_error();
         }
         reject(ffi::SQLITE_INTERRUPT, "interrupted")

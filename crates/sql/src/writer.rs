@@ -105,6 +105,9 @@ pub struct Writer {
     published: Cell<Option<Version>>,
     /// The last internal error, until [`take_internal_error`](Self::take_internal_error) takes it.
     internal_error: Option<String>,
+    /// The failure to open the connection that the current entry needs. The entry's first request
+    /// reports it.
+    open_failure: Option<SqlFailure>,
 }
 
 /// The state of a writer, apart from its connection.
@@ -226,6 +229,7 @@ impl Writer {
 
     /// Like [`begin_entry`](Self::begin_entry), for an entry that was proposed under `rules`.
     pub fn begin_entry_under(&mut self, rules: Rules) {
+        self.select_built_ins(rules);
         self.set_rules(rules);
         let state = &mut self.state;
         let each = state.settings.reply_bytes_max;

@@ -107,11 +107,11 @@ pub(crate) fn active_meter<T>(act: impl FnOnce(Option<&Meter>) -> T) -> T {
 }
 
 /// Charges a change in size, which may be negative. Returns false if the meter rejects it.
-fn charge(bytes: i64) -> bool {
+pub(crate) fn charge(bytes: i64) -> bool {
     active_meter(|meter| meter.is_none_or(|meter| meter.charge(bytes)))
 }
 
-fn refund(bytes: i64) {
+pub(crate) fn refund(bytes: i64) {
     active_meter(|meter| meter.map(|meter| meter.add(-bytes)));
 }
 

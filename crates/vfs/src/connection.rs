@@ -1,6 +1,7 @@
 //! An SQLite connection to a page store.
 
 use crate::budget::TransactionBytes;
+use crate::built_in::{self, BuiltIns};
 use crate::context::Context;
 use crate::counters::{ConnectionCounters, Counters};
 use crate::error::{Refusal, VfsError};
@@ -96,6 +97,8 @@ pub struct Connection {
     allowance: Allowance,
     /// Whether the math functions are the C library's.
     host_math: Arc<AtomicBool>,
+    /// See [`take_partial_write`](Self::take_partial_write).
+    partial_write: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -106,14 +109,34 @@ impl Connection {
     ///
     /// Returns errors from SQLite and from the store.
     pub fn open(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
+        Self::open_with(store, env, kind, BuiltIns::All)
+    }
+
+    /// Like [`open`](Self::open), but with only a part of the built-in extensions.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Self::open).
+    pub fn open_with(
+        store: &Arc<Store>,
+        env: &Env,
+        kind: Kind,
+        built_ins: BuiltIns,
+    ) -> Result<Self, VfsError> {
         allocator::install();
+        let open = || Self::open_once(store, env, kind.clone(), built_ins);
         match kind.is_replayed() {
-            true => locale::open_with_stable_marker(|| Self::open_once(store, env, kind.clone())),
-            false => Self::open_once(store, env, kind),
+            true => locale::open_with_stable_marker(open),
+            false => open(),
         }
     }
 
-    fn open_once(store: &Arc<Store>, env: &Env, kind: Kind) -> Result<Self, VfsError> {
+    fn open_once(
+        store: &Arc<Store>,
+        env: &Env,
+        kind: Kind,
+        built_ins: BuiltIns,
+    ) -> Result<Self, VfsError> {
         local_time::install();
         let context = Arc::new(Context::new(store, env));
         let writes = kind.writes();
@@ -121,11 +144,13 @@ impl Connection {
             Kind::Reader => READER_ALLOWANCE,
             _ => SESSION_ALLOWANCE,
         };
-        let host_math = Arc::default();
+        let (host_math, partial_write) = (Arc::default(), Arc::default());
         let role = kind.role(&context);
         let registration = Registration::new(context.clone(), role)?;
         let configure = |sqlite| {
             let counters = Counters::default();
+            // SQLite recognizes shadow tables only if it knows their module when it reads the schema.
+            built_in::install(&sqlite, built_ins, &partial_write)?;
             settings::apply(&sqlite, &context, writes)?;
             random::install(&sqlite, &context)?;
             math::install(&sqlite, &host_math)?;
@@ -147,6 +172,7 @@ impl Connection {
             writes,
             allowance,
             host_math,
+            partial_write,
         })
     }
 
@@ -380,6 +406,13 @@ impl Connection {
     #[must_use]
     pub fn take_refusal(&self) -> Option<Refusal> {
         self.context.take_refusal()
+    }
+
+    /// Returns whether, since the last call, a failed statement has left part of a row in a `vec0`
+    /// table. The transaction must then be rolled back.
+    #[must_use]
+    pub fn take_partial_write(&self) -> bool {
+        self.partial_write.swap(false, Ordering::Relaxed)
     }
 
     /// Takes the first store error since the last call. SQLite reported it as `SQLITE_IOERR`.

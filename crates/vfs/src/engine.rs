@@ -5,7 +5,7 @@
 //! library at startup.
 
 use crate::error::VfsError;
-use crate::{allocator, math};
+use crate::{allocator, built_in, math};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -67,6 +67,10 @@ pub fn check_engine() -> Result<Engine, VfsError> {
         // Without the allocator, a statement that exceeds the memory limit on other nodes would
         // succeed on this node.
         all.push_str("\nunmetered");
+    }
+    if let Some(results) = built_in::deviation() {
+        // A default build keeps the fingerprint of releases without the extensions.
+        all.push_str(results);
     }
     Ok(Engine {
         version,

@@ -58,14 +58,15 @@
 //! # Build options
 //!
 //! This crate uses SQLite as `libsqlite3-sys` builds it by default. It implements the two features
-//! that this build lacks: the math functions and the `sqlite_dbpage` table.
+//! that this build lacks: the math functions and the `sqlite_dbpage` table. It also adds the
+//! [built-in extensions](BuiltIns).
 //!
 //! # Unsafe code
 //!
 //! SQLite calls this crate through C function pointers and passes raw buffers. The callbacks are in
 //! `allocator` (memory), `register` and `file` (the VFS and its files), and `math`, `pages`,
-//! `counters`, `locale` and `local_time` (functions and tables). Each callback immediately
-//! delegates to safe code.
+//! `counters`, `locale`, `local_time` and `built_in` (functions and tables). Each callback
+//! immediately delegates to safe code or to sqlite-vec.
 //!
 //! Panics are caught and never unwind out of an `extern "C"` function. After a panic in a file or
 //! VFS method, every later call on the connection fails with an I/O error. A panic in an SQL
@@ -78,6 +79,7 @@
 
 mod allocator;
 mod budget;
+mod built_in;
 mod code;
 mod connection;
 mod context;
@@ -113,6 +115,9 @@ mod time;
 mod writer;
 
 pub use budget::TransactionBytes;
+pub use built_in::{
+    BUILT_IN_EXTENSIONS, BuiltIns, add_built_in_extensions, built_in_argument_count,
+};
 pub use connection::{Connection, Kind};
 pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};

@@ -22,6 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Bytes above the limit that SQLite may use to report the error and roll back.
 const CLEANUP_BYTES: i64 = 1 << 20;
 
+/// Bytes above the limit that are granted during [`with_overdraft`]. The largest allocation of
+/// sqlite-vec, one chunk of vectors, takes up to half as much.
+const OVERDRAFT_BYTES: i64 = 256 << 20;
+
 /// Extra bytes that are reserved each time, so that most allocations don't touch the pool.
 const RESERVE_AHEAD_BYTES: i64 = 64 << 10;
 
@@ -73,6 +77,8 @@ pub struct Meter {
     exceeded: AtomicBool,
     /// Set during [`read_value`].
     reading_value: AtomicBool,
+    /// Set during [`with_overdraft`].
+    overdraws: AtomicBool,
     limits: Mutex<Limits>,
 }
 
@@ -103,6 +109,7 @@ impl Default for Meter {
             enforced: AtomicBool::new(false),
             exceeded: AtomicBool::new(false),
             reading_value: AtomicBool::new(false),
+            overdraws: AtomicBool::new(false),
             limits: Mutex::new(Limits {
                 request_bytes_max: u64::MAX,
                 held_before: 0,
@@ -257,7 +264,9 @@ impl Meter {
             // See `read_value`. Converting UTF-16 text reserves twice its size.
             let converts_text =
                 self.reading_value.load(Relaxed) && bytes <= 2 * held.max(0) + CLEANUP_BYTES;
-            cleans_up || converts_text
+            let overdraws = self.overdraws.load(Relaxed)
+                && held + bytes <= limits.ceiling().saturating_add(OVERDRAFT_BYTES);
+            cleans_up || converts_text || overdraws
         })
     }
 
@@ -377,6 +386,37 @@ pub fn read_value<T>(read: impl FnOnce() -> T) -> rusqlite::Result<T> {
             _ => Ok(value),
         }
     })
+}
+
+/// Runs C code that can't handle a failed allocation, under this thread's active meter. Allocations
+/// above a limit are granted, but still count as rejected. Also returns whether that has happened,
+/// in which case the statement must not continue.
+pub(crate) fn with_overdraft<T>(act: impl FnOnce() -> T) -> (T, bool) {
+    allocator::active_meter(|meter| {
+        let outermost = meter.filter(|meter| !meter.overdraws.load(Relaxed));
+        let _overdraws = outermost.map(|meter| FlagGuard::new(&meter.overdraws));
+        (act(), meter.is_some_and(Meter::is_exceeded))
+    })
+}
+
+/// Memory outside SQLite that counts like one of SQLite's allocations until this value is dropped.
+pub(crate) struct Charge(i64);
+
+impl Charge {
+    /// Charges `bytes` to this thread's active meter, or fails with `SQLITE_NOMEM`.
+    pub(crate) fn new(bytes: usize) -> rusqlite::Result<Self> {
+        let bytes = i64::try_from(bytes).map_err(|_| out_of_memory())?;
+        match allocator::charge(bytes) {
+            true => Ok(Self(bytes)),
+            false => Err(out_of_memory()),
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        allocator::refund(self.0);
+    }
 }
 
 fn out_of_memory() -> rusqlite::Error {

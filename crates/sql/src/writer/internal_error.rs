@@ -28,6 +28,9 @@ impl Writer {
         &mut self,
         act: impl FnOnce(&mut WriterState, &Connection) -> Result<T, SqlFailure>,
     ) -> Result<T, SqlFailure> {
+        if let Some(failure) = self.open_failure.take() {
+            return Err(failure);
+        }
         let Self {
             connection, state, ..
         } = self;
@@ -48,9 +51,19 @@ impl Writer {
         }
     }
 
-    /// Replaces the failed connection, and keeps the entry's remaining limits. The returned error
-    /// does not include the cause, so that it is identical on every node.
+    /// Replaces the failed connection. The returned error does not include the cause, so that it is
+    /// identical on every node.
     pub(super) fn reopen(&mut self, failure: &SqlFailure) -> Result<SqlError, SqlFailure> {
+        self.replace_connection()?;
+        self.internal_error = Some(failure.to_string());
+        Ok(SqlError {
+            code: ffi::SQLITE_INTERNAL,
+            message: INTERNAL_ERROR.to_owned(),
+        })
+    }
+
+    /// Replaces the connection with a new connection, and keeps the entry's remaining limits.
+    pub(super) fn replace_connection(&mut self) -> Result<(), SqlFailure> {
         let (connection, state) = self.parameters.open()?;
         let closed = std::mem::replace(&mut self.connection, connection);
         let former = std::mem::replace(&mut self.state, state);
@@ -63,10 +76,6 @@ impl Writer {
         self.state.entry_reply_bytes = former.entry_reply_bytes;
         self.state.entry_steps = former.entry_steps;
         self.state.entry_pages = former.entry_pages.saturating_sub(pages);
-        self.internal_error = Some(failure.to_string());
-        Ok(SqlError {
-            code: ffi::SQLITE_INTERNAL,
-            message: INTERNAL_ERROR.to_owned(),
-        })
+        Ok(())
     }
 }

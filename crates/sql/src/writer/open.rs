@@ -11,7 +11,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::Action;
 use sqlrep_env::{Env, Moment};
 use sqlrep_store::Store;
-use sqlrep_vfs::{CommitObserver, Connection, Kind};
+use sqlrep_vfs::{BuiltIns, CommitObserver, Connection, Kind};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +28,7 @@ pub(super) struct OpenParameters {
     pub(super) stop: Stop,
     pub(super) functions: Functions,
     pub(super) observer: Option<Arc<dyn CommitObserver>>,
+    pub(super) built_ins: BuiltIns,
 }
 
 impl fmt::Debug for Writer {
@@ -112,6 +113,7 @@ impl Writer {
             stop,
             functions: Functions::default(),
             observer: None,
+            built_ins: built_ins(role, Rules::default()),
         };
         let (connection, state) = parameters.open()?;
         Ok(Self {
@@ -120,14 +122,37 @@ impl Writer {
             parameters,
             published: Cell::default(),
             internal_error: None,
+            open_failure: None,
         })
+    }
+
+    /// Replaces the connection if `rules` require other extensions. SQLite can't unregister them
+    /// without a trace, and an entry must run as it did in the release that proposed it.
+    pub(super) fn select_built_ins(&mut self, rules: Rules) {
+        let wanted = built_ins(self.parameters.role, rules);
+        let before = std::mem::replace(&mut self.parameters.built_ins, wanted);
+        self.open_failure = None;
+        if before != wanted
+            && let Err(failure) = self.replace_connection()
+        {
+            self.parameters.built_ins = before;
+            self.open_failure = Some(failure);
+        }
+    }
+}
+
+fn built_ins(role: Role, rules: Rules) -> BuiltIns {
+    match role {
+        _ if rules < Rules::V7 => BuiltIns::None,
+        Role::Writer => BuiltIns::Deterministic,
+        _ => BuiltIns::All,
     }
 }
 
 impl OpenParameters {
     pub(super) fn open(&self) -> Result<(Connection, WriterState), SqlFailure> {
         let (env, settings) = (&self.env, &self.settings);
-        let opened = Connection::open(&self.store, env, self.kind.clone());
+        let opened = Connection::open_with(&self.store, env, self.kind.clone(), self.built_ins);
         let mut connection = opened.map_err(|source| SqlFailure::Connection {
             operation: "open the write connection",
             source,

@@ -142,6 +142,7 @@ impl WriterState {
             };
             let within_budget = state.budget.end(statement);
             state.guard.enter_internal();
+            state.flags.rejected_by_server |= connection.take_partial_write();
             state.classify_result(connection, result, within_budget)
         })?;
         let checked = self.check_changes(call);

@@ -4,6 +4,7 @@
 
 mod alter_column;
 mod budget;
+mod built_ins;
 mod connection_counters;
 mod counters;
 mod determinism;
@@ -17,9 +18,11 @@ mod internal_errors;
 mod memory;
 mod pragmas;
 mod reading;
+mod regexp;
 mod rejections;
 mod sessions;
 mod shared;
 mod statistics;
 mod timeout;
+mod vectors;
 mod views;

@@ -10,19 +10,19 @@ use sqlrep_sql::{
 use sqlrep_store::PinKind;
 use std::sync::Arc;
 
-fn draft(fixture: &Fixture) -> Draft {
+pub(crate) fn draft(fixture: &Fixture) -> Draft {
     let pin = Arc::new(fixture.store.pin(PinKind::Sql));
     Draft::begin(&fixture.store, &fixture.env, &fixture.settings, pin).unwrap()
 }
 
 /// Runs each text with its own time and seed. The transaction must stay open.
-fn run(draft: &mut Draft, texts: &[&str]) -> Reply {
+pub(crate) fn run(draft: &mut Draft, texts: &[&str]) -> Reply {
     let ran = attempt(draft, texts);
     assert!(ran.1, "{:?}", ran.0);
     ran.0
 }
 
-fn attempt(draft: &mut Draft, texts: &[&str]) -> (Reply, bool) {
+pub(crate) fn attempt(draft: &mut Draft, texts: &[&str]) -> (Reply, bool) {
     let request = Request {
         statements: texts.iter().map(|&sql| Statement::text(sql)).collect(),
         ..Request::default()
@@ -39,7 +39,7 @@ fn attempt(draft: &mut Draft, texts: &[&str]) -> (Reply, bool) {
     (ran.reply, ran.open)
 }
 
-fn commit(draft: &mut Draft) -> Request {
+pub(crate) fn commit(draft: &mut Draft) -> Request {
     draft
         .commit()
         .unwrap()

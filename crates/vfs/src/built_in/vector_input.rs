@@ -1,0 +1,75 @@
+//! Rejects the input that sqlite-vec would handle differently on each node. The messages are
+//! replicated state, and must never be reworded.
+
+use rusqlite::types::ValueRef;
+
+/// Maximum size of a vector, as a BLOB or as text. It bounds the work and memory of one call.
+const VECTOR_BYTES_MAX: usize = 1 << 20;
+
+/// sqlite-vec reports a vector of the wrong type by indexing an array of this size with the
+/// position of the column.
+const VECTOR_POSITIONS: usize = 16;
+
+/// sqlite-vec parses sizes with `atoi`, whose result is undefined if it overflows.
+const DIGITS_MAX: usize = 9;
+
+/// Checks a value that sqlite-vec will read as a vector.
+pub(super) fn check_vector(value: ValueRef<'_>) -> Result<(), String> {
+    match value {
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) if bytes.len() > VECTOR_BYTES_MAX => Err(
+            format!("invalid vector: it is longer than {VECTOR_BYTES_MAX} bytes"),
+        ),
+        ValueRef::Text(text) if !is_portable(text) => {
+            Err("invalid vector: expected a JSON array of one or more decimal numbers".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether every C library parses the text alike. They differ for NaN, and in the error for a
+/// missing number. sqlite-vec itself rejects text that isn't an array.
+fn is_portable(text: &[u8]) -> bool {
+    let Some(array) = text.trim_ascii_start().strip_prefix(b"[") else {
+        return true;
+    };
+    let elements = array.split(|byte| *byte == b']').next().unwrap_or_default();
+    let is_allowed = |byte: &u8| byte.is_ascii_digit() || b"+-.eE, \t\n\r".contains(byte);
+    elements.iter().all(is_allowed) && elements.iter().any(u8::is_ascii_digit)
+}
+
+/// Checks the arguments of `vec0`, and returns the positions of the vector columns among the
+/// columns other than the primary key.
+pub(super) fn vector_positions(arguments: &[String]) -> Result<Vec<usize>, String> {
+    let invalid = |reason: &str| Err(format!("vec0 constructor error: {reason}"));
+    let (mut vectors, mut position) = (Vec::new(), 0);
+    for argument in arguments {
+        // The parser reads an uninitialized token if it can't scan the first token.
+        if !argument.starts_with(|first: char| first.is_ascii_alphabetic() || first == '+') {
+            return invalid(&format!(
+                "could not parse '{argument}': a column name must begin with an ASCII letter and \
+                 can't be quoted"
+            ));
+        }
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
+        let words = argument.split(is_separator).filter(|word| !word.is_empty());
+        let words: Vec<&str> = words.collect();
+        let digits = |word: &&str| word.bytes().take_while(u8::is_ascii_digit).count();
+        if words.iter().any(|word| digits(word) > DIGITS_MAX) {
+            return invalid(&format!("the number in '{argument}' is too large"));
+        }
+        let is =
+            |at: usize, word: &str| words.get(at).is_some_and(|w| w.eq_ignore_ascii_case(word));
+        if argument.contains('[') {
+            if position >= VECTOR_POSITIONS {
+                return invalid(&format!(
+                    "vector columns must be among the first {VECTOR_POSITIONS} columns"
+                ));
+            }
+            vectors.push(position);
+        } else if is(2, "primary") || (is(0, "chunk_size") && argument.contains('=')) {
+            continue;
+        }
+        position += 1;
+    }
+    Ok(vectors)
+}

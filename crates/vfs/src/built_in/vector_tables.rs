@@ -1,0 +1,578 @@
+//! The `vec0` and `vec_each` modules. Each method delegates to sqlite-vec's method, and guards
+//! against these properties of sqlite-vec:
+//!
+//! | sqlite-vec | guard |
+//! | --- | --- |
+//! | crashes if certain allocations fail | a method may exceed the memory limit, and then fails |
+//! | rounds the distances of a search as the C compiler chooses | no search in replicated writes |
+//! | leaves part of a row after a failed INSERT | the failure is reported to the connection |
+//! | leaves a BLOB open after a failed write, which blocks every COMMIT | the BLOB is closed |
+//! | frees its state even if DROP TABLE fails | the table is no longer called |
+//! | loses its shadow tables in ALTER TABLE RENAME | the statement is rejected |
+//! | dereferences NULL in a comparison with a metadata column | the search returns no rows |
+//!
+//! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
+
+use super::library;
+use super::vector_input::{check_vector, vector_positions};
+use crate::meter::with_overdraft;
+use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Error};
+use std::cell::Cell;
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{ptr, slice};
+
+/// The first byte of the plan of a nearest-neighbor search. Four bytes per argument follow.
+const SEARCH_PLAN: u8 = b'3';
+
+/// The arguments of `xUpdate` that precede the columns: the old key, the new rowid and the new key.
+const KEY_ARGUMENTS: usize = 3;
+
+/// The arguments of a constructor that precede the user's: the module, database and table names.
+const NAME_ARGUMENTS: usize = 3;
+
+// SAFETY: the fields are an integer and optional function pointers, for which zero is valid.
+const NO_METHODS: sqlite3_module = unsafe { std::mem::zeroed() };
+
+const READ_METHODS: sqlite3_module = sqlite3_module {
+    xConnect: Some(x_construct::<false>),
+    xBestIndex: Some(x_best_index),
+    xDisconnect: Some(x_disconnect),
+    xOpen: Some(x_open),
+    xClose: Some(x_close),
+    xFilter: Some(x_filter),
+    xNext: Some(x_next),
+    xEof: Some(x_eof),
+    xColumn: Some(x_column),
+    xRowid: Some(x_rowid),
+    ..NO_METHODS
+};
+
+static VEC_EACH: sqlite3_module = READ_METHODS;
+
+static VEC0: sqlite3_module = sqlite3_module {
+    iVersion: 3,
+    xCreate: Some(x_construct::<true>),
+    xDestroy: Some(x_destroy),
+    xUpdate: Some(x_update),
+    xBegin: Some(x_begin),
+    xSync: Some(x_sync),
+    xRename: Some(x_rename),
+    xShadowName: Some(x_shadow_name),
+    ..READ_METHODS
+};
+
+/// The user data of a module that is registered on a connection.
+#[derive(Clone)]
+struct Registered {
+    methods: &'static sqlite3_module,
+    deterministic: bool,
+    partial_write: Arc<AtomicBool>,
+}
+
+#[repr(C)]
+struct Table {
+    base: sqlite3_vtab,
+    /// sqlite-vec's table.
+    inner: *mut sqlite3_vtab,
+    connection: *mut ffi::sqlite3,
+    module: Registered,
+    vector_positions: Vec<usize>,
+    /// Whether `xUpdate` is running. A foreign key on a shadow table could call it again.
+    updating: Cell<bool>,
+    /// Whether a failed DROP TABLE has freed the state of `inner`.
+    unusable: Cell<bool>,
+}
+
+#[repr(C)]
+struct Cursor {
+    base: sqlite3_vtab_cursor,
+    /// sqlite-vec's cursor.
+    inner: *mut sqlite3_vtab_cursor,
+}
+
+/// The reason why a method failed.
+enum Failure {
+    /// sqlite-vec returned this code, and may have left a message in its table.
+    Library(c_int),
+    /// A guard rejected the call. The message is replicated state, and must never be reworded.
+    Rejected(String),
+}
+
+pub(super) fn install(
+    sqlite: &Connection,
+    deterministic: bool,
+    partial_write: &Arc<AtomicBool>,
+) -> rusqlite::Result<()> {
+    let library = library::modules()?;
+    // SAFETY: the handle is only used below, while `sqlite` is borrowed.
+    let handle = unsafe { sqlite.handle() };
+    for (name, guarded, methods) in [
+        (c"vec0", &VEC0, library.vec0),
+        (c"vec_each", &VEC_EACH, library.vec_each),
+    ] {
+        let partial_write = partial_write.clone();
+        let data = Box::into_raw(Box::new(Registered {
+            methods,
+            deterministic,
+            partial_write,
+        }));
+        // SAFETY: the connection is open and the module is static. SQLite calls `x_unregister`
+        // exactly once, even if registration fails.
+        let code = unsafe {
+            let (name, data) = (name.as_ptr(), data.cast());
+            ffi::sqlite3_create_module_v2(handle, name, guarded, data, Some(x_unregister))
+        };
+        if code != ffi::SQLITE_OK {
+            return Err(Error::SqliteFailure(ffi::Error::new(code), None));
+        }
+    }
+    Ok(())
+}
+
+unsafe extern "C" fn x_unregister(data: *mut c_void) {
+    // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
+    drop(unsafe { Box::from_raw(data.cast::<Registered>()) });
+}
+
+/// Runs `act`, which calls sqlite-vec. No allocation fails, but the call does if it has exceeded a
+/// memory limit.
+fn guarded(act: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+    match with_overdraft(|| library::in_c_locale(act)) {
+        (_, true) => Err(Failure::Library(ffi::SQLITE_NOMEM)),
+        (result, false) => result,
+    }
+}
+
+/// Converts the code that one of sqlite-vec's methods returned, or `None` if it has no such method.
+fn checked(call: impl FnOnce() -> Option<c_int>) -> Result<(), Failure> {
+    match call().unwrap_or(ffi::SQLITE_MISUSE) {
+        ffi::SQLITE_OK => Ok(()),
+        // sqlite-vec uses this code internally for a missing row.
+        ffi::SQLITE_EMPTY => Err(Failure::Library(ffi::SQLITE_ERROR)),
+        code => Err(Failure::Library(code)),
+    }
+}
+
+/// Copies `text` to memory that SQLite frees. Returns null if that fails.
+fn sqlite_string(text: String) -> *mut c_char {
+    let text = CString::new(text).unwrap_or_default();
+    // SAFETY: the format takes one NUL-terminated string.
+    unsafe { ffi::sqlite3_mprintf(c"%s".as_ptr(), text.as_ptr()) }
+}
+
+/// # Safety
+///
+/// `first` points to `count` elements that outlive `'a`, unless `count` is zero.
+unsafe fn array<'a, T>(first: *const T, count: c_int) -> &'a [T] {
+    match usize::try_from(count) {
+        // SAFETY: the caller guarantees it.
+        Ok(count @ 1..) => unsafe { slice::from_raw_parts(first, count) },
+        _ => &[],
+    }
+}
+
+/// An argument of the running method.
+#[derive(Clone, Copy)]
+#[repr(transparent)]
+struct Argument(*mut sqlite3_value);
+
+impl Argument {
+    fn kind(self) -> c_int {
+        // SAFETY: the value is valid while the method runs.
+        unsafe { ffi::sqlite3_value_type(self.0) }
+    }
+
+    fn check_vector(self) -> Result<(), Failure> {
+        let kind = self.kind();
+        let first = match kind {
+            // SAFETY: the value is valid, and keeps its type.
+            ffi::SQLITE_TEXT => unsafe { ffi::sqlite3_value_text(self.0) },
+            // SAFETY: as above.
+            ffi::SQLITE_BLOB => unsafe { ffi::sqlite3_value_blob(self.0) }.cast(),
+            _ => return Ok(()),
+        };
+        // SAFETY: as above.
+        let count = unsafe { ffi::sqlite3_value_bytes(self.0) };
+        if first.is_null() && count > 0 {
+            return Err(Failure::Library(ffi::SQLITE_NOMEM));
+        }
+        // SAFETY: SQLite returned this many bytes, and the value doesn't change during the check.
+        let bytes = unsafe { array(first, count) };
+        let value = match kind {
+            ffi::SQLITE_TEXT => ValueRef::Text(bytes),
+            _ => ValueRef::Blob(bytes),
+        };
+        check_vector(value).map_err(Failure::Rejected)
+    }
+}
+
+/// Runs `act` on the table, and passes its failure to SQLite.
+///
+/// # Safety
+///
+/// `table` was returned by [`x_construct`], and is still connected.
+unsafe fn with_table(
+    table: *mut sqlite3_vtab,
+    act: impl FnOnce(&Table) -> Result<(), Failure>,
+) -> c_int {
+    // SAFETY: the caller guarantees it.
+    let own = unsafe { &*table.cast::<Table>() };
+    let result = match own.unusable.get() {
+        true => Err(Failure::Rejected(
+            "the vec0 table is unusable, because DROP TABLE has failed on it".to_owned(),
+        )),
+        false => guarded(|| act(own)),
+    };
+    let Err(failure) = result else {
+        return ffi::SQLITE_OK;
+    };
+    let inner = own.inner;
+    let (code, message) = match failure {
+        // SAFETY: no method of sqlite-vec's table is running.
+        Failure::Library(code) => (code, unsafe { std::mem::take(&mut (*inner).zErrMsg) }),
+        Failure::Rejected(message) => (ffi::SQLITE_ERROR, sqlite_string(message)),
+    };
+    // SAFETY: `own` is no longer used.
+    let previous = unsafe { std::mem::replace(&mut (*table).zErrMsg, message) };
+    // SAFETY: the message is null or was allocated by SQLite.
+    unsafe { ffi::sqlite3_free(previous.cast()) };
+    code
+}
+
+/// Like [`with_table`], for a cursor. `act` also receives sqlite-vec's cursor.
+///
+/// # Safety
+///
+/// `cursor` was returned by [`x_open`], and is still open.
+unsafe fn with_cursor(
+    cursor: *mut sqlite3_vtab_cursor,
+    act: impl FnOnce(&Table, *mut sqlite3_vtab_cursor) -> Result<(), Failure>,
+) -> c_int {
+    // SAFETY: the caller guarantees it.
+    let cursor = unsafe { &*cursor.cast::<Cursor>() };
+    // SAFETY: a table stays connected while it has a cursor.
+    unsafe { with_table(cursor.base.pVtab, |table| act(table, cursor.inner)) }
+}
+
+impl Table {
+    /// Calls a method of sqlite-vec's table.
+    fn call(&self, call: impl FnOnce(&sqlite3_module) -> Option<c_int>) -> Result<(), Failure> {
+        self.clear_message();
+        checked(|| call(self.module.methods))
+    }
+
+    /// Frees the message of sqlite-vec's table, which even a successful method may leave.
+    fn clear_message(&self) {
+        // SAFETY: the table is connected, and none of its methods is using the message.
+        let message = unsafe { std::mem::take(&mut (*self.inner).zErrMsg) };
+        // SAFETY: the message is null or was allocated by SQLite.
+        unsafe { ffi::sqlite3_free(message.cast()) };
+    }
+
+    fn total_changes(&self) -> i64 {
+        // SAFETY: the connection outlives its tables.
+        unsafe { ffi::sqlite3_total_changes64(self.connection) }
+    }
+
+    /// Closes the BLOBs that are open for writing. Each is a statement without SQL text.
+    fn close_blobs(&self) {
+        let mut previous = ptr::null_mut();
+        loop {
+            // SAFETY: the connection is open, and `previous` is null or one of its statements.
+            let statement = unsafe { ffi::sqlite3_next_stmt(self.connection, previous) };
+            if statement.is_null() {
+                return;
+            }
+            // SAFETY: SQLite has just returned the statement.
+            let has_text = !unsafe { ffi::sqlite3_sql(statement) }.is_null();
+            // SAFETY: as above.
+            if has_text || unsafe { ffi::sqlite3_stmt_readonly(statement) } != 0 {
+                previous = statement;
+            } else {
+                // SAFETY: only sqlite-vec writes to open BLOBs, and it has lost this handle.
+                unsafe { ffi::sqlite3_finalize(statement) };
+            }
+        }
+    }
+}
+
+unsafe extern "C" fn x_construct<const CREATE: bool>(
+    connection: *mut ffi::sqlite3,
+    data: *mut c_void,
+    count: c_int,
+    values: *const *const c_char,
+    table: *mut *mut sqlite3_vtab,
+    message: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: this is the pointer that `install` passed to SQLite.
+    let module = unsafe { &*data.cast::<Registered>() }.clone();
+    // SAFETY: SQLite passes `count` strings.
+    let arguments = unsafe { array(values, count) }.iter().skip(NAME_ARGUMENTS);
+    // SAFETY: the strings are NUL-terminated.
+    let arguments = arguments.map(|one| unsafe { CStr::from_ptr(*one) }.to_string_lossy().into());
+    let vector_positions = match vector_positions(&arguments.collect::<Vec<_>>()) {
+        Ok(positions) => positions,
+        Err(reason) => {
+            // SAFETY: `message` is valid for a write.
+            unsafe { message.write(sqlite_string(reason)) };
+            return ffi::SQLITE_ERROR;
+        }
+    };
+    let construct = match CREATE {
+        true => module.methods.xCreate,
+        false => module.methods.xConnect,
+    };
+    let mut inner = ptr::null_mut();
+    // If the memory limit is exceeded, the statement fails later, and the table stays connected.
+    let (code, _) = with_overdraft(|| {
+        construct.map_or(ffi::SQLITE_MISUSE, |construct| {
+            // SAFETY: these are SQLite's arguments, and sqlite-vec's modules have no user data.
+            unsafe {
+                construct(
+                    connection,
+                    ptr::null_mut(),
+                    count,
+                    values,
+                    &raw mut inner,
+                    message,
+                )
+            }
+        })
+    });
+    if code == ffi::SQLITE_OK {
+        let own = Box::new(Table {
+            base: sqlite3_vtab::default(),
+            inner,
+            connection,
+            module,
+            vector_positions,
+            updating: Cell::new(false),
+            unusable: Cell::new(false),
+        });
+        // SAFETY: `table` is valid for a write.
+        unsafe { table.write(Box::into_raw(own).cast()) };
+    }
+    code
+}
+
+unsafe extern "C" fn x_disconnect(table: *mut sqlite3_vtab) -> c_int {
+    // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
+    let table = unsafe { Box::from_raw(table.cast::<Table>()) };
+    // SAFETY: the table is connected, and isn't used afterwards.
+    let disconnected = table.call(|methods| Some(unsafe { methods.xDisconnect?(table.inner) }));
+    disconnected.map_or(ffi::SQLITE_ERROR, |()| ffi::SQLITE_OK)
+}
+
+unsafe extern "C" fn x_destroy(table: *mut sqlite3_vtab) -> c_int {
+    // SAFETY: SQLite passes a connected table.
+    let own = unsafe { &*table.cast::<Table>() };
+    if !own.unusable.replace(true) {
+        // SAFETY: the table is connected. After a success, it isn't used again.
+        let destroy = || own.call(|methods| Some(unsafe { methods.xDestroy?(own.inner) }));
+        if with_overdraft(destroy).0.is_ok() {
+            // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
+            drop(unsafe { Box::from_raw(table.cast::<Table>()) });
+            return ffi::SQLITE_OK;
+        }
+    }
+    ffi::SQLITE_ERROR
+}
+
+unsafe extern "C" fn x_rename(table: *mut sqlite3_vtab, _: *const c_char) -> c_int {
+    let message = "a vec0 table can't be renamed; create another table and copy the rows";
+    // SAFETY: SQLite passes a connected table.
+    unsafe { with_table(table, |_| Err(Failure::Rejected(message.to_owned()))) }
+}
+
+unsafe extern "C" fn x_shadow_name(suffix: *const c_char) -> c_int {
+    let method = library::modules().ok().and_then(|all| all.vec0.xShadowName);
+    // SAFETY: this is SQLite's argument.
+    method.map_or(0, |method| unsafe { method(suffix) })
+}
+
+/// SQLite calls `xSync` only if a module has this method.
+extern "C" fn x_begin(_: *mut sqlite3_vtab) -> c_int {
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn x_sync(table: *mut sqlite3_vtab) -> c_int {
+    // SAFETY: SQLite passes a connected table.
+    let table = unsafe { &*table.cast::<Table>() };
+    // SAFETY: the method only finalizes the table's statements, even if the table is unusable.
+    let synced = table.call(|methods| Some(unsafe { methods.xSync?(table.inner) }));
+    synced.map_or(ffi::SQLITE_ERROR, |()| ffi::SQLITE_OK)
+}
+
+unsafe extern "C" fn x_update(
+    table: *mut sqlite3_vtab,
+    count: c_int,
+    values: *mut *mut sqlite3_value,
+    rowid: *mut i64,
+) -> c_int {
+    // SAFETY: SQLite passes `count` values.
+    let arguments: &[Argument] = unsafe { array(values.cast(), count) };
+    let update = |table: &Table| {
+        let positions = table.vector_positions.iter();
+        let mut vectors = positions.filter_map(|at| arguments.get(KEY_ARGUMENTS + at));
+        vectors.try_for_each(|vector| vector.check_vector())?;
+        if table.updating.replace(true) {
+            let message = "a vec0 table can't be changed while it is being changed";
+            return Err(Failure::Rejected(message.to_owned()));
+        }
+        let changes = table.total_changes();
+        // SAFETY: these are SQLite's arguments.
+        let result =
+            table.call(|it| Some(unsafe { it.xUpdate?(table.inner, count, values, rowid) }));
+        table.updating.set(false);
+        let Err(failure) = result else {
+            return Ok(());
+        };
+        table.close_blobs();
+        // SQLite undoes a failed UPDATE or DELETE, but not an INSERT of a single row.
+        let inserts = arguments.first().map(|key| key.kind()) == Some(ffi::SQLITE_NULL);
+        if inserts && table.total_changes() != changes {
+            table.module.partial_write.store(true, Ordering::Relaxed);
+        }
+        Err(match failure {
+            // After a constraint violation, the caller may commit the statement's changes.
+            Failure::Library(ffi::SQLITE_CONSTRAINT) => Failure::Library(ffi::SQLITE_ERROR),
+            failure => failure,
+        })
+    };
+    // SAFETY: SQLite passes a connected table.
+    unsafe { with_table(table, update) }
+}
+
+unsafe extern "C" fn x_best_index(
+    table: *mut sqlite3_vtab,
+    index: *mut ffi::sqlite3_index_info,
+) -> c_int {
+    // SAFETY: this is SQLite's argument.
+    let plan = |table: &Table| table.call(|it| Some(unsafe { it.xBestIndex?(table.inner, index) }));
+    // SAFETY: SQLite passes a connected table.
+    unsafe { with_table(table, plan) }
+}
+
+unsafe extern "C" fn x_open(
+    table: *mut sqlite3_vtab,
+    cursor: *mut *mut sqlite3_vtab_cursor,
+) -> c_int {
+    // SAFETY: SQLite passes a connected table.
+    let table = unsafe { &*table.cast::<Table>() };
+    let mut inner = ptr::null_mut();
+    // SAFETY: `inner` is valid for a write. The method only allocates, and checks the result.
+    let opened = table.call(|methods| Some(unsafe { methods.xOpen?(table.inner, &raw mut inner) }));
+    if opened.is_err() {
+        return ffi::SQLITE_NOMEM;
+    }
+    // SAFETY: sqlite-vec has returned the cursor. SQLite would set this field.
+    unsafe { (*inner).pVtab = table.inner };
+    let base = sqlite3_vtab_cursor::default();
+    // SAFETY: `cursor` is valid for a write.
+    unsafe { cursor.write(Box::into_raw(Box::new(Cursor { base, inner })).cast()) };
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn x_close(cursor: *mut sqlite3_vtab_cursor) -> c_int {
+    // SAFETY: the pointer came from `Box::into_raw`, and SQLite no longer uses it.
+    let cursor = unsafe { Box::from_raw(cursor.cast::<Cursor>()) };
+    // SAFETY: a table stays connected while it has a cursor.
+    let close = unsafe { &*cursor.base.pVtab.cast::<Table>() }
+        .module
+        .methods
+        .xClose;
+    // SAFETY: the cursor is open, and isn't used afterwards.
+    close.map_or(ffi::SQLITE_MISUSE, |close| unsafe { close(cursor.inner) })
+}
+
+unsafe extern "C" fn x_eof(cursor: *mut sqlite3_vtab_cursor) -> c_int {
+    // SAFETY: SQLite passes an open cursor.
+    let cursor = unsafe { &*cursor.cast::<Cursor>() };
+    // SAFETY: a table stays connected while it has a cursor.
+    let eof = unsafe { &*cursor.base.pVtab.cast::<Table>() }
+        .module
+        .methods
+        .xEof;
+    // SAFETY: the cursor is open.
+    eof.map_or(1, |eof| unsafe { eof(cursor.inner) })
+}
+
+/// Whether a search compares a metadata column with NULL. `steps` describes the arguments: `&`
+/// marks a metadata column, and the operator `g` is IN, whose list also has the type NULL.
+fn compares_with_null(steps: &[u8], arguments: &[Argument]) -> bool {
+    steps.chunks(4).zip(arguments).any(|(step, argument)| {
+        matches!(step, [b'&', _, b'a'..=b'f', _]) && argument.kind() == ffi::SQLITE_NULL
+    })
+}
+
+unsafe extern "C" fn x_filter(
+    cursor: *mut sqlite3_vtab_cursor,
+    number: c_int,
+    plan: *const c_char,
+    count: c_int,
+    values: *mut *mut sqlite3_value,
+) -> c_int {
+    // SAFETY: SQLite passes `count` values.
+    let arguments: &[Argument] = unsafe { array(values.cast(), count) };
+    // SAFETY: a plan is NUL-terminated. `vec_each` has none.
+    let steps = (!plan.is_null()).then(|| unsafe { CStr::from_ptr(plan) }.to_bytes());
+    let search = steps.and_then(|steps| steps.strip_prefix(&[SEARCH_PLAN]));
+    let filter = |table: &Table, inner| {
+        let run = |plan| {
+            // SAFETY: these are SQLite's arguments, and `plan` is NUL-terminated or SQLite's.
+            table.call(|it| Some(unsafe { it.xFilter?(inner, number, plan, count, values) }))
+        };
+        if search.is_some() && table.module.deterministic {
+            return Err(Failure::Rejected(
+                "MATCH on a vec0 table isn't allowed in a request that writes: its distances \
+                 differ between nodes; send it as a query, or sort by a vec_distance function"
+                    .to_owned(),
+            ));
+        }
+        if let Some(vector) = arguments
+            .first()
+            .filter(|_| search.is_some() || steps.is_none())
+        {
+            vector.check_vector()?;
+        }
+        if search.is_some_and(|steps| compares_with_null(steps, arguments)) {
+            // sqlite-vec empties the cursor before it rejects an empty plan.
+            drop(run(c"".as_ptr()));
+            return Ok(());
+        }
+        run(plan)
+    };
+    // SAFETY: SQLite passes an open cursor.
+    unsafe { with_cursor(cursor, filter) }
+}
+
+unsafe extern "C" fn x_next(cursor: *mut sqlite3_vtab_cursor) -> c_int {
+    // SAFETY: the cursor is open.
+    let next = |table: &Table, inner| table.call(|it| Some(unsafe { it.xNext?(inner) }));
+    // SAFETY: SQLite passes an open cursor.
+    unsafe { with_cursor(cursor, next) }
+}
+
+unsafe extern "C" fn x_column(
+    cursor: *mut sqlite3_vtab_cursor,
+    context: *mut ffi::sqlite3_context,
+    column: c_int,
+) -> c_int {
+    let read = |table: &Table, inner| {
+        // SAFETY: these are SQLite's arguments.
+        table.call(|methods| Some(unsafe { methods.xColumn?(inner, context, column) }))
+    };
+    // SAFETY: SQLite passes an open cursor.
+    unsafe { with_cursor(cursor, read) }
+}
+
+unsafe extern "C" fn x_rowid(cursor: *mut sqlite3_vtab_cursor, rowid: *mut i64) -> c_int {
+    // SAFETY: this is SQLite's argument.
+    let read = |table: &Table, inner| table.call(|it| Some(unsafe { it.xRowid?(inner, rowid) }));
+    // SAFETY: SQLite passes an open cursor.
+    unsafe { with_cursor(cursor, read) }
+}
