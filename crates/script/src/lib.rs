@@ -13,13 +13,17 @@
 //! | [`run()`] | atomic; rejects access to anything outside the database | one statement |
 //! | [`Table`] | returns the rows that a spreadsheet shows, with line numbers | one row |
 //!
+//! [`missing_parts`] and [`check_integrity`] examine a database that may need extensions.
+//!
 //! Files may be UTF-8 or UTF-16, and may be compressed with gzip. Every error reports whether the
 //! input is at fault, and the line number if there is one.
 #![forbid(unsafe_code)]
 
 mod dump;
 mod error;
+mod integrity;
 mod lines;
+mod missing;
 mod raw;
 mod run;
 mod script;
@@ -29,7 +33,9 @@ mod text;
 
 pub use dump::{Dumped, dump};
 pub use error::ScriptError;
+pub use integrity::{Integrity, check_integrity};
 pub use lines::Lines;
+pub use missing::{MissingPart, PartKind, missing_parts};
 pub use raw::cast_invalid_text;
 pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};

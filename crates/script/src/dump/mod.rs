@@ -33,7 +33,8 @@ use literal::ByteOrder;
 use out::Out;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
-use schema::{Filter, Table, quoted};
+pub(crate) use schema::quoted;
+use schema::{Filter, Table};
 use sqlrep_lexer::terminator;
 use std::io::Write;
 

@@ -71,7 +71,7 @@ fn column(name: &str, wide: bool) -> String {
     }
 }
 
-pub(super) fn quoted(name: &str) -> String {
+pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
@@ -104,9 +104,13 @@ impl Filter {
         if self.is_all() {
             return Ok(());
         }
+        // SQLite doesn't recognize all shadow tables of `vec0`, and none of a missing module. A
+        // table without columns has no module, so every table with its prefix may hold its data.
         let sql = "SELECT s.name, v.name FROM pragma_table_list s JOIN pragma_table_list v
-            ON s.schema = 'main' AND v.schema = 'main' AND s.type = 'shadow' AND v.type = 'virtual'
-            AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'";
+            ON s.schema = 'main' AND v.schema = 'main' AND v.type = 'virtual'
+            AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'
+            AND (s.type = 'shadow' OR s.type = 'table' AND (v.ncol = 0
+                OR substr(s.name, length(v.name) + 1) GLOB '_vector_chunks[0-9][0-9]'))";
         let shadows = list(sqlite, sql, |row| Ok((row.get(0)?, row.get(1)?)))?;
         let shadows: Vec<(String, String)> = shadows;
         let wanted = shadows.into_iter().filter(|(_, of)| self.has(of));

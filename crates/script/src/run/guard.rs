@@ -13,16 +13,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The name of the savepoint that encloses a script.
 pub(super) const SAVEPOINT: &str = "sqlrep_script";
 
-/// Virtual table modules that store all their data in the database.
-const MODULES: [&str; 8] = [
-    "fts3",
-    "fts4",
-    "fts4aux",
-    "fts5",
-    "fts5vocab",
-    "geopoly",
-    "rtree",
-    "rtree_i32",
+/// Well-known virtual table modules that access files or raw pages. Other modules are allowed,
+/// because a connection has only those that its owner has registered, and because the dump of a
+/// database must load even if a module is missing.
+const EXTERNAL_MODULES: [&str; 8] = [
+    "csv",
+    "dbstat",
+    "fsdir",
+    "sqlite_dbpage",
+    "swarmvtab",
+    "unionvtab",
+    "vsv",
+    "zipfile",
 ];
 
 /// Functions that access files or load code. Not every SQLite build has them.
@@ -216,7 +218,9 @@ fn external_access(action: &AuthAction<'_>) -> Option<String> {
         } if is_one(&EXTERNAL_PRAGMAS, name) => Some(format!("PRAGMA {name}")),
         AuthAction::CreateVtable {
             module_name: name, ..
-        } if !is_one(&MODULES, name) => Some(format!("a virtual table of the module {name}")),
+        } if is_one(&EXTERNAL_MODULES, name) => {
+            Some(format!("a virtual table of the module {name}"))
+        }
         AuthAction::Savepoint {
             savepoint_name: name,
             ..

@@ -6,6 +6,7 @@
 )]
 
 mod databases;
+mod missing;
 mod round_trip;
 mod scripts;
 mod shell;
