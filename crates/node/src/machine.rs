@@ -170,8 +170,11 @@ impl sqlrep_replica::Mode for Machine {
         let settings = StoredSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
         either!(kind of self, it => it.set_settings(&settings.sql));
-        let memory = sqlrep_replica::Mode::replica(self).sql_memory();
-        memory.configure(settings.write_memory_bytes_max);
+        let replica = sqlrep_replica::Mode::replica(self);
+        replica
+            .sql_memory()
+            .configure(settings.write_memory_bytes_max);
+        replica.set_change_feed(settings.change_feed);
         // If an immutable setting conflicts, the membership watcher reports the conflict.
         if self.shared_settings.get().allows(&settings) {
             self.shared_settings.set(settings);

@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::options::{Net, Platform};
 use crate::settings_change::{SettingOptions, Values};
 use crate::shared_settings::SharedSettings;
-use crate::stored_settings::{SWITCH_RULES, StoredSettings};
+use crate::stored_settings::{StoredSettings, switch_rules};
 use crate::{Failure, Mode, NodeError, NodeOptions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
 use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
@@ -161,13 +161,11 @@ fn identity(
         }
     };
     let setting_options = SettingOptions::reconcile(&options.cluster_settings, &mut identity)?;
-    if let Some(name) = identity.settings.added_switch_in_use()
-        && options.rules_max < SWITCH_RULES
-    {
+    if let Some(name) = identity.settings.unsupported_switch(options.rules_max) {
         return Err(NodeError::refused(format!(
             "the cluster setting {name} needs version {} of the execution rules, but rules_max is \
              {}",
-            SWITCH_RULES.number(),
+            switch_rules(name).number(),
             options.rules_max.number()
         )));
     }

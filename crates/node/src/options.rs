@@ -179,8 +179,8 @@ pub struct NodeOptions {
     /// digits. Defaults to `None`.
     pub origin: Option<String>,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
-    /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys` or
-    /// `pipelined_transactions` changes the setting for the whole cluster.
+    /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
+    /// `pipelined_transactions` or `change_feed` changes the setting for the whole cluster.
     pub cluster_settings: BTreeMap<String, String>,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
@@ -236,7 +236,7 @@ pub struct NodeOptions {
     /// the newest version. While any member is limited to an older version, the whole cluster uses
     /// that version, so its members can be downgraded to a release that supports it. Below version
     /// 6, `writers_wait`, `driver_foreign_keys` and `pipelined_transactions` must be off, and are
-    /// off by default.
+    /// off by default. Below version 7, `change_feed` must be off.
     pub rules_max: Rules,
     /// Size in bytes of a log segment file. Defaults to 64 MiB.
     pub log_segment_bytes: u64,

@@ -9,7 +9,7 @@
 use crate::RELEASE;
 use crate::machine::{Kind, Machine, Member};
 use crate::service::NodeService;
-use crate::stored_settings::{SWITCH_RULES, StoredSettings};
+use crate::stored_settings::{StoredSettings, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_sql::Rules;
@@ -56,19 +56,15 @@ pub(crate) fn reads_vouchers(release: &str) -> bool {
     release.contains(VOUCHERS)
 }
 
-fn supports_switches(release: &str) -> bool {
-    parse_rules(release) >= Some(SWITCH_RULES)
-}
-
 /// Checks whether a node of this release may connect to a cluster with these settings. An earlier
 /// release would ignore the settings that it doesn't know: it would serve drivers without foreign
 /// keys, for example, and would drop those settings when it changes a limit.
 pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<(), String> {
-    match settings.added_switch_in_use() {
-        Some(name) if !supports_switches(release) => Err(format!(
+    match settings.unsupported_switch(parse_rules(release).unwrap_or(Rules::V1)) {
+        Some(name) => Err(format!(
             "the cluster setting {name} is on, which that release doesn't support; upgrade the node"
         )),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 
@@ -81,9 +77,9 @@ impl NodeService {
     ) -> Result<(), String> {
         let cluster = self.member.membership().borrow().clone();
         let checks = cluster.members.keys().map(|node| async move {
-            let problem = match self.member_supports_switches(*node, wait_max).await {
-                Some(true) => return Ok(()),
-                Some(false) => "runs an earlier release; upgrade it first",
+            let problem = match self.rules_of_member(*node, wait_max).await {
+                Some(rules) if rules >= switch_rules(name) => return Ok(()),
+                Some(_) => "runs an earlier release; upgrade it first",
                 None => "is unreachable, and its release is unknown; start or remove it first",
             };
             Err(format!(
@@ -93,16 +89,16 @@ impl NodeService {
         join_all(checks).await.into_iter().collect()
     }
 
-    /// Returns `None` if the release of `node` is unknown.
-    async fn member_supports_switches(&self, node: NodeId, wait_max: Duration) -> Option<bool> {
+    /// Returns the newest rules that `node` supports, or `None` if its release is unknown.
+    async fn rules_of_member(&self, node: NodeId, wait_max: Duration) -> Option<Rules> {
         let Some(tcp) = self.info.tcp.as_ref().filter(|_| node != self.info.node) else {
-            return Some(self.info.rules_max >= SWITCH_RULES);
+            return Some(self.info.rules_max);
         };
         // Followers don't normally connect to each other, so the last handshake may be outdated.
         if let Err(error) = self.describe(node, wait_max.min(CONTACT_MAX)).await {
             tracing::debug!(%node, %error, "failed to contact a member to learn its release");
         }
-        Some(supports_switches(&tcp.release_of(node)?))
+        Some(parse_rules(&tcp.release_of(node)?).unwrap_or(Rules::V1))
     }
 
     /// Returns whether `node` supports `rules`, and the requests that were added with them.
@@ -166,6 +162,21 @@ pub(crate) fn follow(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_switch_keeps_out_the_releases_that_lack_it() {
+        let rejected = |settings: &StoredSettings| {
+            let releases = ["v0.1.0", "v0.1.0+rules.6", "v0.1.0+rules.7"];
+            releases.map(|release| check_release(release, settings).is_err())
+        };
+        assert_eq!(rejected(&StoredSettings::default()), [false; 3]);
+        let mut settings = StoredSettings::for_new_cluster(Rules::default());
+        assert_eq!(rejected(&settings), [true, false, false]);
+        settings.change_feed = true;
+        assert_eq!(rejected(&settings), [true, true, false]);
+        let why = check_release("v0.1.0+rules.6", &settings).unwrap_err();
+        assert!(why.contains("change_feed"), "{why}");
+    }
 
     #[test]
     fn rules_are_parsed_from_the_release_and_capped_at_ours() {

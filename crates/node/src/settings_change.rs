@@ -10,8 +10,9 @@ use crate::NodeError;
 use crate::admin::admin_error;
 use crate::identity::{Identity, IdentityWriter};
 use crate::service::NodeService;
-use crate::stored_settings::{SWITCHES, StoredSettings};
+use crate::stored_settings::{SWITCHES, StoredSettings, switch_rules};
 use sqlrep_service::AdminError;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,14 +44,13 @@ impl NodeService {
                 "{name} is {stands} and cannot be changed after the cluster is formed"
             )));
         }
-        let switch = differences
-            .iter()
-            .find(|one| SWITCHES.contains(&&*one.name));
+        let names = differences.iter().map(|one| &*one.name);
+        let switches = names.filter(|name| SWITCHES.contains(name));
         // While an added switch is on, the handshake admits no node that lacks support.
-        if let Some(switch) = switch
-            && current.added_switch_in_use().is_none()
+        if let Some(switch) = switches.min_by_key(|name| Reverse(switch_rules(name)))
+            && !current.requires(switch_rules(switch))
         {
-            let checked = self.check_members_support_switch(&switch.name, wait_max);
+            let checked = self.check_members_support_switch(switch, wait_max);
             checked.await.map_err(AdminError::Refused)?;
         }
         self.check_members_support("settings")

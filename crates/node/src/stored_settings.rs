@@ -19,15 +19,32 @@ const FOREIGN_KEYS: &str = "foreign_keys";
 const WRITERS_WAIT: &str = "writers_wait";
 const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const PIPELINED: &str = "pipelined_transactions";
+const CHANGE_FEED: &str = "change_feed";
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 4] = [FOREIGN_KEYS, WRITERS_WAIT, DRIVER_FOREIGN_KEYS, PIPELINED];
+pub(crate) const SWITCHES: [&str; 5] = [
+    FOREIGN_KEYS,
+    WRITERS_WAIT,
+    DRIVER_FOREIGN_KEYS,
+    PIPELINED,
+    CHANGE_FEED,
+];
 
-/// The rules that every member must support before one of the [`SWITCHES`] can change.
-pub(crate) const SWITCH_RULES: Rules = Rules::V6;
+/// Returns the rules that every member must support before `name`, which is one of the
+/// [`SWITCHES`], can change.
+pub(crate) fn switch_rules(name: &str) -> Rules {
+    match name {
+        CHANGE_FEED => Rules::V7,
+        _ => Rules::V6,
+    }
+}
 
 /// All cluster settings. The default is that of a cluster formed by the previous release.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "the switches are independent"
+)]
 pub(crate) struct StoredSettings {
     #[serde(flatten)]
     base: ClusterSettings,
@@ -45,6 +62,9 @@ pub(crate) struct StoredSettings {
     /// Whether a transaction releases the writer as soon as its commit is proposed.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) pipelined_transactions: bool,
+    /// Whether the cluster captures the changes of every transaction for the change feed.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) change_feed: bool,
 }
 
 const fn is_zero(value: &u64) -> bool {
@@ -62,10 +82,9 @@ impl Deref for StoredSettings {
 impl StoredSettings {
     /// Returns the defaults for a cluster that is formed by nodes that are limited to `rules`.
     pub(crate) fn for_new_cluster(rules: Rules) -> Self {
-        let is_supported = rules >= SWITCH_RULES;
         Self {
-            writers_wait: is_supported,
-            driver_foreign_keys: is_supported,
+            writers_wait: rules >= switch_rules(WRITERS_WAIT),
+            driver_foreign_keys: rules >= switch_rules(DRIVER_FOREIGN_KEYS),
             ..Self::default()
         }
     }
@@ -76,17 +95,24 @@ impl StoredSettings {
         ConnectionDefaults::new(self.writers_wait, foreign_keys)
     }
 
-    /// Returns the name of a setting that is on, and that an earlier release would ignore.
-    pub(crate) fn added_switch_in_use(&self) -> Option<&'static str> {
+    /// Returns the name of a setting that is on, and that a release with `rules` would ignore.
+    pub(crate) fn unsupported_switch(&self, rules: Rules) -> Option<&'static str> {
         let mut switches = self.added_switches().into_iter();
-        switches.find_map(|(name, on)| on.then_some(name))
+        switches.find_map(|(name, on)| (on && rules < switch_rules(name)).then_some(name))
     }
 
-    fn added_switches(&self) -> [(&'static str, bool); 3] {
+    /// Returns whether the switches that are on admit only nodes that support `rules`.
+    pub(crate) fn requires(&self, rules: Rules) -> bool {
+        let mut switches = self.added_switches().into_iter();
+        switches.any(|(name, on)| on && switch_rules(name) >= rules)
+    }
+
+    fn added_switches(&self) -> [(&'static str, bool); 4] {
         [
             (WRITERS_WAIT, self.writers_wait),
             (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
             (PIPELINED, self.pipelined_transactions),
+            (CHANGE_FEED, self.change_feed),
         ]
     }
 
@@ -113,6 +139,7 @@ impl StoredSettings {
         let writers_wait = switch(WRITERS_WAIT, self.writers_wait)?;
         let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
         let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
+        let change_feed = switch(CHANGE_FEED, self.change_feed)?;
         let write_memory_bytes_max = match values.remove(WRITE_MEMORY) {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
@@ -123,6 +150,7 @@ impl StoredSettings {
             writers_wait,
             driver_foreign_keys,
             pipelined_transactions,
+            change_feed,
         })
     }
 
@@ -216,7 +244,7 @@ mod tests {
         assert_eq!(StoredSettings::for_new_cluster(Rules::V5), upgraded);
         let new = StoredSettings::for_new_cluster(Rules::default());
         assert_eq!(defaults(&new), (true, true));
-        assert!(!new.pipelined_transactions && !new.sql.foreign_keys);
+        assert!(!new.pipelined_transactions && !new.change_feed && !new.sql.foreign_keys);
         let enforced = upgraded.with(&[(FOREIGN_KEYS.to_owned(), "true".to_owned())].into());
         assert_eq!(defaults(&enforced.unwrap()), (false, true));
         // Founding members compare the bytes, so these nodes can form a cluster together.

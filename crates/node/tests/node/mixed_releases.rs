@@ -25,6 +25,34 @@ async fn turn_on(node: &Node, name: &str) -> Result<(), String> {
 }
 
 #[tokio::test]
+async fn the_change_feed_needs_newer_rules_than_the_other_switches() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name| data.path().join(name);
+    let new = start(&path("1"), Rules::default(), None).await;
+    new.ready(LIMIT).await.unwrap();
+    let old = start(&path("2"), Rules::V6, Some(&new)).await;
+    old.ready(LIMIT).await.unwrap();
+    turn_on(&new, "foreign_keys").await.unwrap();
+    let error = turn_on(&new, "change_feed").await.unwrap_err();
+    let expected = format!("node {} runs an earlier release", old.id());
+    assert!(
+        error.contains("change_feed") && error.contains(&expected),
+        "{error}"
+    );
+
+    Box::pin(old.stop()).await;
+    let upgraded = start(&path("2"), Rules::default(), Some(&new)).await;
+    upgraded.ready(LIMIT).await.unwrap();
+    turn_on(&new, "change_feed").await.unwrap();
+    let late = start(&path("3"), Rules::V6, Some(&new)).await;
+    let error = late.entered().await.unwrap_err().to_string();
+    assert!(error.contains("setting change_feed is on"), "{error}");
+    for node in [late, upgraded, new] {
+        Box::pin(node.stop()).await;
+    }
+}
+
+#[tokio::test]
 async fn switches_wait_for_the_last_upgrade_and_then_exclude_earlier_releases() {
     let data = tempfile::tempdir().unwrap();
     let path = |name| data.path().join(name);

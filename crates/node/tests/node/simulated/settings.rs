@@ -8,7 +8,7 @@ use sqlrep_core::ReadLevel;
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_node::Node;
 use sqlrep_service::{Role, SessionOptions};
-use sqlrep_sql::{Begin, Outcome, Request, Rules, Value};
+use sqlrep_sql::{Begin, Outcome, Request, Rules, Statement, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -220,6 +220,41 @@ fn a_flag_is_applied_once_at_the_start_that_adds_it() {
     });
 }
 
+/// In statement mode the setting decides the bytes, so a replay must not use its newest value.
+fn the_change_feed_switches_at_one_log_position() {
+    simulated(async || {
+        let mut world = World::new(8);
+        world.cluster_settings = values(&[("change_feed", true)]);
+        let mut nodes = world.ready().await;
+        assert_everywhere(&nodes, "change_feed", true).await;
+        create_tables(&nodes[0]).await;
+        let inserts = Request {
+            statements: ["INSERT INTO p DEFAULT VALUES"; 3]
+                .map(Statement::text)
+                .into(),
+            ..Request::default()
+        };
+        for on in [false, true, false] {
+            Box::pin(nodes[0].execute(inserts.clone())).await.unwrap();
+            set(&nodes[1], "change_feed", on).await;
+        }
+        Box::pin(nodes[0].execute(inserts)).await.unwrap();
+        wait_until_converged(&nodes).await;
+        world.power_loss(2, Loss::Everything);
+        restart(&mut world, &mut nodes, 2, &[]).await;
+        restart(&mut world, &mut nodes, 2, &[("change_feed", true)]).await;
+        assert_everywhere(&nodes, "change_feed", true).await;
+        wait_until_converged(&nodes).await;
+        for node in &nodes {
+            assert!(node.status().metrics["checksum_mismatches_total"] < 1.0);
+        }
+        Box::pin(nodes.remove(0).stop()).await;
+        world.rules_max = Rules::V6;
+        let error = world.start_one(0).await.err().unwrap().to_string();
+        assert!(error.contains("change_feed needs version 7"), "{error}");
+    });
+}
+
 fn founding_members_can_be_restarted_with_matching_settings() {
     simulated(async || {
         let mut world = World::with_size(7, 2);
@@ -243,6 +278,7 @@ fn founding_members_can_be_restarted_with_matching_settings() {
 test_in_both_modes!(
     an_upgraded_cluster_keeps_its_behavior_until_it_is_changed,
     foreign_keys_change_at_one_log_position,
+    the_change_feed_switches_at_one_log_position,
     a_snapshot_carries_the_change_to_a_lagging_node,
     a_transaction_that_spans_the_change_cannot_commit_an_orphan,
     a_change_that_commits_after_its_timeout_takes_effect_on_the_leader,
