@@ -25,12 +25,15 @@ impl Entry {
         let malformed = || corrupt(format!("row {rowid} of sqlite_schema is malformed"));
         let fields = decode(&record, 5, encoding)?;
         let text = |index: usize| match fields.get(index) {
-            Some(Value::Text(text) | Value::Blob(text)) => Ok(String::from_utf8_lossy(text).into()),
+            Some(Value::Text(text) | Value::Blob(text)) => {
+                Ok(String::from_utf8_lossy(text).into_owned())
+            }
             Some(Value::Null) => Ok(String::new()),
             _ => Err(malformed()),
         };
         let object = SchemaObject {
-            kind: text(0)?,
+            // SQLite accepts any case in a row that was written through `writable_schema`.
+            kind: text(0)?.to_ascii_lowercase(),
             name: text(1)?,
             table: text(2)?,
             sql: text(4)?,

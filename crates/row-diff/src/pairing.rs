@@ -130,15 +130,15 @@ impl<'a> Matcher<'a, '_> {
         if !rest.next().is_some_and(|name| name.starts_with('"')) {
             return Ok(false);
         }
-        if new.has_rows()
-            && self
-                .sample(old, new)?
-                .is_some_and(|rows| rows.is_unchanged())
-        {
-            return Ok(true);
-        }
-        if is_name_reused || !new.has_rows() {
+        if !new.has_rows() {
             return Ok(!is_name_reused && rest.eq(tokens(&old.object.sql).skip(keywords + 1)));
+        }
+        match (self.before.first_row(old)?, self.after.first_row(new)?) {
+            (Some(before), Some(after)) if before == after => return Ok(true),
+            // A drop describes the loss of all rows more briefly than deletes do.
+            (Some(_), None) => return Ok(false),
+            _ if is_name_reused => return Ok(false),
+            _ => {}
         }
         let old = self.layouts.get(&old.object, self.before.file.encoding)?;
         let new = self.layouts.get(&new.object, self.after.file.encoding)?;

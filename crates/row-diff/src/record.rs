@@ -89,7 +89,9 @@ fn to_utf8(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Vec<u8> {
         {
             code = 0x10000 + ((code & 0x3ff) << 10) + (low & 0x3ff);
         }
-        if let Some(character) = char::from_u32(code) {
+        if let Ok(ascii @ ..0x80) = u8::try_from(code) {
+            text.push(ascii);
+        } else if let Some(character) = char::from_u32(code) {
             text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         } else {
             let continuation = |bits: u32| 0x80 | (bits & 0x3f).to_le_bytes()[0];

@@ -54,7 +54,7 @@ impl Model {
     /// Fails if a query fails, or if columns hide all three names of a table's rowid.
     pub fn read(sqlite: &Connection) -> Result<Self, ReplayError> {
         let mut model = Self::default();
-        let query = "SELECT name, type, tbl_name, sql, rootpage FROM main.sqlite_schema";
+        let query = "SELECT name, lower(type), tbl_name, sql, rootpage FROM main.sqlite_schema";
         let mut statement = sqlite.prepare(query)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {

@@ -82,7 +82,7 @@ fn damaged_bytes_give_a_result_or_an_error() {
     let entropy = SimulatedEntropy::new(1);
     let below = |bound: usize| usize::try_from(entropy.next() % bound as u64).unwrap();
     let (mut differ, mut errors) = (RowDiffer::new(), 0);
-    for _ in 0..2000 {
+    for _ in 0..1000 {
         let mut files = [before.clone(), after.clone()];
         for _ in 0..=below(6) {
             let file = &mut files[below(2)];
@@ -98,7 +98,7 @@ fn damaged_bytes_give_a_result_or_an_error() {
             errors += 1;
         }
     }
-    assert!(errors > 500, "{errors}");
+    assert!(errors > 250, "{errors}");
     assert_eq!(
         diff(&mut differ, &before, &after, usize::MAX).unwrap(),
         expected

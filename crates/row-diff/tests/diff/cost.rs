@@ -147,3 +147,37 @@ fn a_commit_that_is_too_large_is_rejected_early() {
         );
     }
 }
+
+/// A file that is longer than 1 GiB, of which only the first pages exist.
+struct Extended<'a>(Counted<'a>);
+
+impl Pages for Extended<'_> {
+    fn page_size(&self) -> u32 {
+        self.0.page_size()
+    }
+
+    fn page_count(&self) -> u32 {
+        1 << 21
+    }
+
+    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+        self.0.read(page)
+    }
+}
+
+#[test]
+fn the_lock_byte_page_and_pointer_maps_cause_no_search() {
+    // With this page size, a pointer map would fall on the lock-byte page, and follows it instead.
+    let setup = "PRAGMA page_size = 1024; PRAGMA auto_vacuum = FULL; CREATE TABLE t(a)";
+    let mut image = Database::new(setup).image;
+    image[28..32].copy_from_slice(&u32::to_be_bytes(1 << 21));
+    let lock = (1 << 20) + 1;
+    let reads = |pages: &[u32]| {
+        let file = Extended(Counted::new(&image));
+        let changes = RowDiffer::new().diff(&file, &file, pages, usize::MAX);
+        assert!(changes.unwrap().is_empty());
+        file.0.reads()
+    };
+    assert_eq!(reads(&[2, 207, lock, lock + 1, lock + 205]), 2);
+    assert!(reads(&[lock + 2]) > 2);
+}

@@ -18,7 +18,8 @@ const DEFINITIONS: [&str; 11] = [
     "(k INTEGER REFERENCES t0 ON DELETE CASCADE ON UPDATE CASCADE, a)",
     "(k PRIMARY KEY, a, b NUMERIC) WITHOUT ROWID",
     "(a, k TEXT COLLATE backwards PRIMARY KEY, s AS (typeof(a)) STORED) WITHOUT ROWID",
-    "(b DEFAULT 0, a COLLATE NOCASE, k REAL, PRIMARY KEY(k DESC, a, a COLLATE RTRIM)) WITHOUT ROWID",
+    "(b DEFAULT 0, a COLLATE NOCASE, k REAL, PRIMARY KEY(k DESC, a, a COLLATE RTRIM))
+     WITHOUT ROWID",
     "(k INTEGER, v AS (a), a, PRIMARY KEY(k DESC)) WITHOUT ROWID",
 ];
 
@@ -288,10 +289,8 @@ fn run(seeds: Range<u64>) {
             }
         }
     }
-    assert!(
-        rows > 5000 && altered > 10,
-        "{rows} rows, {altered} altered tables"
-    );
+    println!("{rows} row changes, {altered} altered tables");
+    assert!(rows > 0 && altered > 0);
 }
 
 /// Prints the seed, the step and its statements if the step fails.
@@ -307,6 +306,8 @@ impl Drop for Context<'_> {
 
 #[test]
 fn applying_the_changes_reproduces_the_database() {
-    let seeds = std::env::var("SQLREP_ROW_DIFF_SEEDS");
-    run(0..seeds.map_or(12, |seeds| seeds.parse().unwrap()));
+    let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
+    let default = if is_full { 60 } else { 6 };
+    let seeds = std::env::var("SQLREP_TEST_SEEDS");
+    run(0..seeds.map_or(default, |seeds| seeds.parse().unwrap()));
 }

@@ -70,7 +70,8 @@ fn only_an_alias_takes_the_value_of_the_rowid() {
 fn values_are_those_that_select_returns() {
     let mut database = Database::new(
         "CREATE TABLE s(a ANY, r REAL) STRICT; INSERT INTO s VALUES ('1', 1);
-         CREATE TABLE t(a, r DOUBLE, p FLOATING POINT, v AS (twice(p)), g REAL AS (twice(p)) STORED)",
+         CREATE TABLE t(a, r DOUBLE, p FLOATING POINT, v AS (twice(p)),
+         g REAL AS (twice(p)) STORED)",
     );
     database.expect(
         "INSERT INTO t VALUES (0.0, 2, 3.0), (-9223372036854775808, 9e999, -8388609)",

@@ -89,10 +89,16 @@ fn a_table_with_another_key_is_dropped_and_created() {
 
 #[test]
 fn a_new_table_that_reuses_a_root_page_is_not_a_rename() {
-    for create in ["CREATE TABLE u(a, b, c)", "CREATE TABLE \"u\"(a, x)"] {
-        let sql = format!("DROP TABLE t; {create}");
+    for create in ["u(a, b, c)", "\"u\"(a, x)", "\"u\"(a, b, c)"] {
+        let sql = format!("DROP TABLE t; CREATE TABLE {create}");
         database().expect(&sql, &["drop table t", "create table u"]);
     }
+    let mut empty = Database::new("CREATE TABLE t(a, b)");
+    empty.expect("ALTER TABLE t RENAME TO u", &["alter t to u(a, b)"]);
+    empty.expect(
+        "DROP TABLE u; CREATE TABLE \"v\"(a, x)",
+        &["drop table u", "create table v"],
+    );
 }
 
 #[test]
@@ -152,4 +158,13 @@ fn a_reused_schema_cookie_does_not_confuse_the_differ() {
     let other = database.run("CREATE TABLE w(a TEXT)");
     database.restore(other);
     database.expect("INSERT INTO w VALUES (1)", &["w#1 () -> ('1')"]);
+}
+
+#[test]
+fn the_type_of_a_schema_object_may_be_in_uppercase() {
+    let mut database = database();
+    let edit = "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET type = 'TABLE';
+                PRAGMA writable_schema = RESET";
+    database.expect(edit, &[]);
+    database.expect("DELETE FROM t", &["t#1 (1, 2, 3) -> ()"]);
 }
