@@ -17,8 +17,8 @@ use sqlrep_env::{LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_replica::Replica;
 use sqlrep_service::{
-    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, FileError, Health,
-    Histogram, LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS,
+    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, ChangeFeed, FileError,
+    Health, Histogram, LoadOptions, Loaded, LogStatus, NodeStatus, NodeTls, RENAMED_METRICS,
     Role as ServiceRole, SqliteStatus, Status, Task, TaskStatus,
 };
 use sqlrep_sql::{Counters, Rules};
@@ -584,6 +584,10 @@ impl Admin for NodeService {
 
     fn backed_up_index(&self) -> Option<LogIndex> {
         self.info.backup.as_ref()?.index()
+    }
+
+    fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
+        Some(self.feed.clone())
     }
 
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {

@@ -10,6 +10,7 @@
 //! The voucher is checked for each request and nothing is cached, so a new leader, a restart or a
 //! changed users file needs no special handling.
 
+use crate::changes::ChangesCall;
 use crate::peer::{self, PeerRequest, PeerResponse};
 use crate::{JoinAuthorizer, rules};
 use bytes::Bytes;
@@ -83,7 +84,12 @@ impl Authorizer {
                 |error| PeerResponse::Loaded(Err(error))
             }
             PeerRequest::Writer(_) => |error| PeerResponse::Writer(Err(error)),
+            // A false cursor would make the webhook skip events.
+            PeerRequest::Changes(ChangesCall::Delivered(Some(_))) => {
+                |error| PeerResponse::Changes(Err(error.to_string()))
+            }
             PeerRequest::Query { .. }
+            | PeerRequest::Changes(_)
             | PeerRequest::Describe
             | PeerRequest::BackedUp { .. }
             | PeerRequest::LegacyAddress
@@ -168,6 +174,9 @@ mod tests {
             options: options.clone(),
             wait: WriterWait::new(std::time::Duration::ZERO, ""),
         };
+        let delivered = |cursor: Option<sqlrep_changes::Cursor>| {
+            PeerRequest::Changes(ChangesCall::Delivered(cursor.map(Into::into)))
+        };
         for (request, is_rejected) in [
             (open_writer, true),
             (PeerRequest::Open { options }, true),
@@ -180,6 +189,8 @@ mod tests {
                 true,
             ),
             (PeerRequest::Writer(WriterCall::Renew { hold: 1 }), true),
+            (delivered(Some("7".parse().unwrap())), true),
+            (delivered(None), false),
             (PeerRequest::Describe, false),
         ] {
             let rejection = leader.rejection(node(7), b"", &request).await;

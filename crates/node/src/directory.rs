@@ -15,7 +15,7 @@ pub fn has_cluster(directory: &Path) -> Result<bool, NodeError> {
     Ok(identity.is_some_and(|identity| identity.cluster.0 != 0))
 }
 
-/// Deletes the node's identity, log and database, and leaves all other files in place. If the
+/// Deletes the node's identity, logs and database, and leaves all other files in place. If the
 /// deletion is interrupted, the next start completes it.
 ///
 /// # Errors

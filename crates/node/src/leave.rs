@@ -18,7 +18,7 @@ const MARK: &str = "left";
 
 /// All files and directories of a node, except its lock file and the `rejoin` file.
 const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
-const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
+const DIRECTORIES: [&str; 4] = ["log", "db", "tmp", "changes"];
 
 /// The file that lists the Raft addresses of the node's former cluster, one per line.
 const REJOIN: &str = "rejoin";

@@ -36,6 +36,7 @@ mod advertised;
 mod authorize;
 mod backup;
 mod builder;
+mod changes;
 pub mod check;
 mod checkpoint;
 mod deprecated;

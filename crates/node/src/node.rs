@@ -315,6 +315,7 @@ impl Node {
         }
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
+        self.service.feed.close().await;
         let (machine, log) = (self.machine.clone(), self.log.clone());
         let (sender, receiver) = oneshot::channel();
         let last = Actor::start(&*self.env.executor, "stop", 1, ());

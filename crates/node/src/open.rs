@@ -5,6 +5,7 @@
 //! it, and the store is opened before the log. A log that is ahead of the store is replayed,
 //! whereas `core` rejects a store that is ahead of the log.
 
+use crate::changes::Recorder;
 use crate::identity::Identity;
 use crate::machine::Machine;
 use crate::options::{Net, Platform};
@@ -48,6 +49,7 @@ pub(crate) struct Opened {
     pub(crate) store: Arc<Store>,
     pub(crate) log: Arc<RaftLog>,
     pub(crate) replica: Arc<Replica>,
+    pub(crate) recorder: Arc<Recorder>,
     pub(crate) machine: Arc<Machine>,
     pub(crate) replay: Replay,
     /// Reports a fatal failure of the log.
@@ -84,7 +86,10 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     disk.sync_dir("")?;
     let store = store(options, &disk, &identity)?;
     let (log, failed) = log(options, &disk, &env, &identity)?;
+    let bytes_max = options.change_feed_bytes_max;
+    let recorder = Recorder::open(disk.clone(), store.clone(), identity.mode, bytes_max);
     let replica = Replica::new(store.clone(), env.clone(), options.checkpoint);
+    let replica = replica.with_change_sink(recorder.clone());
     let replica = replica.with_sql_memory(options.sql_memory_bytes_max);
     let replica = Arc::new(replica.with_functions(options.functions.clone()));
     let shared_settings = SharedSettings::new(identity.settings.clone());
@@ -104,6 +109,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
         store,
         log,
         replica,
+        recorder,
         machine,
         replay,
         failed,

@@ -1,9 +1,10 @@
-//! Requests between nodes outside of Raft: forwarded queries, sessions, loads, backup status and
-//! address lookups.
+//! Requests between nodes outside of Raft: forwarded queries, sessions, loads, backup status,
+//! address lookups and change events.
 //!
 //! `core` carries these messages as opaque bytes on its client lane. Each consists of a format byte
 //! and bincode's variable-length encoding, and decoding is bounded.
 
+use crate::changes::{ChangesCall, ChangesResult};
 use crate::files::{LoadStep, StepResult};
 use crate::machine::Member;
 use crate::pages::{WriterCall, WriterResult};
@@ -62,6 +63,8 @@ pub(crate) enum PeerRequest {
     },
     /// Obtains the leader's writer for a client of a mount, or commits that client's pages.
     Writer(WriterCall),
+    /// Fetches change events, or exchanges the position of the webhook.
+    Changes(ChangesCall),
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -76,6 +79,7 @@ pub(crate) enum PeerResponse {
     /// The response to both [`PeerRequest::LegacyAddress`] and [`PeerRequest::Address`].
     Address(Option<String>),
     Writer(WriterResult),
+    Changes(ChangesResult),
 }
 
 /// A node's HTTP address and release.

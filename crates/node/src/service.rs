@@ -13,6 +13,7 @@
 //!    query has run. Otherwise the query runs again as a linearizable read (safety rule 42:
 //!    leases).
 
+use crate::changes::Feed;
 use crate::files::Loading;
 use crate::machine::Member;
 use crate::pages::PagesState;
@@ -94,6 +95,7 @@ pub(crate) struct NodeService {
     pub(crate) loading: Loading,
     pub(crate) probes: Probes,
     pub(crate) pages: PagesState,
+    pub(crate) feed: Arc<Feed>,
     /// The sessions that run on this node.
     pub(crate) sessions: Arc<Registry>,
     pub(crate) context: Arc<SessionContext>,

@@ -5,6 +5,7 @@ use crate::admin::NodeInfo;
 use crate::advertised::AdvertisedAddresses;
 use crate::authorize::Authorizer;
 use crate::backup::{self, BackupState, BackupThread, Tracker};
+use crate::changes::Feed;
 use crate::files::{Loading, ScratchSpace};
 use crate::identity::IdentityWriter;
 use crate::machine::{Machine, Member};
@@ -129,6 +130,7 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
             PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
         PeerRequest::Writer(call) => PeerResponse::Writer(service.serve_writer_call(call).await),
+        PeerRequest::Changes(call) => PeerResponse::Changes(service.feed.serve(call).await),
         PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => service.info.advertised.respond(&protocol),
         PeerRequest::Load(step) => PeerResponse::Loaded(service.load_locally(step).await),
@@ -274,7 +276,9 @@ fn build_service(
         MemoryBudget::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
         readers.inline_writes(&opened.replica),
     );
+    let (node, recorder) = (opened.identity.node, opened.recorder.clone());
     Ok(NodeService {
+        feed: Feed::new(node, member.clone(), recorder, &opened.env),
         member,
         readers,
         sessions: Registry::new(opened.identity.node, opened.env.clone()),
@@ -377,6 +381,7 @@ fn run(
     };
     tasks.spawn(setting_options.apply(service.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
+    tasks.spawn(service.feed.clone().run());
     if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
         let (member, status) = (member.clone(), status.clone());

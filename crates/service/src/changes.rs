@@ -124,7 +124,7 @@ pub trait ChangeFeed: Send + Sync {
     ) -> Result<ChangeBatch, FeedError>;
 
     /// Waits until this node is the leader. Returns the newest cursor that a reachable member knows
-    /// to be delivered to the webhook, if any.
+    /// to be delivered to the webhook, if any. The call may also wait until the feed is on.
     async fn wait_for_leadership(&self) -> Option<Cursor>;
 
     /// Waits until this node is not the leader.

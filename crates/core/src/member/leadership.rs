@@ -34,6 +34,13 @@ impl<M: StateMachine> Member<M> {
         }
     }
 
+    /// Waits until this node is the leader. Never returns once this member has stopped.
+    pub async fn wait_for_leadership(&self) {
+        if self.inner.raft.wait_until_leader().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Returns the current leader, waiting for an election if necessary.
     ///
     /// # Errors

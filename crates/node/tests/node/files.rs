@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The request size limit in these tests. A longer script runs on a copy of the database.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
-struct Upload(Option<Bytes>);
+pub(crate) struct Upload(pub(crate) Option<Bytes>);
 
 #[async_trait]
 impl ByteStream for Upload {

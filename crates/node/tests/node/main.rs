@@ -3,6 +3,7 @@
 
 mod advertised;
 mod backup;
+mod changes;
 mod disk_failures;
 mod examples;
 mod files;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-fn builder(directory: &Path, mode: Mode, (name, value): (&str, &str)) -> NodeBuilder {
+pub(crate) fn builder(directory: &Path, mode: Mode, (name, value): (&str, &str)) -> NodeBuilder {
     let builder = Node::builder(directory).mode(mode).with(small_segments);
     let setting = [(name.to_owned(), value.to_owned())];
     builder.with(|options| options.cluster_settings.extend(setting))
 }
 
-async fn start(builder: NodeBuilder) -> Node {
+pub(crate) async fn start(builder: NodeBuilder) -> Node {
     let node = Box::pin(builder.start()).await.unwrap();
     node.ready(LIMIT).await.unwrap();
     node
@@ -37,7 +37,7 @@ fn assert_written(reply: &Reply) {
     assert!(matches!(outcomes, [Outcome::Written(_)]), "{reply:?}");
 }
 
-async fn execute(node: &Node, sql: &str) {
+pub(crate) async fn execute(node: &Node, sql: &str) {
     assert_written(&node.execute(Request::execute(sql)).await.unwrap().reply);
 }
 
@@ -53,7 +53,7 @@ async fn number(node: &Node, sql: &str) -> i64 {
 }
 
 /// Adds about 150 pages in small transactions, and frees a third of them.
-async fn add_free_pages(node: &Node) {
+pub(crate) async fn add_free_pages(node: &Node) {
     execute(node, "CREATE TABLE IF NOT EXISTS t (v)").await;
     for _ in 0..3 {
         execute(node, "INSERT INTO t VALUES (randomblob(200000))").await;
@@ -82,7 +82,7 @@ async fn stop(nodes: [Node; 2]) {
     }
 }
 
-const SMALL_TRANSACTIONS: (&str, &str) = ("transaction_pages_max", "80");
+pub(crate) const SMALL_TRANSACTIONS: (&str, &str) = ("transaction_pages_max", "80");
 
 #[tokio::test]
 async fn vacuum_exceeds_the_transaction_limit_through_any_node_and_loses_no_write() {

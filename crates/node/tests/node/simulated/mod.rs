@@ -4,6 +4,7 @@
 //! code. The tests cover reproducibility from a seed, sessions, snapshots, slow and full disks,
 //! divergence, bit rot, and a crash at every disk call.
 
+mod changes;
 mod crash;
 mod determinism;
 mod disk_full;

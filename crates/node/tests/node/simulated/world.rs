@@ -34,6 +34,9 @@ pub(crate) struct World {
     pub(crate) log_retention_entries: u64,
     pub(crate) cluster_settings: BTreeMap<String, String>,
     pub(crate) rules_max: Rules,
+    pub(crate) change_feed_bytes_max: u64,
+    /// Number of nodes that form the cluster. The nodes of later disks join it.
+    founders: u64,
     runs: u64,
 }
 
@@ -55,6 +58,8 @@ impl World {
             log_retention_entries: 100_000,
             cluster_settings: BTreeMap::new(),
             rules_max: Rules::default(),
+            change_feed_bytes_max: 256 << 20,
+            founders: size,
             runs: 0,
         }
     }
@@ -87,8 +92,13 @@ impl World {
         options.mode = Some(mode());
         options.node_id = Some(node);
         options.raft_address = address(id);
-        options.join = (1..=size).map(address).collect();
-        options.bootstrap_expect = Some(u32::try_from(size).unwrap());
+        if id <= self.founders {
+            options.join = (1..=self.founders).map(address).collect();
+            options.bootstrap_expect = Some(u32::try_from(self.founders).unwrap());
+        } else {
+            options.join = (1..size).map(address).collect();
+        }
+        options.change_feed_bytes_max = self.change_feed_bytes_max;
         options.log_segment_bytes = SEGMENT_BYTES;
         options.queue_requests_max = self.queue_requests_max;
         options.log_retention_entries = self.log_retention_entries;
@@ -100,6 +110,16 @@ impl World {
             env: Env::simulated(self.seed * 1000 + self.runs, timer, self.cost),
         });
         Box::pin(Node::start(options)).await
+    }
+
+    /// Starts a node on a new disk, and waits until it has joined the cluster.
+    pub(crate) async fn add_node(&mut self) -> Node {
+        let at = self.disks.len();
+        let disk = SimulatedDisk::new(self.seed * 10 + at as u64 + 1);
+        self.disks.push(disk);
+        let node = self.start_one(at).await.unwrap();
+        Box::pin(node.ready(LIMIT)).await.unwrap();
+        node
     }
 
     /// Simulates a power loss on the disk at index `at`, which also clears its injected faults.

@@ -1,0 +1,210 @@
+//! The node's implementation of [`ChangeFeed`].
+//!
+//! ```text
+//!   apply worker ─► Recorder ─► ChangeLog ─► read ─► consumers
+//!                                 ▲   └────► serve ─► other members
+//!           other members ─► fetch
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. An event is returned only after its entry is visible to queries on this node.
+//! 2. A node that is suspected or quarantined returns no events, to consumers or to other members.
+//! 3. A read never passes a log index for which this node has no record. It waits until the events
+//!    have been fetched, or reports a gap once they are known to be gone.
+//! 4. While the feed is off, this module has no threads, timers or files, and sends no requests.
+
+mod delivered;
+mod fetch;
+mod messages;
+mod read;
+mod recorder;
+mod serve;
+mod workers;
+
+pub(crate) use messages::{ChangesCall, ChangesResult};
+pub(crate) use recorder::Recorder;
+
+use crate::machine::Member;
+use async_trait::async_trait;
+use sqlrep_changes::{ChangeLog, Cursor, EntryChanges, Item, LogRead};
+use sqlrep_core::NodeId;
+use sqlrep_env::Env;
+use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use workers::Workers;
+
+/// Delay before a failed exchange with other members is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The change feed of one node.
+pub(crate) struct Feed {
+    node: NodeId,
+    member: Member,
+    recorder: Arc<Recorder>,
+    env: Env,
+    workers: Workers,
+    /// The reason why the holes of the change log can't be filled, if they can't. Receivers are
+    /// also notified whenever a part of a hole has been closed.
+    stall: watch::Sender<Option<String>>,
+    /// The large entry that another member is fetching in chunks.
+    outgoing: watch::Sender<Option<serve::Outgoing>>,
+    /// The delivered cursor that this node must send to the other members.
+    announced: watch::Sender<Option<Cursor>>,
+    webhook: watch::Sender<Option<WebhookStatus>>,
+    gaps: AtomicU64,
+}
+
+impl Feed {
+    pub(crate) fn new(
+        node: NodeId,
+        member: Member,
+        recorder: Arc<Recorder>,
+        env: &Env,
+    ) -> Arc<Self> {
+        let feed = Arc::new(Self {
+            node,
+            member,
+            recorder,
+            env: env.clone(),
+            workers: Workers::new(env.executor.clone()),
+            stall: watch::Sender::new(None),
+            outgoing: watch::Sender::new(None),
+            announced: watch::Sender::new(None),
+            webhook: watch::Sender::new(None),
+            gaps: AtomicU64::new(0),
+        });
+        feed.recorder.attach(&feed);
+        feed
+    }
+
+    /// Runs the feed's background work. Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(
+            biased;
+            Box::pin(self.fill_holes()),
+            Box::pin(self.announce_delivered()),
+            self.release_outgoing(),
+        );
+    }
+
+    /// Waits for the writes in progress. Afterwards, no consumer or member can make this node
+    /// write to its data directory.
+    pub(crate) async fn close(&self) {
+        self.workers.close().await;
+    }
+
+    fn log(&self) -> &ChangeLog {
+        &self.recorder.log
+    }
+
+    fn applied_index(&self) -> u64 {
+        let applied = *self.member.applied().borrow();
+        applied.map_or(0, |entry| entry.index.0)
+    }
+
+    /// Returns the hash by which cursors name this cluster.
+    fn cluster_hash(&self) -> u32 {
+        let hash = xxhash_rust::xxh3::xxh3_64(&self.member.cluster().0.to_le_bytes());
+        u32::try_from(hash >> 32).expect("half of a 64-bit hash has 32 bits")
+    }
+
+    fn other_members(&self) -> Vec<NodeId> {
+        let cluster = self.member.membership().borrow().clone();
+        let members = cluster.members.keys().copied();
+        members.filter(|node| *node != self.node).collect()
+    }
+
+    /// Checks invariant 2 for events that were read after [`Recorder::discards`] had returned
+    /// `discards`.
+    fn check_trust(&self, discards: u64) -> Result<(), String> {
+        match self.member.distrust_reason() {
+            Some(why) => Err(format!("its state is not trusted: {why}")),
+            None if self.recorder.discards() != discards => {
+                Err("its state has just been repaired".to_owned())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Reads from the change log, on a worker unless the events are in memory.
+    async fn read_log(&self, after: u64, bytes_max: usize) -> Result<LogRead, String> {
+        let read = match self.log().read_buffered(after, bytes_max) {
+            Some(read) => read,
+            None => {
+                let recorder = self.recorder.clone();
+                let read = self
+                    .workers
+                    .read(move || recorder.log.read(after, bytes_max));
+                read.await?.map_err(|error| error.to_string())?
+            }
+        };
+        // The read may have found damage that nothing else has reported.
+        if matches!(read, LogRead::Hole { .. }) {
+            self.recorder.holes.notify_one();
+        }
+        Ok(read)
+    }
+}
+
+/// Returns the approximate encoded size of an entry's events.
+fn encoded_bytes(entry: &EntryChanges) -> usize {
+    let bytes = |item: &Item| match item {
+        Item::Transaction(bytes) => bytes.len(),
+        Item::Replaced | Item::Gap(_) => 1,
+    };
+    entry.items.iter().map(bytes).sum()
+}
+
+#[async_trait]
+impl ChangeFeed for Feed {
+    async fn start(&self, start: FeedStart) -> Result<Cursor, FeedError> {
+        self.first_cursor(start).await
+    }
+
+    async fn read(
+        &self,
+        after: Cursor,
+        bytes_max: usize,
+        wait_max: Duration,
+    ) -> Result<ChangeBatch, FeedError> {
+        read::Reading::new(self, after, bytes_max)
+            .run(wait_max)
+            .await
+    }
+
+    async fn wait_for_leadership(&self) -> Option<Cursor> {
+        self.take_over_delivery().await
+    }
+
+    async fn wait_for_leadership_loss(&self) {
+        if let Ok(leadership) = self.member.leadership() {
+            leadership.lost().await;
+        }
+    }
+
+    async fn record_delivered(&self, cursor: Cursor) {
+        self.announce(cursor).await;
+    }
+
+    fn report_webhook(&self, status: WebhookStatus) {
+        self.webhook.send_replace(Some(status));
+    }
+
+    fn status(&self) -> FeedStatus {
+        let (log, enabled) = (self.log().status(), self.recorder.since().is_some());
+        let mut status = FeedStatus::default();
+        status.enabled = enabled;
+        status.complete_after = enabled.then_some(log.complete_after);
+        status.newest_index = log.newest_index;
+        status.bytes = log.bytes;
+        status.bytes_max = self.recorder.bytes_max;
+        status.failure = log.failure.or_else(|| self.stall.borrow().clone());
+        status.gaps = self.gaps.load(Ordering::Relaxed);
+        status.webhook = self.webhook.borrow().clone();
+        status
+    }
+}
