@@ -137,7 +137,6 @@ impl PageEpoch {
             state,
             stop: stop.clone(),
             writer: None,
-            capture: None,
             transaction: None,
             tail,
             version,
@@ -149,6 +148,7 @@ impl PageEpoch {
             seed: 0,
             sealing: None,
             schema_pages: None,
+            capture: None,
             ended: None,
         };
         (epoch, StopHandle(stop))
