@@ -1,6 +1,7 @@
 //! The list of commands. The doc comments are their help texts.
 
 use crate::bench::Bench;
+use crate::changes::ChangesArguments;
 use crate::check::CheckArguments;
 use crate::cluster::ClusterArguments;
 use crate::files::{BackupArguments, LoadArguments};
@@ -46,6 +47,8 @@ pub(crate) enum Command {
     Library(LibraryArguments),
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
+    /// Print the committed changes of the database as they happen, one JSON object per line
+    Changes(ChangesArguments),
     /// Show the status of a node and its cluster, or of a SQLite file's continuous backup
     Status(StatusArguments),
     /// List or change the members of a cluster

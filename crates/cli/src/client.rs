@@ -154,12 +154,12 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn with_auth(target: Target, auth: ClientAuth) -> Self {
-        Self::with_timeout(target, auth, Some(REQUEST_TIMEOUT))
+        Self::with_timeouts(target, auth, Some(REQUEST_TIMEOUT), None)
     }
 
     /// Returns a client for the same node without a request timeout, for SQL and file transfers.
     pub(crate) fn unlimited(&self) -> Self {
-        Self::with_timeout(self.target.clone(), self.auth.clone(), None)
+        Self::with_timeouts(self.target.clone(), self.auth.clone(), None, None)
     }
 
     /// Returns a client for the same node with the default request timeout.
@@ -167,13 +167,25 @@ impl Client {
         Self::with_auth(self.target.clone(), self.auth.clone())
     }
 
-    fn with_timeout(target: Target, auth: ClientAuth, timeout: Option<Duration>) -> Self {
+    /// Returns a client for `target` with the same credentials, whose requests fail only if the
+    /// node sends nothing for `silence_max`.
+    pub(crate) fn streaming(&self, target: Target, silence_max: Duration) -> Self {
+        Self::with_timeouts(target, self.auth.clone(), None, Some(silence_max))
+    }
+
+    fn with_timeouts(
+        target: Target,
+        auth: ClientAuth,
+        timeout: Option<Duration>,
+        silence_max: Option<Duration>,
+    ) -> Self {
         let config = Agent::config_builder()
             .proxy(None)
             .max_redirects(0)
             .max_redirects_will_error(false)
             .http_status_as_error(false)
             .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_per_read(silence_max)
             .timeout_global(timeout);
         let config = match &auth.credentials {
             None => config.build(),
@@ -281,6 +293,22 @@ impl Client {
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
         let body = response.into_body().into_with_config();
         Ok((length, body.limit(u64::MAX).reader()))
+    }
+
+    /// Starts a GET request whose response may never end. Returns a reader of the body, or the
+    /// status and text with which the node rejected the request.
+    pub(crate) fn open_stream(
+        &self,
+        path: &str,
+        query: Vec<(&str, &String)>,
+    ) -> Result<Result<impl Read + use<>, (StatusCode, String)>, ClientError> {
+        let request = self.agent.get(format!("{}{path}", self.target));
+        let sent = request.query_pairs(query).call();
+        let response = sent.map_err(|error| self.unreachable(error))?;
+        Ok(match response.status().is_success() {
+            true => Ok(response.into_body().into_reader()),
+            false => Err(read(response).map_err(ClientError::Malformed)?),
+        })
     }
 
     /// Uploads a file of unlimited size for the node to load.

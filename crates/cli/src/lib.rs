@@ -8,6 +8,7 @@
 //! | `sqlrep rqlited` | Runs a node with rqlited's flags |
 //! | `sqlrep run`, `sqlrep library` | Preload or write out the SQLite extension |
 //! | `sqlrep shell` | Runs SQL on a node |
+//! | `sqlrep changes` | Prints the change feed |
 //! | `sqlrep status` | Shows the status of a node and its cluster |
 //! | `sqlrep nodes` | Lists or changes the members of a cluster |
 //! | `sqlrep settings` | Shows or changes the settings of a cluster |
@@ -26,6 +27,7 @@
 mod address;
 mod arguments;
 mod bench;
+mod changes;
 mod check;
 mod client;
 mod cluster;
@@ -84,6 +86,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Run(arguments) => library::run(&arguments),
         Command::Library(arguments) => library::library(&arguments),
         Command::Shell(arguments) => shell::run(&arguments),
+        Command::Changes(arguments) => changes::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
         Command::Nodes(arguments) => nodes::run(&arguments),
         Command::Settings(arguments) => settings::run(&arguments),
