@@ -8,6 +8,7 @@ mod address_changes;
 mod admission;
 mod backups;
 mod bench;
+mod change_stream;
 mod check;
 mod client;
 mod cluster;

@@ -253,6 +253,11 @@ fn http_api_examples_match() {
 }
 
 #[test]
+fn change_feed_examples_match() {
+    run_on_cluster("docs/change-feed.md", "page");
+}
+
+#[test]
 fn consistency_examples_match() {
     run_on_cluster("docs/consistency.md", "page");
 }
