@@ -312,7 +312,11 @@ impl Client {
     }
 
     /// Uploads a file of unlimited size for the node to load.
-    pub(crate) fn upload(&self, path: &str, mut file: impl Read) -> Result<(), ClientError> {
+    pub(crate) fn upload(
+        &self,
+        path: &str,
+        mut file: impl Read,
+    ) -> Result<Vec<String>, ClientError> {
         let request = self.agent.post(format!("{}{path}", self.target));
         let sent = request.send(SendBody::from_reader(&mut file));
         let response = match sent {
@@ -325,10 +329,15 @@ impl Client {
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
         check_status(status, &text)?;
         let outcomes = outcomes(&text, unknown)?;
-        match outcomes.into_iter().find_map(|outcome| outcome.error) {
-            Some(error) => Err(ClientError::Rejected(error)),
-            None => Ok(()),
+        if let Some(error) = outcomes.into_iter().find_map(|outcome| outcome.error) {
+            return Err(ClientError::Rejected(error));
         }
+        let body: Value = serde_json::from_str(&text).unwrap_or_default();
+        let warnings = body["warnings"].as_array().into_iter().flatten();
+        Ok(warnings
+            .filter_map(Value::as_str)
+            .map(str::to_owned)
+            .collect())
     }
 
     pub(crate) fn json(&self, path: &str) -> Result<Value, ClientError> {

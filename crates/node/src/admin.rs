@@ -607,6 +607,12 @@ impl Admin for NodeService {
         file: Box<dyn ByteStream>,
         options: LoadOptions,
     ) -> Result<(Loaded, Counters), FileError> {
-        Box::pin(self.load_upload(file, options)).await
+        let loaded = Box::pin(self.load_upload(file, options)).await?;
+        self.log_missing_parts(loaded.0.index).await;
+        Ok(loaded)
+    }
+
+    async fn missing_parts(&self) -> Result<Vec<String>, FileError> {
+        self.find_missing_parts().await
     }
 }

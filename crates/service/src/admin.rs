@@ -435,6 +435,15 @@ pub trait Admin: Send + Sync {
         Ok((self.load(file, options).await?, Counters::default()))
     }
 
+    /// Describes each module, function and collation that the schema needs and this node lacks.
+    ///
+    /// # Errors
+    ///
+    /// [`FileError::Failed`] if the schema cannot be read.
+    async fn missing_parts(&self) -> Result<Vec<String>, FileError> {
+        Ok(Vec::new())
+    }
+
     /// Returns the change feed, or `None` if this implementation has none.
     fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
         None

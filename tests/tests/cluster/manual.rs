@@ -263,6 +263,13 @@ fn consistency_examples_match() {
 }
 
 #[test]
+fn extension_examples_match() {
+    for mode in ["page", "statement"] {
+        run_on_cluster("docs/extensions.md", mode);
+    }
+}
+
+#[test]
 fn shell_examples_match() {
     run_on_cluster("docs/shell.md", "statement");
 }

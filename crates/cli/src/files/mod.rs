@@ -162,16 +162,21 @@ pub(crate) fn download(
     }
 }
 
-/// Uploads a SQLite database or SQL script for the node to load.
+/// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
-    if file == Path::new(STDIO) {
-        return Ok(client.upload("/db/load", &mut io::stdin().lock())?);
+    let warnings = if file == Path::new(STDIO) {
+        client.upload("/db/load", &mut io::stdin().lock())?
+    } else {
+        let local = LocalFile::open(file).map_err(file_error(file))?;
+        send(client, local.file(), file)?
+    };
+    for warning in warnings {
+        terminal::note(&format!("warning: {warning}\n"));
     }
-    let local = LocalFile::open(file).map_err(file_error(file))?;
-    send(client, local.file(), file)
+    Ok(())
 }
 
-fn send(client: &Client, from: &File, file: &Path) -> Result<(), FileError> {
+fn send(client: &Client, from: &File, file: &Path) -> Result<Vec<String>, FileError> {
     let bytes = from.metadata().map_err(file_error(file))?.len();
     let mut from = ProgressReader {
         progress: Progress::new("sent", Some(bytes)),

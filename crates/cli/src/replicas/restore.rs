@@ -190,12 +190,12 @@ fn create_parent(file: &Path) -> Result<(), BackupError> {
 
 /// Runs the integrity check `how` on the database at `path`.
 pub(super) fn check(path: &Path, how: Check) -> Result<(), BackupError> {
-    let pragma = match how {
+    let quick = match how {
         Check::None => return Ok(()),
-        Check::Quick => "quick_check",
-        Check::Full => "integrity_check",
+        Check::Quick => true,
+        Check::Full => false,
     };
-    let checked = || -> rusqlite::Result<String> {
+    let checked = || -> rusqlite::Result<Option<String>> {
         // Nothing writes to the file. With `immutable`, SQLite creates no files next to it.
         let url = format!(
             "file:{}?immutable=1",
@@ -207,11 +207,16 @@ pub(super) fn check(path: &Path, how: Check) -> Result<(), BackupError> {
         );
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let database = Connection::open_with_flags(url, flags)?;
-        database.pragma_query_value(None, pragma, |row| row.get(0))
+        sqlrep_vfs::add_built_in_extensions(&database)?;
+        let integrity = sqlrep_script::check_integrity(&database, quick)?;
+        for skipped in &integrity.skipped {
+            terminal::note(&format!("warning: {skipped}\n"));
+        }
+        Ok(integrity.problems.into_iter().next())
     };
     let problem = match checked() {
-        Ok(result) if result == "ok" => return Ok(()),
-        Ok(result) => result,
+        Ok(None) => return Ok(()),
+        Ok(Some(problem)) => problem,
         Err(error) => error.to_string(),
     };
     Err(BackupError::Unknown {

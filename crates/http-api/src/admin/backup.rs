@@ -119,8 +119,25 @@ async fn download(router: &Router, options: BackupOptions) -> Result<Response, A
     Ok(response)
 }
 
+/// Returns what the loaded schema needs and this node lacks. The load has succeeded, so a failure
+/// to find out is only a warning too.
+async fn load_warnings(router: &Router) -> Vec<String> {
+    let found = router.api.admin.missing_parts().await;
+    found.unwrap_or_else(|error| vec![format!("failed to check the loaded schema: {error}")])
+}
+
+/// Adds the member `warnings` to a JSON object, unless there are none.
+fn add_warnings(mut object: Vec<u8>, warnings: &[String]) -> Vec<u8> {
+    if !warnings.is_empty() {
+        object.pop();
+        let warnings = serde_json::Value::from(warnings);
+        object.extend_from_slice(format!(",\"warnings\":{warnings}}}").as_bytes());
+    }
+    object
+}
+
 /// Loads the request body into the database. `only_file` is set for `/boot`, which accepts only
-/// SQLite files and returns an empty body.
+/// SQLite files and returns an empty body unless there are warnings.
 pub(crate) async fn load<B>(
     router: &Router,
     call: &Call<'_>,
@@ -159,7 +176,11 @@ where
         }
         Err(error) => return Err(error.into()),
     };
-    let mut response = if only_file {
+    let warnings = match index {
+        Some(_) => load_warnings(router).await,
+        None => Vec::new(),
+    };
+    let mut response = if only_file && warnings.is_empty() {
         empty(StatusCode::OK)
     } else {
         let format = Format {
@@ -172,7 +193,7 @@ where
         };
         let outcomes = result.into_iter().collect();
         let body = render::reply(&Reply { outcomes }, format, envelope);
-        json(body, call.pretty())
+        json(add_warnings(body, &warnings), call.pretty())
     };
     let headers = response.headers_mut();
     headers.insert(OUTCOME, HeaderValue::from_static(outcome));

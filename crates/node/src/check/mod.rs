@@ -24,6 +24,7 @@ use serde::Serialize;
 use sqlrep_disk::{Disk, DiskError, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
 use sqlrep_raft_log::{LogError, LogIdentity, LogSummary, VoteSummary};
+use sqlrep_script::{Integrity, check_integrity};
 use sqlrep_store::{Inspection, Options, Store, StoreError};
 use sqlrep_vfs::{Connection, Kind};
 use std::path::Path;
@@ -357,28 +358,33 @@ fn pages(disk: &dyn Disk, directory: &Path, found: &Inspection, report: &mut Rep
 /// be logically inconsistent.
 fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
     let store = Store::open(options).map_err(NodeError::database)?;
-    let lines = integrity_lines(&store).unwrap_or_else(|error| vec![error]);
-    if lines == ["ok"] {
+    let Integrity {
+        problems, skipped, ..
+    } = match check_store(&store) {
+        Ok(integrity) => integrity,
+        Err(error) => {
+            report.add("integrity", Verdict::Damaged, error);
+            return Ok(());
+        }
+    };
+    if problems.is_empty() {
         report.add(
             "integrity",
             Verdict::Ok,
             "PRAGMA integrity_check found no problems",
         );
     }
-    for line in lines.iter().filter(|line| *line != "ok") {
+    for line in problems.iter().take(INTEGRITY_LINES_MAX) {
         report.add("integrity", Verdict::Damaged, line);
+    }
+    for line in &skipped {
+        report.add("integrity", Verdict::Note, line);
     }
     Ok(())
 }
 
-fn integrity_lines(store: &Arc<Store>) -> Result<Vec<String>, String> {
+fn check_store(store: &Arc<Store>) -> Result<Integrity, String> {
     let reader = Connection::open(store, &Env::real(), Kind::Reader);
     let reader = reader.map_err(|error| error.to_string())?;
-    let sql = format!("PRAGMA integrity_check({INTEGRITY_LINES_MAX})");
-    let run = || {
-        let mut statement = reader.sqlite().prepare(&sql)?;
-        let lines = statement.query_map([], |row| row.get::<_, String>(0))?;
-        lines.collect::<Result<Vec<_>, _>>()
-    };
-    run().map_err(|error: sqlrep_vfs::rusqlite::Error| error.to_string())
+    check_integrity(reader.sqlite(), false).map_err(|error| error.to_string())
 }

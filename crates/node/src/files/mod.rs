@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `backup` | streaming one committed state as a file |
 //! | `load` | receiving one upload at a time, and running SQL scripts |
+//! | `missing` | finding what the schema needs and this node lacks |
 //! | `request` | converting SQL text into one request |
 //! | `vacuum` | VACUUM of a database of any size |
 //! | `validate` | validating and converting uploaded files with SQLite |
@@ -22,6 +23,7 @@
 
 mod backup;
 mod load;
+mod missing;
 mod replicate;
 mod request;
 mod scratch;

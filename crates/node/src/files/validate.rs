@@ -5,8 +5,10 @@
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, script_error};
 use crate::Mode;
+use sqlrep_script::{PartKind, missing_parts};
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
+use sqlrep_vfs::rusqlite::functions::FunctionFlags;
 use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
 use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
@@ -17,25 +19,35 @@ pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
 /// Buffer size for reading and writing SQL text.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Opens a scratch file with plain SQLite, and registers the functions that its schema may use.
+/// Opens a scratch file with plain SQLite, and registers the extensions that its schema may use.
 pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<Connection, FileError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
-    let opened = Connection::open_with_flags(file.path()?, flags).and_then(|sqlite| {
-        sqlrep_vfs::add_math_functions(&sqlite)?;
-        // Syncs are unnecessary, because scratch files are discarded when the process exits.
-        sqlite.pragma_update(None, "synchronous", "OFF")?;
-        Ok(sqlite)
-    });
-    let sqlite = opened.map_err(|error| match error.sqlite_error_code() {
+    let open_error = |error: rusqlite::Error| match error.sqlite_error_code() {
         Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => invalid_file(&error),
         _ => failed(error),
-    })?;
-    functions.install(&sqlite).map_err(failed)?;
+    };
+    let sqlite = Connection::open_with_flags(file.path()?, flags).map_err(open_error)?;
+    functions.install_with_built_ins(&sqlite).map_err(failed)?;
+    // Syncs are unnecessary, because scratch files are discarded when the process exits.
+    let unsynced = sqlite.pragma_update(None, "synchronous", "OFF");
+    unsynced.map_err(open_error)?;
     Ok(sqlite)
 }
 
 fn invalid_file(error: &rusqlite::Error) -> FileError {
     FileError::Input(format!("invalid SQLite file: {error}"))
+}
+
+/// Returns the error of a statement that reads a whole database, which may have failed only
+/// because something is missing.
+fn unreadable_file(sqlite: &Connection, error: &rusqlite::Error) -> FileError {
+    // If the schema can't be read either, the first error describes the damage.
+    let missing = missing_parts(sqlite).unwrap_or_default();
+    let message = error.to_string();
+    match missing.iter().find(|part| message.contains(&part.name)) {
+        Some(part) => FileError::Input(format!("failed to read the database: {part}")),
+        None => invalid_file(error),
+    }
 }
 
 /// Validates a SQLite file, and converts it to a self-contained UTF-8 database with the cluster's
@@ -46,7 +58,8 @@ pub(super) fn normalize(
     functions: &Functions,
 ) -> Result<Scratch, FileError> {
     let sqlite = open(&file, functions)?;
-    if let Some(damage) = find_corruption(&sqlite).map_err(|error| invalid_file(&error))? {
+    let damage = find_corruption(&sqlite).map_err(|error| unreadable_file(&sqlite, &error))?;
+    if let Some(damage) = damage {
         return Err(FileError::Input(format!(
             "the SQLite file is damaged: {damage}"
         )));
@@ -71,6 +84,7 @@ pub(super) fn normalize(
 /// A plain VACUUM renumbers the rows of a table that has neither an INTEGER PRIMARY KEY nor an
 /// index, which breaks full-text indexes with external content. VACUUM INTO keeps all rowids.
 pub(super) fn compact(sqlite: &Connection, scratch: &ScratchSpace) -> Result<Scratch, FileError> {
+    declare_missing_functions(sqlite)?;
     // VACUUM INTO accepts an empty file, which keeps its private permissions.
     let copy = scratch.file()?;
     let path = ValueRef::Text(copy.path()?.as_os_str().as_encoded_bytes());
@@ -84,9 +98,27 @@ pub(super) fn compact(sqlite: &Connection, scratch: &ScratchSpace) -> Result<Scr
             | ErrorCode::CannotOpen
             | ErrorCode::OutOfMemory,
         ) => failed(error),
-        _ => invalid_file(&error),
+        _ => unreadable_file(sqlite, &error),
     })?;
     Ok(copy)
+}
+
+/// Registers a function that always fails in place of each missing function. VACUUM needs the names
+/// to recreate the schema, but copies rows and indexes without calling the functions.
+fn declare_missing_functions(sqlite: &Connection) -> Result<(), FileError> {
+    let missing = missing_parts(sqlite).map_err(script_error)?;
+    for part in missing
+        .iter()
+        .filter(|part| part.kind == PartKind::Function)
+    {
+        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
+        let message = part.to_string();
+        let declared = sqlite.create_scalar_function(part.name.as_str(), -1, flags, move |_| {
+            Err::<i64, _>(rusqlite::Error::UserFunctionError(message.clone().into()))
+        });
+        declared.map_err(|error| invalid_file(&error))?;
+    }
+    Ok(())
 }
 
 /// Rejects a database on which the nodes would diverge in statement mode: once a table has the

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use sqlrep_node::{Mode, Node, PageServiceOptions};
 use sqlrep_page_client::{Client, ClientError, hello};
 use sqlrep_pages_wire::{FailureKind, Level};
-use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
+use sqlrep_service::{
+    BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded, QueryOptions,
+};
 use sqlrep_sql::{Request, Value};
 use sqlrep_vfs::rusqlite::{Connection, types};
 use std::cell::Cell;
@@ -411,4 +413,75 @@ async fn commits_of_pages_survive_concurrent_compactions() {
     assert!(first + second > 0);
     let expected = format!("SELECT n FROM t: [Integer({})]", first + second);
     assert_eq!(fixture.rows(false, &["SELECT n FROM t"]).await, [expected]);
+}
+
+/// A `vec0` table whose first chunk is deleted, and an index that uses REGEXP.
+const EXTENDED: &str = "
+    CREATE VIRTUAL TABLE v USING vec0(e float[2], label text, chunk_size=8);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30)
+    INSERT INTO v(rowid, e, label) SELECT i, json_array(i, 0), 'a long label ' || i FROM n;
+    DELETE FROM v WHERE rowid <= 8;
+    CREATE TABLE t (a CHECK (a REGEXP '^[a-z]')); CREATE INDEX i ON t (a) WHERE a REGEXP 'b';
+    INSERT INTO t VALUES ('a'), ('b');";
+
+#[tokio::test]
+async fn backups_of_a_database_with_built_in_extensions_load_again() {
+    let query = "SELECT label || (SELECT group_concat(a) FROM t INDEXED BY i WHERE a REGEXP 'b')
+        FROM v WHERE e MATCH '[17.2, 0]' AND k = 1";
+    for mode in [Mode::Statement, Mode::Page] {
+        let fixture = Fixture::start(mode, &[]).await;
+        let empty = fixture.file("CREATE TABLE e (a); DROP TABLE e");
+        fixture.load(EXTENDED).await.unwrap();
+        fixture
+            .node
+            .execute(Request::execute("VACUUM"))
+            .await
+            .unwrap();
+        for (format, vacuum) in [
+            (BackupFormat::Sqlite, false),
+            (BackupFormat::Sqlite, true),
+            (BackupFormat::Sql, false),
+        ] {
+            let backup = fixture.backup(format, vacuum).await;
+            fixture.load(empty.clone()).await.unwrap();
+            fixture.load(backup).await.unwrap();
+            let reply = fixture
+                .node
+                .query(Request::query(query), QueryOptions::linearizable());
+            let reply = reply.await.unwrap().reply;
+            let text = format!("{:?}", reply.outcomes);
+            assert!(text.contains("[[Text(\"a long label 17b\")]]"), "{text}");
+            assert_eq!(fixture.node.admin().missing_parts().await, Ok(Vec::new()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_database_with_missing_parts_is_described_and_backed_up() {
+    let fixture = Fixture::start(Mode::Page, &[]).await;
+    let rewritten = |definition: &str, from: &str, to: &str| {
+        fixture.file(&format!(
+            "CREATE TABLE t (a); INSERT INTO t VALUES ('b'), ('a'); {definition};
+             PRAGMA writable_schema = ON;
+             UPDATE sqlite_schema SET sql = replace(sql, '{from}', '{to}')"
+        ))
+    };
+    let index = "CREATE INDEX i ON t (lower(a)); CREATE VIEW v AS SELECT answer()";
+    fixture
+        .load(rewritten(index, "lower", "slug"))
+        .await
+        .unwrap();
+    let expected = "index i needs the function slug, which isn't available";
+    let missing = fixture.node.admin().missing_parts().await;
+    assert_eq!(missing.unwrap(), [expected]);
+    let all = ["SELECT * FROM t", "SELECT sql FROM sqlite_schema"];
+    assert_eq!(
+        fixture.rows(true, &all).await,
+        fixture.rows(false, &all).await
+    );
+    let index = "CREATE INDEX i ON t (a COLLATE nocase)";
+    let error = fixture.load(rewritten(index, "nocase", "german")).await;
+    let expected = "failed to read the database: index i needs the collation german, which isn't \
+                    available";
+    assert_eq!(error, Err(FileError::Input(expected.to_owned())));
 }
