@@ -7,14 +7,13 @@
 //! | Responses | Result |
 //! | --- | --- |
 //! | One member has the events. | They are stored. |
-//! | Otherwise, one member has expired them. | They are gone. |
-//! | Otherwise, every member lacks them. | They are gone. |
+//! | Otherwise, one member has expired them. | They expire on this node too. |
+//! | Otherwise, every member lacks them. | They are lost. |
 //! | Otherwise | The hole remains, and is tried again. |
 
 use super::messages::{ChangesResponse, Fetch, decode_entries, unexpected};
 use super::{ChangesCall, Feed, RETRY_INTERVAL};
 use sqlrep_core::{Lane, NodeId};
-use sqlrep_service::FeedError;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -74,14 +73,10 @@ impl Feed {
     }
 
     async fn run_pass(&self) -> Result<(), String> {
-        // The membership and the setting must be current.
-        match self.confirm().await {
-            Ok(Some(_)) => {}
-            Ok(None) => return Ok(()),
-            Err(FeedError::Unavailable(why)) => {
-                return Err(format!("this node can't fetch missing events: {why}"));
-            }
-            Err(error) => return Err(error.to_string()),
+        // The membership and the setting must be current. If this node is cut off or quarantined,
+        // reads find that out by themselves, and a stall would outlast the cause.
+        if !matches!(self.confirm().await, Ok(Some(_))) {
+            return Ok(());
         }
         let Some(since) = self.recorder.since() else {
             return Ok(());
@@ -136,11 +131,10 @@ impl Pass<'_> {
         if !is_expired && feed.other_members() != self.members {
             self.failures.push("the membership has changed".to_owned());
         }
-        let status = log.status();
-        if is_expired && after <= status.floor.max(self.since) {
+        if is_expired {
+            // This node's older events are past the size limit too.
             log.adopt_floor(end);
-        } else if is_expired || self.failures.is_empty() {
-            // Unlike a higher floor, this keeps the older events that this node has.
+        } else if self.failures.is_empty() {
             tracing::warn!(after, through = end, "no member has these change events");
             log.close_as_lost(after, end);
         } else {

@@ -1,6 +1,7 @@
 //! The change feed of a cluster whose nodes crash, lag, diverge and are replaced.
 
 mod delivered;
+mod holes;
 mod reading;
 
 use super::sessions::leader;

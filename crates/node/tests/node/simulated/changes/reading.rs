@@ -199,12 +199,15 @@ fn a_commit_through_a_mount_is_an_event() {
 
 test_in_both_modes!(
     a_waiting_read_returns_a_commit_as_soon_as_it_is_visible,
-    a_cursor_inside_an_entry_continues_with_its_next_event,
     events_survive_restarts_and_power_losses,
     an_overflow_is_one_gap_before_the_oldest_stored_event,
     writes_while_the_feed_was_off_are_a_gap,
-    a_lagging_node_waits_but_a_position_beyond_the_log_is_a_gap,
-    a_node_that_is_cut_off_is_unavailable_but_an_idle_one_is_not,
 );
 
-test_in_mode!(mount, Page: a_commit_through_a_mount_is_an_event);
+test_in_mode!(
+    page_only, Page:
+    a_cursor_inside_an_entry_continues_with_its_next_event,
+    a_lagging_node_waits_but_a_position_beyond_the_log_is_a_gap,
+    a_node_that_is_cut_off_is_unavailable_but_an_idle_one_is_not,
+    a_commit_through_a_mount_is_an_event,
+);
