@@ -73,6 +73,9 @@ def main() -> None:
     assert shared == [(WRITERS, WRITERS)] * ROUNDS, shared
     notes = sorted(Note.objects.values_list("writer", "tag__name"))
     assert notes == sorted((writer, f"own {writer} {turn}") for writer in range(WRITERS) for turn in range(ROUNDS)), notes
+    assert Tag.objects.filter(name__regex=r"^shared \d$").count() == 10
+    assert Tag.objects.filter(name__regex="SHARED").count() == 0
+    assert Tag.objects.filter(name__iregex=r"^SHARED 1\d").update(visits=0) == 10
     with connection.schema_editor() as editor:
         editor.delete_model(Note)
         editor.delete_model(Tag)
