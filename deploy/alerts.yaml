@@ -35,6 +35,11 @@ groups:
         expr: increase(sqlrep_checkpoint_failures_total[15m]) > 0
         annotations:
           summary: "{{ $labels.instance }} failed to checkpoint its database file"
+      - alert: SqlrepExtensionsDiffer
+        expr: sqlrep_extension_differences > 0
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} and another node have different extensions; see /status"
       - alert: SqlrepQueuedWritesFail
         expr: increase(sqlrep_queue_failures_total[5m]) > 0
         annotations:

@@ -77,6 +77,18 @@ pub(crate) fn nodes(client: &Client) -> Result<String, ClientError> {
     Ok(node_table(&members(client)?))
 }
 
+/// Formats the names of the node's loaded extensions, with one line for each file.
+pub(crate) fn extensions(client: &Client) -> Result<String, ClientError> {
+    let names = texts_at(&client.json("/status")?, "/extensions/names");
+    Ok(names.into_iter().map(|name| name + "\n").collect())
+}
+
+/// Returns the items of the array at a JSON pointer as text.
+fn texts_at(value: &Value, pointer: &str) -> Vec<String> {
+    let items = value.pointer(pointer).and_then(Value::as_array).into_iter();
+    items.flatten().map(|item| text_at(item, "")).collect()
+}
+
 fn members(client: &Client) -> Result<Value, ClientError> {
     client.json("/nodes?ver=2&nonvoters")
 }
@@ -132,9 +144,15 @@ fn node_lines(status: &Value) -> String {
     ];
     let problems = problems.map(|(name, pointer)| (name, one(pointer)));
     let problems = problems.iter().filter(|(_, why)| why != "-");
+    let names = texts_at(status, "/extensions/names").join(", ");
+    let extensions = (!names.is_empty()).then_some(("extensions", names));
+    let differences = texts_at(status, "/sqlrep/extensions/differences").into_iter();
+    let warnings: Vec<_> = differences.map(|text| ("warning", text)).collect();
     lines
         .iter()
+        .chain(&extensions)
         .chain(problems)
+        .chain(&warnings)
         .fold(String::new(), |mut text, (name, value)| {
             writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text

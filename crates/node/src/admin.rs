@@ -3,6 +3,7 @@
 use crate::Mode;
 use crate::advertised::{self, AdvertisedAddresses};
 use crate::backup::BackupState;
+use crate::extensions::ExtensionState;
 use crate::files::ScratchSpace;
 use crate::mirror::MirrorStatus;
 use crate::open::Replay;
@@ -43,6 +44,7 @@ pub(crate) struct NodeInfo {
     pub(crate) raft_address: String,
     pub(crate) node_tls: Option<NodeTls>,
     pub(crate) engine: Engine,
+    pub(crate) extensions: ExtensionState,
     pub(crate) store: Arc<Store>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) log: Arc<RaftLog>,
@@ -263,6 +265,10 @@ impl NodeService {
                 ("out_of_service", flag(status.out_of_service.is_some())),
                 ("suspected", flag(status.in_doubt.is_some())),
                 ("disk_full", flag(status.is_full)),
+                (
+                    "extension_differences",
+                    size(self.info.extensions.difference_count()),
+                ),
                 ("log_bytes", number(log.file_bytes)),
                 ("log_syncs_total", number(log.syncs)),
                 ("log_written_bytes_total", number(log.bytes_written)),
@@ -580,6 +586,10 @@ impl Admin for NodeService {
 
     fn tasks(&self) -> BTreeMap<Task, TaskStatus> {
         self.info.tasks.borrow().clone()
+    }
+
+    fn extensions(&self) -> sqlrep_service::ExtensionStatus {
+        self.info.extensions.status(&self.info.directory_path)
     }
 
     fn backed_up_index(&self) -> Option<LogIndex> {

@@ -85,6 +85,12 @@ impl NodeBuilder {
         self.with(|options| options.functions.add(name, arguments, call))
     }
 
+    /// Loads the SQLite extensions at `path` into every connection of this node. The path is a
+    /// shared library, a directory or an archive. See [`NodeOptions::extensions`].
+    pub fn extensions(self, path: impl Into<PathBuf>) -> Self {
+        self.with(|options| options.extensions.push(path.into()))
+    }
+
     /// Sets the timing profile, which determines the heartbeat and election timeouts.
     pub fn profile(self, profile: Profile) -> Self {
         self.with(|options| options.profile = profile)

@@ -59,6 +59,14 @@ pub enum NodeError {
         /// The reason why the file is invalid.
         what: String,
     },
+    /// A loadable extension could not be read, copied or loaded.
+    #[error("failed to load the extension {file}: {cause}")]
+    Extension {
+        /// The configured path, or the file within that directory or archive.
+        file: String,
+        /// The reason for the failure.
+        cause: String,
+    },
     /// An error from Raft.
     #[error(transparent)]
     Member(#[from] MemberError),
@@ -80,6 +88,7 @@ impl NodeError {
             | Self::Denied { .. }
             | Self::Database { .. }
             | Self::Log { .. }
+            | Self::Extension { .. }
             | Self::Identity { .. } => Retry::Useless,
         }
     }

@@ -42,6 +42,7 @@ mod checkpoint;
 mod deprecated;
 pub mod directory;
 mod error;
+mod extensions;
 mod files;
 mod identity;
 mod leave;

@@ -12,12 +12,13 @@ use crate::options::{Net, Platform};
 use crate::settings_change::{SettingOptions, Values};
 use crate::shared_settings::SharedSettings;
 use crate::stored_settings::{StoredSettings, switch_rules};
-use crate::{Failure, Mode, NodeError, NodeOptions, leave, recovery};
+use crate::{Failure, Mode, NodeError, NodeOptions, extensions, leave, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
 use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
 use sqlrep_env::Env;
 use sqlrep_raft_log::{LogIdentity, RaftLog};
 use sqlrep_replica::Replica;
+use sqlrep_service::ExtensionFile;
 use sqlrep_store::{PageSize, Store, StoreError};
 use sqlrep_vfs::Engine;
 use std::sync::Arc;
@@ -46,6 +47,7 @@ pub(crate) struct Opened {
     pub(crate) shared_settings: SharedSettings,
     pub(crate) setting_options: SettingOptions,
     pub(crate) engine: Engine,
+    pub(crate) extensions: Vec<ExtensionFile>,
     pub(crate) store: Arc<Store>,
     pub(crate) log: Arc<RaftLog>,
     pub(crate) replica: Arc<Replica>,
@@ -78,8 +80,8 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let (disk, env) = platform(options)?;
     let lock = disk.lock()?;
     leave::finish(&*disk)?;
+    let (functions, extensions) = extensions::open(options, &*disk)?;
     let (identity, setting_options) = identity(options, &*disk, &env)?;
-    options.check_functions(identity.mode)?;
     for directory in DIRECTORIES {
         disk.create_dir(directory)?;
     }
@@ -91,7 +93,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     let replica = Replica::new(store.clone(), env.clone(), options.checkpoint);
     let replica = replica.with_change_sink(recorder.clone());
     let replica = replica.with_sql_memory(options.sql_memory_bytes_max);
-    let replica = Arc::new(replica.with_functions(options.functions.clone()));
+    let replica = Arc::new(replica.with_functions(functions));
     let shared_settings = SharedSettings::new(identity.settings.clone());
     let machine = Machine::open(identity.mode, replica.clone(), shared_settings.clone());
     let machine = Arc::new(machine.map_err(|source| NodeError::Database { source })?);
@@ -106,6 +108,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
         shared_settings,
         setting_options,
         engine,
+        extensions,
         store,
         log,
         replica,
@@ -252,7 +255,7 @@ pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Resul
             identity.mode
         )));
     }
-    Ok(())
+    options.check_functions(identity.mode)
 }
 
 fn store(

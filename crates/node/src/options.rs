@@ -249,6 +249,11 @@ pub struct NodeOptions {
     /// supported only in page mode. In statement mode every node would have to compute the same
     /// results, which cannot be verified.
     pub functions: Functions,
+    /// The loadable SQLite extensions: shared libraries, directories of them, and zip or tar.gz
+    /// archives. They are copied to the data directory at startup, and loaded into every connection
+    /// of the node. They run with the privileges of the process, and require page mode. Empty by
+    /// default.
+    pub extensions: Vec<PathBuf>,
     /// Timeout for forming or joining a cluster. Defaults to ten years, which is effectively
     /// unlimited.
     pub enter_wait_max: Duration,
@@ -331,6 +336,7 @@ impl NodeOptions {
             change_feed_bytes_max: 256 << 20,
             checkpoint: CheckpointPolicy::default(),
             functions: Functions::default(),
+            extensions: Vec::new(),
             enter_wait_max: Duration::from_secs(10 * 365 * 24 * 3600),
             rejoin_wait: Duration::from_millis(1500),
             sync_floor: None,
@@ -391,8 +397,15 @@ impl NodeOptions {
         self.node_id.or(self.default_node_id)
     }
 
-    /// Checks that the registered SQL functions are supported in `mode`.
+    /// Checks that the registered SQL functions and extensions are supported in `mode`.
     pub(crate) fn check_functions(&self, mode: Mode) -> Result<(), NodeError> {
+        if mode == Mode::Statement && !self.extensions.is_empty() {
+            return Err(NodeError::refused(
+                "--extensions-path requires page mode, but this node's cluster uses statement \
+                 mode: every node executes each write, and sqlrep cannot verify that an extension \
+                 gives the same result on all of them",
+            ));
+        }
         match self.functions.first() {
             Some(name) if mode == Mode::Statement => Err(NodeError::refused(format!(
                 "the function {name} can't be registered in statement mode: every node executes \
@@ -413,6 +426,11 @@ impl NodeOptions {
         functions.map_err(|failure| NodeError::refused(failure.to_string()))?;
         self.mode
             .map_or(Ok(()), |mode| self.check_functions(mode))?;
+        if self.extensions.contains(&PathBuf::new()) {
+            return Err(NodeError::refused(
+                "--extensions-path contains an empty path; remove it, or the extra comma",
+            ));
+        }
         let is_label = |text: &String| {
             text.len() <= 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
         };

@@ -60,7 +60,10 @@ pub fn origin(sighting: &Sighting) -> Option<&str> {
 
 /// Returns the release string that this node announces in the handshake.
 pub(crate) fn release(options: &NodeOptions) -> String {
-    let release = rules::release_string(options.rules_max, options.sql_memory_bytes_max);
+    let mut release = rules::release_string(options.rules_max, options.sql_memory_bytes_max);
+    if !options.extensions.is_empty() {
+        release.insert_str(crate::RELEASE.len(), crate::extensions::MARK);
+    }
     match &options.origin {
         // Earlier releases need the rules to come last.
         Some(origin) => release.replacen('+', &format!("{ORIGIN}{origin}+"), 1),

@@ -6,6 +6,7 @@ use crate::advertised::AdvertisedAddresses;
 use crate::authorize::Authorizer;
 use crate::backup::{self, BackupState, BackupThread, Tracker};
 use crate::changes::Feed;
+use crate::extensions::{self, ExtensionState};
 use crate::files::{Loading, ScratchSpace};
 use crate::identity::IdentityWriter;
 use crate::machine::{Machine, Member};
@@ -183,8 +184,9 @@ pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, Nod
     })
 }
 
-async fn start_node(options: NodeOptions) -> Result<Node, NodeError> {
+async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let opened = open(&options)?;
+    extensions::announce(&opened.extensions, &mut options);
     let network = network(&options, &opened).await?;
     let plan = plan(&options, &opened, &network.peer)?;
     // Create the tracker before any entry is applied, so that it misses no change.
@@ -318,6 +320,7 @@ fn node_info(options: &NodeOptions, opened: &Opened, network: &Network) -> NodeI
             plain_too: tls.plain_too,
         }),
         engine: opened.engine.clone(),
+        extensions: ExtensionState::new(opened.extensions.clone()),
         store: opened.store.clone(),
         replica: opened.replica.clone(),
         log: opened.log.clone(),
@@ -382,6 +385,7 @@ fn run(
     tasks.spawn(setting_options.apply(service.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
     tasks.spawn(service.feed.clone().run());
+    tasks.spawn(extensions::follow(service.clone()));
     if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
         let (member, status) = (member.clone(), status.clone());

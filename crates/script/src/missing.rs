@@ -132,6 +132,12 @@ fn precedes_call(token: &str) -> bool {
     is_operator || is_one_of(BEFORE_CALL, token)
 }
 
+/// Returns the module of a CREATE VIRTUAL TABLE statement.
+pub(crate) fn module_of(sql: &str) -> Option<String> {
+    let module = needed_parts(sql).pop();
+    module.and_then(|(kind, name)| (kind == PartKind::Module).then_some(name))
+}
+
 /// Returns the module, the functions and the collations that a CREATE statement names.
 fn needed_parts(sql: &str) -> Vec<(PartKind, String)> {
     let tokens: Vec<&str> = tokens(sql).collect();

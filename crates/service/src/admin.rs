@@ -375,6 +375,11 @@ pub trait Admin: Send + Sync {
         BTreeMap::new()
     }
 
+    /// Returns this node's SQLite extensions, and how they differ from those of the other members.
+    fn extensions(&self) -> crate::ExtensionStatus {
+        crate::ExtensionStatus::default()
+    }
+
     /// Returns the last log index that this node knows to be in the continuous backup, or `None` if
     /// there is no continuous backup.
     fn backed_up_index(&self) -> Option<LogIndex> {

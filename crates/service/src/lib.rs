@@ -21,6 +21,7 @@ mod backup;
 mod changes;
 mod database;
 mod deprecated;
+mod extensions;
 mod files;
 mod listener;
 mod metrics;
@@ -39,6 +40,7 @@ pub use changes::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, Web
 pub use database::{Database, Executed, QueryOptions, Response, WriteOptions};
 #[allow(deprecated, reason = "re-exports the deprecated names")]
 pub use deprecated::{Answer, Measured, NoSessionId, Pieces};
+pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
 pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, metric_help};

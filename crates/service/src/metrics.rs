@@ -35,7 +35,7 @@ pub enum MetricValue {
 
 /// Name and help text of each metric. The names omit the `sqlrep_` prefix.
 #[rustfmt::skip]
-pub const METRICS: [(&str, &str); 100] = [
+pub const METRICS: [(&str, &str); 101] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
     ("raft_term", "Current Raft term"),
     ("raft_voter", "1 if this node is a voter"),
@@ -90,6 +90,7 @@ pub const METRICS: [(&str, &str); 100] = [
     ("out_of_service", "1 while this node rejects all requests because its database is quarantined"),
     ("suspected", "1 while this node is checking whether its database has diverged from the other nodes"),
     ("disk_full", "1 while there is no disk space for new log entries"),
+    ("extension_differences", "Members whose loaded extensions differ from those of this node"),
     ("log_bytes", "Size of the Raft log files in bytes; the same as sqlrep_raft_log_bytes"),
     ("log_syncs_total", "Number of times that the log was synced to disk"),
     ("log_written_bytes_total", "Bytes written to the log"),

@@ -1,4 +1,5 @@
-//! Application-defined scalar SQL functions, registered on every connection of a node.
+//! Application-defined scalar SQL functions and loadable extensions, registered on every connection
+//! of a node.
 //!
 //! In page mode only the leader executes writes ([`Writer::lead`](crate::Writer::lead)), so these
 //! functions may be nondeterministic: they can keep state, generate random numbers or read a clock.
@@ -8,14 +9,15 @@
 //!
 //! An error or a panic in a function fails the calling statement and has no other effect.
 //!
-//! Aggregates, collations and virtual tables are not supported, and a running function cannot be
-//! interrupted.
+//! Aggregates, collations and virtual tables require a loadable extension. A running function
+//! cannot be interrupted.
 
 use crate::guard::{OUTSIDE_FUNCTIONS, RESERVED};
 use crate::panics::panic_text;
 use crate::{SqlFailure, Value, classify_error};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, ffi};
+use sqlrep_vfs::Library;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -36,16 +38,19 @@ struct Function {
     call: Arc<Call>,
 }
 
-/// A set of application-defined functions, empty by default. As in SQLite, a function is identified
-/// by its name and its number of arguments.
+/// A set of application-defined functions and loadable extensions, empty by default. As in SQLite,
+/// a function is identified by its name and its number of arguments.
 #[derive(Clone, Default)]
-pub struct Functions(Vec<Function>);
+pub struct Functions {
+    scalars: Vec<Function>,
+    libraries: Vec<Arc<Library>>,
+}
 
 impl Functions {
-    /// Whether the set contains no functions.
+    /// Whether the set contains no functions and no extensions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.scalars.is_empty() && self.libraries.is_empty()
     }
 
     /// Adds a scalar function. If `arguments` is `None`, the function accepts any number of
@@ -57,17 +62,23 @@ impl Functions {
         arguments: Option<u8>,
         call: impl Fn(&[Value]) -> Result<Value, String> + Send + Sync + 'static,
     ) {
-        self.0.push(Function {
+        self.scalars.push(Function {
             name: name.into(),
             arguments,
             call: Arc::new(call),
         });
     }
 
-    /// Returns the name of the first function, or `None` if the set is empty.
+    /// Adds a loadable extension. Extensions are loaded in the order in which they were added, and
+    /// before the scalar functions are registered.
+    pub fn add_library(&mut self, library: Library) {
+        self.libraries.push(Arc::new(library));
+    }
+
+    /// Returns the name of the first scalar function, or `None` if there is none.
     #[must_use]
     pub fn first(&self) -> Option<&str> {
-        self.0.first().map(|one| one.name.as_str())
+        self.scalars.first().map(|one| one.name.as_str())
     }
 
     /// Checks that SQLite would accept every function, that no name is built in or reserved, and
@@ -81,8 +92,8 @@ impl Functions {
             let (code, message) = classify_error::code_and_message(error);
             SqlFailure::Sqlite { code, message }
         })?;
-        for (index, one) in self.0.iter().enumerate() {
-            let twice = self.0[..index].iter().any(|other| other.is(one));
+        for (index, one) in self.scalars.iter().enumerate() {
+            let twice = self.scalars[..index].iter().any(|other| other.is(one));
             if let Some(reason) = one.validation_error(&own, twice) {
                 let name = one.name.clone();
                 return Err(SqlFailure::Function { name, reason });
@@ -91,15 +102,21 @@ impl Functions {
         Ok(())
     }
 
-    /// Registers all functions with a connection.
+    /// Loads all extensions into a connection, and registers all functions with it.
     ///
     /// # Errors
     ///
-    /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
+    /// [`SqlFailure::Sqlite`] if SQLite rejects a function, and [`SqlFailure::Connection`] if an
+    /// extension fails to initialize.
     pub fn install(&self, sqlite: &Connection) -> Result<(), SqlFailure> {
+        for library in &self.libraries {
+            let operation = "set up a connection";
+            let loaded = library.load_into(sqlite);
+            loaded.map_err(|source| SqlFailure::Connection { operation, source })?;
+        }
         // SQLite prefers an exact number of arguments, so a built-in extension would hide a function
         // that accepts any number.
-        let variadic = self.0.iter().filter(|one| one.arguments.is_none());
+        let variadic = self.scalars.iter().filter(|one| one.arguments.is_none());
         let overrides = variadic.filter_map(|one| {
             let arguments = Some(sqlrep_vfs::built_in_argument_count(&one.name)?);
             Some(Function {
@@ -107,7 +124,7 @@ impl Functions {
                 ..one.clone()
             })
         });
-        for one in overrides.collect::<Vec<_>>().iter().chain(&self.0) {
+        for one in overrides.collect::<Vec<_>>().iter().chain(&self.scalars) {
             one.install(sqlite).map_err(|error| {
                 let (code, message) = classify_error::code_and_message(error);
                 SqlFailure::Sqlite { code, message }
@@ -119,8 +136,11 @@ impl Functions {
 
 impl fmt::Debug for Functions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = self.0.iter().map(|one| (&one.name, one.arguments));
-        f.debug_list().entries(named).finish()
+        let named = self.scalars.iter().map(|one| (&one.name, one.arguments));
+        f.debug_list()
+            .entries(named)
+            .entries(&self.libraries)
+            .finish()
     }
 }
 

@@ -3,6 +3,7 @@
 use sqlrep_env::Retry;
 use sqlrep_store::{StoreError, Version};
 use std::fmt;
+use std::path::PathBuf;
 
 /// An error while opening or configuring a connection.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +39,14 @@ pub enum VfsError {
         /// The store's error.
         source: StoreError,
     },
+    /// A loadable extension could not be opened or initialized.
+    #[error("failed to load the extension {}: {reason}", path.display())]
+    Extension {
+        /// The shared library.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
 }
 
 impl VfsError {
@@ -45,7 +54,7 @@ impl VfsError {
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Engine { .. } => Retry::Useless,
+            Self::Engine { .. } | Self::Extension { .. } => Retry::Useless,
             Self::Register { .. } | Self::Sqlite { .. } => Retry::Safe,
             Self::Store { source, .. } => source.retry(),
         }

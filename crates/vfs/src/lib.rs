@@ -72,7 +72,8 @@
 //! VFS method, every later call on the connection fails with an I/O error. A panic in an SQL
 //! function fails only that call.
 //!
-//! The signal handlers in `fatal` are here because no other crate may contain unsafe code.
+//! The signal handlers in `fatal`, and the loading of shared libraries in `loadable`, are here
+//! because no other crate may contain unsafe code.
 //!
 //! This crate does not decide which SQL is allowed, is independent of Raft, and never waits for a
 //! lock held by another connection.
@@ -90,6 +91,7 @@ mod fatal;
 mod file;
 mod images;
 mod layer;
+mod loadable;
 #[cfg_attr(
     target_env = "musl",
     allow(
@@ -123,6 +125,7 @@ pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};
+pub use loadable::Library;
 pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;
 pub use memory_pool::MemoryPool;

@@ -15,6 +15,7 @@
 use crate::context::Context;
 use crate::error::VfsError;
 use crate::file;
+use crate::loadable::{x_dl_close, x_dl_open, x_dl_sym};
 use crate::main_file::{MainFile, Role};
 use crate::temporary::TemporaryFile;
 use rusqlite::ffi;
@@ -324,18 +325,6 @@ unsafe extern "C" fn x_full_pathname(
     ffi::SQLITE_OK
 }
 
-/// Always returns null, because loading extensions is not supported.
-///
-/// # Safety
-///
-/// No requirements: the arguments are unused.
-unsafe extern "C" fn x_dl_open(
-    _vfs: *mut ffi::sqlite3_vfs,
-    _filename: *const c_char,
-) -> *mut c_void {
-    ptr::null_mut()
-}
-
 /// # Safety
 ///
 /// `message` must have space for `message_bytes` bytes.
@@ -344,35 +333,13 @@ unsafe extern "C" fn x_dl_error(
     message_bytes: c_int,
     message: *mut c_char,
 ) {
-    let text = c"extensions can't be loaded into a replicated database".to_bytes_with_nul();
+    let text = c"the extension can't be loaded into this connection".to_bytes_with_nul();
     if usize::try_from(message_bytes).is_ok_and(|capacity| capacity >= text.len()) {
         // SAFETY: the check above shows that `message` is large enough, and SQLite's buffer does
         // not overlap the constant.
         unsafe { ptr::copy_nonoverlapping(text.as_ptr(), message.cast::<u8>(), text.len()) };
     }
 }
-
-type Symbol = unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *mut c_void, *const c_char);
-
-/// Never called, because no library is ever loaded.
-///
-/// # Safety
-///
-/// No requirements: the arguments are unused.
-unsafe extern "C" fn x_dl_sym(
-    _vfs: *mut ffi::sqlite3_vfs,
-    _library: *mut c_void,
-    _symbol: *const c_char,
-) -> Option<Symbol> {
-    None
-}
-
-/// Never called, because no library is ever loaded.
-///
-/// # Safety
-///
-/// No requirements: the arguments are unused.
-unsafe extern "C" fn x_dl_close(_vfs: *mut ffi::sqlite3_vfs, _library: *mut c_void) {}
 
 /// Rarely called, because SQLite seeds its process-wide generator from the default VFS. The
 /// `random` module provides SQL's random functions.

@@ -37,6 +37,7 @@ mod large_transactions;
 mod library;
 mod litestream;
 mod load;
+mod loadable;
 mod manual;
 mod membership;
 mod memory;

@@ -67,6 +67,12 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MIRROR", value_name = "FILE", help_heading = GENERAL)]
     pub(crate) mirror: Option<PathBuf>,
 
+    /// SQLite extensions to load into every connection: shared libraries, directories, and zip or
+    /// tar.gz archives, separated by commas. Requires page mode. Default: none
+    #[arg(long, env = "SQLREP_EXTENSIONS_PATH", value_name = "PATH,…", value_delimiter = ',',
+          help_heading = GENERAL)]
+    pub(crate) extensions_path: Vec<PathBuf>,
+
     /// Interval at which the leader runs VACUUM. Default: never; SQLite reuses free pages
     #[arg(long, env = "SQLREP_AUTO_VACUUM_INT", value_name = "DURATION", help_heading = GENERAL)]
     pub(crate) auto_vacuum_int: Option<Period>,

@@ -115,6 +115,7 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
     node.node_id = arguments.node_id;
     node.cluster_settings = cluster_settings(arguments)?;
     node.mirror.clone_from(&arguments.mirror);
+    node.extensions.clone_from(&arguments.extensions_path);
     node.sync_floor = arguments.sync_floor.map(|delay| delay.0);
 
     let targets = discovery::join_targets(arguments)?;

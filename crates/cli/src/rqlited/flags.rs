@@ -72,6 +72,7 @@ pub(super) const FLAGS: &[(&str, Type, Action)] = &[
     ("auto-optimize-int", Time, Same),
     ("auto-backup", Text, Same),
     ("auto-restore", Text, Same),
+    ("extensions-path", Text, Same),
     ("raft-log-level", Text, Renamed("log-level")),
     ("raft-non-voter", Bool, Renamed("non-voter")),
     ("raft-snap", Uint, Ignored),
@@ -102,7 +103,6 @@ pub(super) const FLAGS: &[(&str, Type, Action)] = &[
     ("cpu-profile", Text, NO_PROFILER),
     ("mem-profile", Text, NO_PROFILER),
     ("trace-profile", Text, NO_PROFILER),
-    ("extensions-path", Text, Rejected("loadable extensions would have to be identical on every node")),
     ("cdc-config", Text, Rejected("there is no change data capture")),
     // sqlrep flags that rqlited doesn't have.
     ("mode", Text, Same),

@@ -109,7 +109,6 @@ fn invalid_command_lines_are_rejected_with_the_cause() {
         ("-join-attempts 08 d", "expected an integer"),
         ("-raft-snap -1 d", "isn't negative"),
         ("-cdc-config stdout d", "-cdc-config isn't supported: there is no change"),
-        ("-extensions-path x d", "-extensions-path isn't supported"),
         ("-disco-mode etcd-kv d", "-disco-mode etcd-kv isn't supported"),
         ("-disco-mode dns d", "on a voter requires -bootstrap-expect"),
         ("-disco-mode dns -join a:1 -bootstrap-expect 1 d", "can't be combined with -join"),

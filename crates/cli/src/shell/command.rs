@@ -11,6 +11,7 @@ pub(super) const HELP: &str = "\
 .backup FILE          Download the database; .sql in the name selects SQL, and .gz compression
 .consistency [LEVEL]  Show or set the read consistency: none, weak, linearizable, strong, auto
 .dump [TABLE …]       Print the database, or the given tables, as SQL
+.extensions           List the extensions that the node has loaded from files
 .help                 Show this help
 .import FILE TABLE    Import the rows of a CSV or TSV file into a table
                       Options: --csv, --skip LINES, --no-header
@@ -32,6 +33,7 @@ pub(super) enum DotCommand {
     Backup(PathBuf),
     /// Dumps these tables, or all tables if the list is empty.
     Dump(Vec<String>),
+    Extensions,
     Import(Import),
     Restore(PathBuf),
     /// Sets the consistency level. `None` shows the current level.
@@ -88,6 +90,7 @@ impl DotCommand {
 
     fn bare(name: &str) -> Result<Self, String> {
         match name {
+            ".extensions" => Ok(Self::Extensions),
             ".help" => Ok(Self::Help),
             ".nodes" => Ok(Self::Nodes),
             ".quit" | ".exit" => Ok(Self::Quit),

@@ -61,6 +61,7 @@ pub(super) trait Node {
     fn in_transaction(&self) -> bool;
     fn status(&self) -> Result<String, ClientError>;
     fn nodes(&self) -> Result<String, ClientError>;
+    fn extensions(&self) -> Result<String, ClientError>;
     /// Writes the database to a file.
     fn save(&self, file: &Path) -> Result<(), FileError>;
     /// Writes these tables as SQL, or all tables if the list is empty.
@@ -89,6 +90,10 @@ impl Node for Connection<Client> {
 
     fn nodes(&self) -> Result<String, ClientError> {
         status::nodes(&self.link().limited())
+    }
+
+    fn extensions(&self) -> Result<String, ClientError> {
+        status::extensions(&self.link().limited())
     }
 
     fn save(&self, file: &Path) -> Result<(), FileError> {
@@ -252,6 +257,10 @@ impl<N: Node> Session<'_, N> {
             DotCommand::Mode(None) => self.print(&format!("{}\n", self.format.name()))?,
             DotCommand::Mode(Some(format)) => self.format = format,
             DotCommand::Timer(on) => self.timer = on,
+            DotCommand::Extensions => {
+                let extensions = self.node.extensions()?;
+                self.print(&extensions)?;
+            }
             DotCommand::Nodes => {
                 let nodes = self.node.nodes()?;
                 self.print(&nodes)?;

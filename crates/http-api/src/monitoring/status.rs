@@ -87,10 +87,25 @@ fn full_status(router: &Router, status: &Status) -> Value {
     });
     whole["sqlrep"]["writer"] = json!(writer);
     FeedReport::of(router).add_to_status(&mut whole, status);
+    add_extensions(&mut whole, router.api.admin.extensions());
     if let Some(origin) = &router.api.options.allow_origin {
         whole["http"]["allow_origin"] = json!(origin);
     }
     whole
+}
+
+fn add_extensions(whole: &mut Value, status: sqlrep_service::ExtensionStatus) {
+    let names: Vec<&str> = status.files.iter().map(|file| &*file.name).collect();
+    whole["extensions"] = json!({ "dir": status.directory, "names": names });
+    whole["store"]["sqlite3"]["extensions"] = json!(names);
+    whole["sqlrep"]["extensions"] = json!({
+        "built_in": status.built_in,
+        "files": status.files,
+        "differences": status.differences,
+    });
+    if let Value::Array(warnings) = &mut whole["sqlrep"]["warnings"] {
+        warnings.extend(status.differences.into_iter().map(Value::from));
+    }
 }
 
 /// Returns warnings about configurations that work but are not recommended.

@@ -9,6 +9,7 @@ mod examples;
 mod files;
 mod functions;
 mod keys;
+mod loadable;
 mod maintenance;
 mod mixed_releases;
 mod restart;

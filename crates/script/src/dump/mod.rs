@@ -27,8 +27,8 @@ mod literal;
 mod out;
 mod schema;
 
-use crate::ScriptError;
-use crate::error::failed;
+use crate::error::{code_and_message, failed};
+use crate::{PartKind, ScriptError, missing_parts};
 use literal::ByteOrder;
 use out::Out;
 use rusqlite::types::ValueRef;
@@ -86,6 +86,21 @@ pub fn dump(
     dump.dumped.missing = dump.filter.missing();
     dump.out.finish()?;
     Ok(dump.dumped)
+}
+
+/// Adds the cause to SQLite's error for a WITHOUT ROWID table whose key has a missing collation.
+fn name_missing_collations(sqlite: &Connection, error: rusqlite::Error) -> rusqlite::Error {
+    let (code, mut message) = code_and_message(&error);
+    if message != "no query solution" {
+        return error;
+    }
+    // If the schema can't be read either, the original message remains.
+    for part in missing_parts(sqlite).unwrap_or_default() {
+        if part.kind == PartKind::Collation {
+            message += &format!("; {part}");
+        }
+    }
+    rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(code), Some(message))
 }
 
 /// A read transaction, nested in the connection's open transaction if there is one.
@@ -198,6 +213,7 @@ impl<W: Write> Dump<'_, W> {
     fn rows(&mut self, table: &Table) -> Result<u64, ScriptError> {
         let sql = table.select(self.order.is_some());
         let select = self.sqlite.prepare(&sql);
+        let select = select.map_err(|error| name_missing_collations(self.sqlite, error));
         let mut select = select.map_err(failed("read a table"))?;
         let mut rows = select.raw_query();
         let name = quoted(&table.name);

@@ -3,11 +3,24 @@
 use super::literal::ByteOrder;
 use crate::ScriptError;
 use crate::error::failed;
+use crate::missing::module_of;
 use crate::table::COLUMNS_MAX;
 use rusqlite::{Connection, OptionalExtension};
 
 /// The aliases of the rowid. A column with the same name hides an alias.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
+/// The modules whose shadow tables are known.
+const BUILT_IN_MODULES: [&str; 8] = [
+    "fts3",
+    "fts4",
+    "fts4aux",
+    "fts5",
+    "fts5vocab",
+    "rtree",
+    "rtree_i32",
+    "vec0",
+];
 
 pub(super) struct Table {
     pub(super) name: String,
@@ -104,18 +117,23 @@ impl Filter {
         if self.is_all() {
             return Ok(());
         }
-        // SQLite doesn't recognize all shadow tables of `vec0`, and none of a missing module. A
-        // table without columns has no module, so every table with its prefix may hold its data.
-        let sql = "SELECT s.name, v.name FROM pragma_table_list s JOIN pragma_table_list v
+        // SQLite doesn't recognize all shadow tables of `vec0`. It recognizes none of a missing
+        // module, whose tables have no columns, or of a loaded module that doesn't declare them.
+        // Every table with the prefix may then hold the data.
+        let sql = "SELECT s.name, v.name, m.sql, s.type = 'shadow' OR v.ncol = 0
+                OR substr(s.name, length(v.name) + 1) GLOB '_vector_chunks[0-9][0-9]'
+            FROM pragma_table_list v JOIN pragma_table_list s
             ON s.schema = 'main' AND v.schema = 'main' AND v.type = 'virtual'
-            AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'
-            AND (s.type = 'shadow' OR s.type = 'table' AND (v.ncol = 0
-                OR substr(s.name, length(v.name) + 1) GLOB '_vector_chunks[0-9][0-9]'))";
-        let shadows = list(sqlite, sql, |row| Ok((row.get(0)?, row.get(1)?)))?;
-        let shadows: Vec<(String, String)> = shadows;
-        let wanted = shadows.into_iter().filter(|(_, of)| self.has(of));
-        let wanted: Vec<String> = wanted.map(|(shadow, _)| shadow).collect();
-        self.names.extend(wanted);
+            AND s.type IN ('shadow', 'table') AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'
+            JOIN main.sqlite_master m ON m.type = 'table' AND m.name = v.name";
+        let wanted = list(sqlite, sql, |row| {
+            let (table, of, definition): (String, String, String) =
+                (row.get(0)?, row.get(1)?, row.get(2)?);
+            let module = module_of(&definition).unwrap_or_default().to_lowercase();
+            let is_shadow = row.get(3)? || !BUILT_IN_MODULES.contains(&&*module);
+            Ok((is_shadow && self.has(&of)).then_some(table))
+        })?;
+        self.names.extend(wanted.into_iter().flatten());
         Ok(())
     }
 

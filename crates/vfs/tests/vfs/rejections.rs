@@ -200,7 +200,7 @@ fn extensions_and_raw_page_writes_are_rejected() {
     let schema = "UPDATE sqlite_schema SET sql = '' WHERE name = 't'";
     assert!(error_of(&writer, schema).contains("may not be modified"));
     let handle = writer.sqlite();
-    // SAFETY: the VFS cannot load any library, which is what this test checks.
+    // SAFETY: the VFS loads no library on its own, which is what this test checks.
     let _guard = unsafe { rusqlite::LoadExtensionGuard::new(handle) }.unwrap();
     // SAFETY: as above.
     let loaded = unsafe { handle.load_extension("no-such-extension", None::<&str>) };

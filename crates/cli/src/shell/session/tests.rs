@@ -52,6 +52,10 @@ impl Node for &MockNode {
         Err(ClientError::Rejected("leader not found".to_owned()))
     }
 
+    fn extensions(&self) -> Result<String, ClientError> {
+        Ok("a.so\n".to_owned())
+    }
+
     fn save(&self, file: &Path) -> Result<(), FileError> {
         self.record("save", file)
     }
