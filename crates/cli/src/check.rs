@@ -14,7 +14,8 @@ use crate::remote::NodeAddress;
 use crate::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
-use sqlrep_node::check::{Report, Verdict, check};
+use sqlrep_node::NodeError;
+use sqlrep_node::check::{Report, Verdict, check, check_with_extensions};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -30,6 +31,16 @@ pub(crate) struct CheckArguments {
     #[arg(long, conflicts_with = "directory")]
     pub(crate) cluster: bool,
 
+    /// SQLite extensions that the database uses, as for `sqlrep node`. Default: none; the tables
+    /// that need them are checked only by their page hashes
+    #[arg(
+        long,
+        value_name = "PATH,…",
+        value_delimiter = ',',
+        conflicts_with = "cluster"
+    )]
+    pub(crate) extensions_path: Vec<PathBuf>,
+
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 
@@ -40,7 +51,7 @@ pub(crate) struct CheckArguments {
 
 pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     let done = match &arguments.directory {
-        Some(directory) => check_directory(directory, arguments.json),
+        Some(directory) => check_directory(directory, &arguments.extensions_path, arguments.json),
         None => match arguments.node.client() {
             Ok(client) => check_cluster(&client, arguments.json),
             Err(exit) => return exit,
@@ -59,8 +70,20 @@ pub(crate) fn run(arguments: &CheckArguments) -> Exit {
 /// The exit code, together with either the output or the error message.
 type CheckResult = Result<(Exit, String), (Exit, String)>;
 
-fn check_directory(directory: &Path, as_json: bool) -> CheckResult {
-    let report = check(directory).map_err(|error| (Exit::DirectoryRefused, error.to_string()))?;
+fn check_directory(directory: &Path, extensions: &[PathBuf], as_json: bool) -> CheckResult {
+    let report = if extensions.is_empty() {
+        check(directory)
+    } else {
+        let scratch = tempfile::tempdir().map_err(|error| {
+            let text = format!("failed to create a temporary directory: {error}");
+            (Exit::Failed, text)
+        })?;
+        check_with_extensions(directory, extensions, scratch.path())
+    };
+    let report = report.map_err(|error| match error {
+        NodeError::Extension { .. } => (Exit::Failed, error.to_string()),
+        _ => (Exit::DirectoryRefused, error.to_string()),
+    })?;
     let (exit, verdict) = match report.verdict() {
         Verdict::Ok | Verdict::Note => (Exit::Ok, "sound"),
         Verdict::Damaged => (Exit::Corrupt, "damaged"),

@@ -147,7 +147,19 @@ impl Server {
                 exporter.run(&self.node, &self.http).await;
             }
         };
-        tokio::join!(maintain, backup, export, pending::<()>());
+        let schema = self.warn_of_missing_parts();
+        tokio::join!(schema, maintain, backup, export, pending::<()>());
+    }
+
+    /// Logs what the stored schema needs and the node lacks, as after a restart without an
+    /// extension. The other members can't reveal that if they lack it too.
+    async fn warn_of_missing_parts(&self) {
+        match self.node.admin().missing_parts().await {
+            Ok(parts) => parts.iter().for_each(|missing| {
+                tracing::warn!(missing, "the database can't be used in full on this node");
+            }),
+            Err(error) => tracing::warn!(%error, "failed to check the schema"),
+        }
     }
 
     async fn shut_down(self, leave: bool) {

@@ -119,6 +119,12 @@ fn a_cluster_fails_over_to_a_node_without_the_extension_and_back() {
         "{with:?}"
     );
     assert!(!cluster.nodes[2].directory.join("extensions").exists());
+
+    spawn_rqlited(&mut cluster.nodes[2], &[]);
+    until("the missing collation is logged", || {
+        let log = cluster.nodes[2].stderr();
+        log.contains("needs the collation backwards").then_some(())
+    });
 }
 
 #[test]

@@ -25,9 +25,10 @@ use sqlrep_disk::{Disk, DiskError, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
 use sqlrep_raft_log::{LogError, LogIdentity, LogSummary, VoteSummary};
 use sqlrep_script::{Integrity, check_integrity};
+use sqlrep_sql::Functions;
 use sqlrep_store::{Inspection, Options, Store, StoreError};
 use sqlrep_vfs::{Connection, Kind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Memory limit of the overlay, which mainly holds the pages of an interrupted checkpoint.
@@ -101,6 +102,28 @@ impl Report {
 /// Fails if the directory does not exist, is not a sqlrep data directory, or is in use by a node.
 /// Damage is reported as a finding rather than as an error.
 pub fn check(directory: &Path) -> Result<Report, NodeError> {
+    check_with_functions(directory, &Functions::default())
+}
+
+/// Like [`check`], but also checks the tables that need the loadable `extensions`. These are paths
+/// as in [`NodeOptions::extensions`](crate::NodeOptions::extensions), and are copied to the
+/// existing directory `scratch`. The copies in the data directory are never loaded, because
+/// checking a directory must not run its code.
+///
+/// # Errors
+///
+/// Fails like [`check`], or with [`NodeError::Extension`].
+pub fn check_with_extensions(
+    directory: &Path,
+    extensions: &[PathBuf],
+    scratch: &Path,
+) -> Result<Report, NodeError> {
+    let mut functions = Functions::default();
+    crate::extensions::load(extensions, scratch, &mut functions)?;
+    check_with_functions(directory, &functions)
+}
+
+fn check_with_functions(directory: &Path, functions: &Functions) -> Result<Report, NodeError> {
     let real = RealDisk::read_only(directory)?;
     let overlay = OverlayDisk::new(Arc::new(real), OVERLAY_BYTES_MAX);
     let _lock = overlay.lock()?;
@@ -117,7 +140,7 @@ pub fn check(directory: &Path) -> Result<Report, NodeError> {
     }
     pages(&*disk, directory, &found, &mut report);
     if found.generation.is_some() && found.whole && found.errors.is_empty() {
-        integrity(options, &mut report)?;
+        integrity(options, functions, &mut report)?;
     }
     Ok(report)
 }
@@ -356,11 +379,15 @@ fn pages(disk: &dyn Disk, directory: &Path, found: &Inspection, report: &mut Rep
 
 /// Runs SQLite's integrity check through the page store, because pages with valid hashes can still
 /// be logically inconsistent.
-fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
+fn integrity(
+    options: Options,
+    functions: &Functions,
+    report: &mut Report,
+) -> Result<(), NodeError> {
     let store = Store::open(options).map_err(NodeError::database)?;
     let Integrity {
         problems, skipped, ..
-    } = match check_store(&store) {
+    } = match check_store(&store, functions) {
         Ok(integrity) => integrity,
         Err(error) => {
             report.add("integrity", Verdict::Damaged, error);
@@ -383,8 +410,10 @@ fn integrity(options: Options, report: &mut Report) -> Result<(), NodeError> {
     Ok(())
 }
 
-fn check_store(store: &Arc<Store>) -> Result<Integrity, String> {
+fn check_store(store: &Arc<Store>, functions: &Functions) -> Result<Integrity, String> {
     let reader = Connection::open(store, &Env::real(), Kind::Reader);
     let reader = reader.map_err(|error| error.to_string())?;
+    let installed = functions.install(reader.sqlite());
+    installed.map_err(|error| error.to_string())?;
     check_integrity(reader.sqlite(), false).map_err(|error| error.to_string())
 }

@@ -20,7 +20,7 @@ const NEEDS_EXTENSION: &[(&str, &str)] = &[
     ("REINDEX by_collation", "backwards"),
     ("DROP TABLE memo", "notes"),
     ("ALTER TABLE memo RENAME TO moved", "notes"),
-    ("ALTER TABLE indexed RENAME COLUMN v TO w", "flip"),
+    ("ALTER TABLE collated RENAME COLUMN v TO w", "backwards"),
 ];
 
 /// Statements that may succeed or fail, as long as they damage nothing.
@@ -75,7 +75,7 @@ async fn use_without_extension(node: &Node) {
 async fn a_restart_without_the_extension_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(extended(directory.path(), 1)).await;
-    let empty = backup(&node, FILE, &[]).await.unwrap();
+    let empty = empty_database(&node).await;
     create_schema(&node).await;
     Box::pin(node.stop()).await;
 
