@@ -124,7 +124,8 @@ impl Filter {
                 OR substr(s.name, length(v.name) + 1) GLOB '_vector_chunks[0-9][0-9]'
             FROM pragma_table_list v JOIN pragma_table_list s
             ON s.schema = 'main' AND v.schema = 'main' AND v.type = 'virtual'
-            AND s.type IN ('shadow', 'table') AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'
+            AND s.type IN ('shadow', 'table')
+            AND substr(s.name, 1, length(v.name) + 1) = v.name || '_'
             JOIN main.sqlite_master m ON m.type = 'table' AND m.name = v.name";
         let wanted = list(sqlite, sql, |row| {
             let (table, of, definition): (String, String, String) =
