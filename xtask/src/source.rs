@@ -55,6 +55,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/cli/",
             "crates/bench/",
             "crates/otlp/",
+            "crates/webhook/",
         ],
         "only the networking crates may use sockets",
     ),

@@ -15,6 +15,7 @@
 //! | Memory limits | [`MemoryLimit`] |
 //! | Authorization of joining nodes | [`ServerOptions::join_as`] |
 //! | Metrics export | [`MetricsExporter`] |
+//! | Delivery of the change feed | [`Webhook`] |
 //!
 //! This crate doesn't parse command lines, install a log subscriber or choose exit codes. To embed
 //! a node that doesn't listen for clients, use `sqlrep-node` directly.
@@ -40,6 +41,7 @@ mod succession;
 #[cfg(target_os = "linux")]
 mod timerfd_clock;
 mod watchdog;
+mod webhook;
 
 pub use auto_backup::{AutoBackup, AutoRestore};
 pub use dqlite::Dqlite;
@@ -54,3 +56,4 @@ pub use rqlite_data::is_initialized;
 pub use server::{Server, run};
 pub use signals::Signals;
 pub use sqlrep_node::{Mode, NodeOptions, Profile};
+pub use sqlrep_webhook::Webhook;

@@ -9,6 +9,7 @@ use crate::protocol::{Protocol, Registration};
 use sqlrep_access::JwtKeys;
 use sqlrep_backup::Destination;
 use sqlrep_node::NodeOptions;
+use sqlrep_webhook::Webhook;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -77,6 +78,9 @@ pub struct ServerOptions {
     pub optimize_interval: Option<Duration>,
     /// Periodic export of the metrics to an OpenTelemetry collector.
     pub metrics_exporter: Option<MetricsExporter>,
+    /// The endpoint to which this node sends the change feed while it is the leader. It implies the
+    /// cluster setting `change_feed`, and every voter needs it. Default: none.
+    pub webhook: Option<Webhook>,
     /// Whether a graceful shutdown removes this node from the cluster and empties its data
     /// directory. Default: false.
     pub leave_on_stop: bool,
@@ -106,6 +110,7 @@ impl ServerOptions {
             vacuum_interval: None,
             optimize_interval: None,
             metrics_exporter: None,
+            webhook: None,
             leave_on_stop: false,
             stop_on_signal: false,
             memory: None,

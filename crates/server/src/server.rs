@@ -17,11 +17,12 @@ use crate::options::{HTTP, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{maintenance, rqlite_data, seed};
+use crate::{maintenance, rqlite_data, seed, webhook};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
 use sqlrep_service::Listener;
+use sqlrep_webhook::Delivery;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::SocketAddr;
@@ -59,10 +60,11 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// Panics if it is called from asynchronous code, because it starts runtimes of its own.
 pub fn run<E: From<ServerError>>(
-    options: ServerOptions,
+    mut options: ServerOptions,
     application: impl AsyncFnOnce(&Server) -> Result<(), E>,
 ) -> Result<(), E> {
     options.check_protocols()?;
+    webhook::prepare(&mut options)?;
     rqlite_data::check(&options)?;
     let runtimes = Runtimes::start().map_err(ServerError::Runtime)?;
     runtimes.run(async |clients| serve(options, clients, application).await)
@@ -75,6 +77,7 @@ pub struct Server {
     protocols: Vec<Listener>,
     addresses: BTreeMap<&'static str, SocketAddr>,
     clients: Handle,
+    webhook: Option<Delivery>,
 }
 
 impl Server {
@@ -102,7 +105,7 @@ impl Server {
         &self.clients
     }
 
-    /// Starts the HTTP API and the registered protocols on the client runtime.
+    /// Starts the HTTP API, the registered protocols and the webhook on the client runtime.
     fn start(node: Node, sockets: Sockets, options: &mut ServerOptions, clients: &Handle) -> Self {
         let _context = clients.enter();
         let context = ProtocolContext {
@@ -126,6 +129,7 @@ impl Server {
         access.browser_hosts.clone_from(&options.browser_hosts);
         access.jwt_keys.clone_from(&options.jwt_keys);
         Self {
+            webhook: webhook::start(&node, options),
             node,
             http: sqlrep_http_api::Server::start_with_access(sockets.http, api, &access),
             protocols,
@@ -147,8 +151,20 @@ impl Server {
                 exporter.run(&self.node, &self.http).await;
             }
         };
+        let watch_leader = async {
+            if let Some(delivery) = &self.webhook {
+                webhook::watch_leader(&self.node, delivery).await;
+            }
+        };
         let schema = self.warn_of_missing_parts();
-        tokio::join!(schema, maintain, backup, export, pending::<()>());
+        tokio::join!(
+            schema,
+            maintain,
+            backup,
+            export,
+            watch_leader,
+            pending::<()>()
+        );
     }
 
     /// Logs what the stored schema needs and the node lacks, as after a restart without an
@@ -164,6 +180,10 @@ impl Server {
 
     async fn shut_down(self, leave: bool) {
         self.http.end_queue(DRAIN_TIMEOUT).await;
+        // The next leader must know what has been delivered before it takes over.
+        if let Some(delivery) = self.webhook {
+            delivery.stop().await;
+        }
         if leave {
             self.node.leave(LEAVE_TIMEOUT).await;
         }

@@ -75,11 +75,14 @@ impl Delivery {
         }
     }
 
-    /// Reports why another node, which is the leader, doesn't deliver the events. `None` withdraws
-    /// the report.
+    /// Reports why the cluster's leader doesn't deliver the events. `None` withdraws the report. It
+    /// is ignored while this node delivers, because this node then detects failures by itself.
     pub fn report_leader_failure(&self, failure: Option<String>) {
-        self.progress
-            .update(|state| set_failure(&mut state.leader_failure, failure));
+        self.progress.update(|state| {
+            if failure.is_none() || !state.status.is_leader {
+                set_failure(&mut state.leader_failure, failure);
+            }
+        });
     }
 
     /// Stops sending, and records what has been delivered. Call it before the node transfers
@@ -220,7 +223,9 @@ impl Sender {
         loop {
             match self.progress.feed.start(FeedStart::Beginning).await {
                 Ok(cursor) => {
-                    self.progress.lock().term.delivered = Some(cursor);
+                    // The beginning moves if the feed is turned off and on. Only a recorded cursor
+                    // makes that a gap.
+                    self.progress.feed.record_delivered(cursor).await;
                     return cursor;
                 }
                 Err(error) => self.pause_after(&error, &mut failures).await,

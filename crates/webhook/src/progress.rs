@@ -27,7 +27,7 @@ pub(crate) struct State {
     /// The counters and the fields that describe the configuration. The rest is derived.
     pub(crate) status: WebhookStatus,
     pub(crate) term: Term,
-    /// Why the leader doesn't deliver, if this node is a follower and knows of a reason.
+    /// Why the leader doesn't deliver. It is shown only while this node doesn't deliver either.
     pub(crate) leader_failure: Option<String>,
 }
 

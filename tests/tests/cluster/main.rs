@@ -69,3 +69,4 @@ mod time_zones;
 mod upgrade;
 mod usage;
 mod waiting;
+mod webhook;

@@ -105,8 +105,8 @@ fn automatic_backup_is_restored_by_a_new_cluster() {
 fn unsupported_rqlited_flags_are_rejected() {
     for (words, expected) in [
         (
-            &["-cdc-config", "stdout", "d"][..],
-            "-cdc-config isn't supported",
+            &["-disco-mode", "etcd-kv", "d"][..],
+            "-disco-mode etcd-kv isn't supported",
         ),
         (&["-raft-snap", "1"], "the data directory is missing"),
         (&["-verbose", "d"], "no flag -verbose"),

@@ -22,6 +22,7 @@ const NETWORK: &str = "Network";
 const TLS: &str = "TLS and authentication";
 const MEMBERSHIP: &str = "Cluster membership";
 const BACKUP: &str = "Backup and restore";
+const CHANGES: &str = "Change feed";
 const STORAGE: &str = "Memory and storage";
 const LIMITS: &str = "Request limits and queues";
 const CLUSTER: &str = "Cluster settings (the same on all nodes)";
@@ -546,6 +547,22 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_SETTING", value_name = "NAME=VALUE", value_delimiter = ',',
           help_heading = CLUSTER)]
     pub(crate) setting: Vec<Setting>,
+
+    /// Record every committed change in the change feed. This is a cluster setting. Default: false;
+    /// true with --cdc-config
+    #[arg(long, env = "SQLREP_CHANGE_FEED", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = CHANGES)]
+    pub(crate) change_feed: Option<bool>,
+
+    /// Disk space for the change feed's events on this node. Beyond it the oldest events are
+    /// deleted, and a consumer that still needs them receives a gap. Default: 256MiB
+    #[arg(long, env = "SQLREP_CHANGE_FEED_SIZE", value_name = "SIZE", help_heading = CHANGES)]
+    pub(crate) change_feed_size: Option<Size>,
+
+    /// Send the change feed to a webhook in rqlite's format: a URL, stdout, or the path of a JSON
+    /// file. Only the leader sends, so every voter needs this setting. Default: none
+    #[arg(long, env = "SQLREP_CDC_CONFIG", value_name = "TARGET", help_heading = CHANGES)]
+    pub(crate) cdc_config: Option<String>,
 
     /// Log level (error, warn, info, debug or trace), or a filter such as warn,sqlrep_core=debug.
     /// Default: warn, so that a healthy node logs nothing

@@ -11,6 +11,7 @@
 
 mod arguments;
 mod backup;
+mod change_feed;
 mod choose_data;
 mod discovery;
 mod file;

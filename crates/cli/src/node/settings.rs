@@ -7,7 +7,7 @@ use super::arguments::NodeArguments;
 use super::security::Security;
 use super::sources::NodeCommand;
 use super::values::{HTTP_PORT, Mode, Profile, RAFT_PORT};
-use super::{backup, discovery, telemetry};
+use super::{backup, change_feed, discovery, telemetry};
 use crate::address::Address;
 use crate::logging::{self, LEVEL_DEFAULT, LogFormat};
 use crate::units::{Period, normalize_setting};
@@ -34,7 +34,7 @@ pub(super) struct NodeSettings {
     /// The file descriptor on which readiness is reported.
     pub(super) ready_fd: Option<u32>,
     pub(super) stop_with_stdin: bool,
-    /// Warnings about settings that are valid but insecure.
+    /// Warnings about settings that are valid, but insecure or probably mistaken.
     pub(super) warnings: Vec<String>,
 }
 
@@ -59,6 +59,7 @@ impl NodeSettings {
         backup::configure(&arguments, &mut server)?;
         server.mounts = super::mount::mounts(&arguments)?;
         server.metrics_exporter = telemetry::exporter(&arguments)?;
+        let mut warnings = change_feed::configure(&arguments, &mut server)?;
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
         server.optimize_interval = nonzero(arguments.auto_optimize_int);
         server.leave_on_stop = arguments.leave_on_stop.unwrap_or(false);
@@ -67,9 +68,10 @@ impl NodeSettings {
         logging::filter(&log_level)?;
         server.node.check().map_err(|error| error.to_string())?;
         let warning = |port: &Port| port.exposure_warning(&security);
+        warnings.extend(ports.iter().filter_map(warning));
         Ok(Self {
             server,
-            warnings: ports.iter().filter_map(warning).collect(),
+            warnings,
             security,
             log_format: arguments.log_format.unwrap_or_default(),
             log_level,
@@ -360,6 +362,7 @@ fn cluster_settings(arguments: &NodeArguments) -> Result<BTreeMap<String, String
         ("driver_foreign_keys", arguments.driver_foreign_keys),
         ("writers_wait", arguments.writers_wait),
         ("pipelined_transactions", arguments.pipelined_transactions),
+        ("change_feed", arguments.change_feed),
     ];
     let switches = switches.map(|(name, on)| (name, on.map(|on| on.to_string())));
     let local_time = [("local_time", arguments.local_time.clone())];

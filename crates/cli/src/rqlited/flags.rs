@@ -23,11 +23,9 @@ pub(super) enum Action {
     Ignored,
     /// Ignores it, with a warning that gives this reason.
     Warned(&'static str),
-    /// Rejects it, for this reason.
-    Rejected(&'static str),
 }
 
-use Action::{Ignored, Profile, Rejected, Renamed, Same, Warned};
+use Action::{Ignored, Profile, Renamed, Same, Warned};
 use Type::{Bool, Int, Text, Time, Uint};
 
 const NO_PROFILER: Action = Warned("Go's profiler doesn't apply to sqlrep; use perf");
@@ -103,9 +101,10 @@ pub(super) const FLAGS: &[(&str, Type, Action)] = &[
     ("cpu-profile", Text, NO_PROFILER),
     ("mem-profile", Text, NO_PROFILER),
     ("trace-profile", Text, NO_PROFILER),
-    ("cdc-config", Text, Rejected("there is no change data capture")),
+    ("cdc-config", Text, Same),
     // sqlrep flags that rqlited doesn't have.
     ("mode", Text, Same),
+    ("change-feed-size", Text, Same),
     ("tls-optional", Bool, Same),
     ("init-from", Text, Same),
     ("log-format", Text, Same),
@@ -144,7 +143,6 @@ pub(super) fn help() -> String {
             Renamed(flag) => format!("--{flag}"),
             Profile => "the closest --profile".to_owned(),
             Ignored | Warned(_) => "ignored".to_owned(),
-            Rejected(_) => "not supported".to_owned(),
         };
         format!("  {:<44}{meaning}\n", format!("-{name}{value}"))
     };

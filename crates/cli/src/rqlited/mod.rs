@@ -105,7 +105,6 @@ fn translate(mut line: Line, elsewhere: IsSetElsewhere<'_>) -> Result<Translatio
             Action::Profile => timeout = timeout.max(line.time(name)),
             Action::Ignored => {}
             Action::Warned(why) => warnings.push(format!("ignoring -{name}: {why}")),
-            Action::Rejected(why) => return Err(format!("-{name} isn't supported: {why}")),
         }
     }
     flags.extend(timeout.map(|timeout| format!("--profile={}", closest_profile(timeout))));

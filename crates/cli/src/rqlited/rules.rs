@@ -37,8 +37,9 @@ const REQUIREMENTS: [(&[&str], &str); 3] = [
 ];
 
 /// Flags that can't be combined with the last flag of their row.
-const CONFLICTS: [(&[&str], &str); 2] = [
+const CONFLICTS: [(&[&str], &str); 3] = [
     (&["disco-mode"], "join"),
+    (&["cdc-config"], "raft-non-voter"),
     (
         &["otlp-no-verify", "otlp-ca-cert", "otlp-cert"],
         "otlp-insecure",

@@ -73,6 +73,9 @@ fn invalid_settings_are_rejected_with_advice() {
         (&["--readers=0"], "--readers is 0; it must be at least 1"),
         (&["--log-segment-size=4095"], "expected 4KiB to 1GiB"),
         (&["--log-segment-size=2GiB"], "expected 4KiB to 1GiB"),
+        (&["--cdc-config=ftp://h"], "--cdc-config: invalid endpoint"),
+        (&["--cdc-config=stdout", "--ready-fd=1"], "another file"),
+        (&["--change-feed-size=1"], "--change-feed-size"),
         (&["--queue=0"], "--queue is 0"),
         (&["--read-queue=0"], "--read-queue is 0"),
         (&["--connections=0"], "--connections is 0"),
@@ -122,6 +125,22 @@ fn unprotected_public_addresses_cause_warnings() {
     let open = settings(&["--http-addr=10.0.0.1:4001", "--raft-addr=db1:4002"]).unwrap();
     assert_eq!(open.warnings.len(), 2);
     assert!(open.warnings[0].contains("without TLS"));
+}
+
+#[test]
+fn the_change_feed_flags_reach_the_server_options() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("cdc.json");
+    std::fs::write(&path, r#"{"endpoint": "stdout", "batch": 1}"#).unwrap();
+    let webhook = format!("--cdc-config={}", path.display());
+    let read = settings(&[&webhook, "--change-feed", "--change-feed-size=1MiB"]).unwrap();
+    assert!(read.server.webhook.unwrap().writes_to_stdout());
+    assert_eq!(read.server.node.cluster_settings["change_feed"], "true");
+    assert_eq!(read.server.node.change_feed_bytes_max, 1 << 20);
+    let warning = r#"--cdc-config: ignoring the unknown key "batch""#;
+    assert_eq!(read.warnings, [warning]);
+    let empty = settings(&["--cdc-config="]).unwrap();
+    assert!(empty.server.webhook.is_none());
 }
 
 #[test]
