@@ -256,7 +256,7 @@ impl Sender {
     }
 
     async fn read(&self, outbox: &mut Outbox<'_>, wait_max: Duration) -> Result<(), FeedError> {
-        let Progress { feed, clock, .. } = &*self.progress;
+        let feed = &self.progress.feed;
         let batch = feed.read(outbox.next(), BODY_BYTES_MAX, wait_max).await?;
         for record in &batch.records {
             if let Event::Gap(reason) = record.event {
@@ -268,7 +268,7 @@ impl Sender {
                 );
             }
         }
-        outbox.push(&batch, clock.wall());
+        outbox.push(&batch, || feed.status().newest_index.unwrap_or(0));
         self.progress.update(|state| {
             set_failure(&mut state.term.feed_failure, None);
             state.term.oldest = outbox.oldest();

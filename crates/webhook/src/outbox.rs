@@ -109,8 +109,9 @@ impl<'a> Outbox<'a> {
         self.carried > 0
     }
 
-    /// Adds the events that the configuration selects.
-    pub(crate) fn push(&mut self, batch: &ChangeBatch, now: UnixMillis) {
+    /// Adds the events that the configuration selects. `newest_index` returns the log index of the
+    /// feed's newest event.
+    pub(crate) fn push(&mut self, batch: &ChangeBatch, newest_index: impl Fn() -> u64) {
         let restarts = |record: &Record| record.event == Event::Gap(GapReason::OtherHistory);
         let is_same_element =
             |a: &Record, b: &Record| a.position.index == b.position.index && !restarts(a);
@@ -120,14 +121,20 @@ impl<'a> Outbox<'a> {
         };
         for records in batch.records.chunk_by(is_same_element) {
             let first = &records[0];
+            let time = UnixMillis(first.timestamp_millis);
             let element = if restarts(first) {
-                // The receiver may have seen any log index in the previous history. The time in
-                // microseconds exceeds all of them, differs for each such gap, and is still exact
-                // as a floating-point number.
-                let (index, reason) = (now.0.saturating_mul(1000), GapReason::OtherHistory);
-                Some(Element::gap(index, cursor(first.position), now, reason))
+                // The gap's own position may precede what the receiver has seen. A much higher
+                // index would make a receiver that doesn't know gaps drop everything from now on.
+                let index = self
+                    .next
+                    .position
+                    .index
+                    .saturating_add(1)
+                    .max(newest_index());
+                let reason = GapReason::OtherHistory;
+                Some(Element::gap(index, cursor(first.position), time, reason))
             } else {
-                let (index, time) = (first.position.index, UnixMillis(first.timestamp_millis));
+                let index = first.position.index;
                 Element::new(index, cursor(Position::end_of(index)), time, |out| {
                     write_events(out, records, self.webhook);
                 })

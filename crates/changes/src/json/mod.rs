@@ -65,9 +65,10 @@ pub fn replaced_event(out: &mut Vec<u8>) {
 }
 
 /// Writes an event without a row. It has the key `error` because that is how rqlite reports a
-/// change that it can't describe.
+/// change that it can't describe, and an empty `table` because receivers expect that key.
 fn notice(out: &mut Vec<u8>, operation: &str, reason: &str, message: &str) {
     begin_event(out, operation);
+    text_member(out, "table", "");
     text_member(out, "reason", reason);
     text_member(out, "error", message);
     out.push(b'}');
@@ -407,7 +408,7 @@ mod tests {
         gap_event(&mut out, GapReason::Lost);
         assert_eq!(
             String::from_utf8(out).unwrap(),
-            r#"{"op":"GAP","reason":"lost","error":"changes are no longer stored on any member of the cluster"}"#
+            r#"{"op":"GAP","table":"","reason":"lost","error":"changes are no longer stored on any member of the cluster"}"#
         );
     }
 }

@@ -189,6 +189,9 @@ impl ChangeFeed for Feed {
     }
 
     fn status(&self) -> FeedStatus {
-        FeedStatus::default()
+        let mut status = FeedStatus::default();
+        let state = self.0.borrow();
+        status.newest_index = state.records.last().map(|last| last.position.index);
+        status
     }
 }

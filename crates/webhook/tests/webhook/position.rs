@@ -86,21 +86,23 @@ async fn the_cursor_does_not_pass_a_gap_that_is_undelivered() {
 }
 
 #[tokio::test]
-async fn a_new_history_is_announced_above_every_index_and_is_never_given_up() {
-    let (feed, mut receiver) = (Feed::new(), Receiver::start().await);
-    let abandoned = Cursor {
-        cluster: Some(1),
-        ..cursor(500)
-    };
-    feed.change(|state| (state.recorded, state.now) = (Some(abandoned), 1_800_000_000_000));
-    feed.commit(2, [Event::Gap(GapReason::OtherHistory)]);
-    feed.commit_row(3);
-    let _delivery = feed.deliver(&receiver.url, json!({"transmit_max_retries": 1}));
-    let restart = "1800000000000000:GAP(other_history)";
-    assert_eq!(receiver.reject().await, format!("{restart} 3:INSERT"));
-    let expected = format!("{restart} 3:GAP(undelivered)");
-    assert_eq!(receiver.accept().await, expected);
-    feed.until_recorded(3).await;
+async fn a_new_history_is_announced_after_the_old_cursor_and_is_never_given_up() {
+    for (newest, announced) in [(3, 501), (900, 900)] {
+        let (feed, mut receiver) = (Feed::new(), Receiver::start().await);
+        let abandoned = Cursor {
+            cluster: Some(1),
+            ..cursor(500)
+        };
+        feed.change(|state| state.recorded = Some(abandoned));
+        feed.commit(2, [Event::Gap(GapReason::OtherHistory)]);
+        feed.commit_row(newest);
+        let _delivery = feed.deliver(&receiver.url, json!({"transmit_max_retries": 1}));
+        let restart = format!("{announced}:GAP(other_history) {newest}");
+        assert_eq!(receiver.reject().await, format!("{restart}:INSERT"));
+        let expected = format!("{restart}:GAP(undelivered)");
+        assert_eq!(receiver.accept().await, expected);
+        feed.until_recorded(newest).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
