@@ -28,11 +28,19 @@ impl Transaction {
     /// Returns the transaction's binary form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Encoder(Vec::with_capacity(128));
-        out.0.push(FORMAT);
-        out.list(&self.schema, Encoder::schema_change);
-        out.list(&self.tables, Encoder::table_changes);
-        out.0.into()
+        let tables = self.tables.iter();
+        let tables = tables.map(|changes| (&changes.table, changes.rows.iter()));
+        Encoder::transaction(&self.schema, tables, Encoder::row).into()
+    }
+
+    /// Returns the binary form of a transaction whose rows are results of [`RowChange::encode`].
+    /// Decoded rows can take 32 times as much memory.
+    #[must_use]
+    pub fn assemble<'a>(
+        schema: &[SchemaChange],
+        tables: impl ExactSizeIterator<Item = (&'a Table, impl ExactSizeIterator<Item = &'a [u8]>)>,
+    ) -> Vec<u8> {
+        Encoder::transaction(schema, tables, |out, row| out.0.extend_from_slice(row))
     }
 
     /// Decodes the result of [`encode`](Self::encode).
@@ -45,6 +53,26 @@ impl Transaction {
         let schema = input.list(Decoder::schema_change)?;
         let tables = input.list(Decoder::table_changes)?;
         input.finish(Self { schema, tables })
+    }
+}
+
+impl RowChange {
+    /// Appends the row's binary form to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut encoder = Encoder(std::mem::take(out));
+        encoder.row(self);
+        *out = encoder.0;
+    }
+
+    /// Decodes the result of [`encode`](Self::encode) for a table with `columns` columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `bytes` are malformed.
+    pub fn decode(bytes: &[u8], columns: usize) -> Result<Self, ChangesError> {
+        let mut input = Decoder(bytes);
+        let row = input.row(columns)?;
+        input.finish(row)
     }
 }
 
@@ -127,16 +155,30 @@ impl Encoder {
         }
     }
 
-    fn table_changes(&mut self, TableChanges { table, rows }: &TableChanges) {
-        self.text(&table.name);
-        self.list(&table.columns, |out, name| out.text(name));
-        self.list(&table.primary_key, |out, key| out.unsigned(*key as u64));
-        self.list(rows, |out, row| {
-            out.option(row.rowid, Self::signed);
-            for image in [&row.before, &row.after] {
-                out.option(image.as_deref(), |out, image| out.list(image, Self::value));
-            }
-        });
+    fn transaction<'a, R>(
+        schema: &[SchemaChange],
+        tables: impl ExactSizeIterator<Item = (&'a Table, impl ExactSizeIterator<Item = R>)>,
+        encode_row: impl Fn(&mut Self, R),
+    ) -> Vec<u8> {
+        let mut out = Self(Vec::with_capacity(128));
+        out.0.push(FORMAT);
+        out.list(schema, Self::schema_change);
+        out.unsigned(tables.len() as u64);
+        for (table, rows) in tables {
+            out.text(&table.name);
+            out.list(&table.columns, |out, name| out.text(name));
+            out.list(&table.primary_key, |out, key| out.unsigned(*key as u64));
+            out.unsigned(rows.len() as u64);
+            rows.for_each(|row| encode_row(&mut out, row));
+        }
+        out.0
+    }
+
+    fn row(&mut self, row: &RowChange) {
+        self.option(row.rowid, Self::signed);
+        for image in [&row.before, &row.after] {
+            self.option(image.as_deref(), |out, image| out.list(image, Self::value));
+        }
     }
 
     fn schema_change(&mut self, change: &SchemaChange) {
@@ -274,9 +316,16 @@ impl<'a> Decoder<'a> {
     }
 
     fn row(&mut self, columns: usize) -> Decoded<RowChange> {
-        let image = |input: &mut Self| match input.list(Self::value)? {
-            values if values.len() == columns => Ok(values),
-            _ => Err(malformed("a row doesn't have its table's columns")),
+        let image = |input: &mut Self| {
+            if input.length()? != columns {
+                return Err(malformed("a row doesn't have its table's columns"));
+            }
+            // A vector that grows can take four times the memory that it needs.
+            let mut values = Vec::with_capacity(columns);
+            for _ in 0..columns {
+                values.push(input.value()?);
+            }
+            Ok(values)
         };
         let rowid = self.option(Self::signed)?;
         match (self.option(image)?, self.option(image)?) {

@@ -13,18 +13,23 @@ use sqlrep_vfs::{Commit, CommitObserver};
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Maximum encoded size of one transaction's changes. In statement mode, this limit and the next
-/// one must be the same on all nodes.
+/// Maximum size of one transaction's changes, as [`RowDiffer::diff_encoded`] counts it. In
+/// statement mode, this limit and the next one must be the same on all nodes.
 pub const TRANSACTION_EVENT_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum encoded size of the changes of all transactions in one log entry.
+/// Maximum size of the changes of all transactions in one log entry.
 pub const ENTRY_EVENT_BYTES_MAX: usize = 128 << 20;
 
 /// Collects the events of the commits that make up one log entry.
 #[derive(Default)]
 pub struct ChangeCapture(Mutex<Collector>);
+
+/// What captures have learned about the layout of a database. Clones share it. It saves page reads
+/// and never affects an event, so it may outlive commits that were aborted.
+#[derive(Clone, Debug, Default)]
+pub struct CaptureCache(Arc<Mutex<RowDiffer>>);
 
 /// The events of the commits since the last call of [`ChangeCapture::take`].
 #[derive(Debug, Default)]
@@ -45,10 +50,10 @@ pub enum LocalFailure {
 }
 
 struct Collector {
-    differ: RowDiffer,
+    cache: CaptureCache,
     captured: Captured,
-    /// The event of a commit that has not been published yet.
-    pending: Option<Item>,
+    /// The event of a commit that has not been published yet, and its size.
+    pending: Option<(Item, usize)>,
     transaction_bytes_max: usize,
     entry_bytes_max: usize,
     /// Total size of the transactions in `captured`.
@@ -60,7 +65,7 @@ struct Collector {
 impl Default for Collector {
     fn default() -> Self {
         Self {
-            differ: RowDiffer::new(),
+            cache: CaptureCache::default(),
             captured: Captured::default(),
             pending: None,
             transaction_bytes_max: TRANSACTION_EVENT_BYTES_MAX,
@@ -75,10 +80,17 @@ impl Collector {
     fn inspect(&mut self, before: &dyn Pages, after: &dyn Pages, written: &[u32]) {
         let bytes_left = self.entry_bytes_max.saturating_sub(self.bytes);
         let bytes_max = bytes_left.min(self.transaction_bytes_max);
-        let diff = || self.differ.diff(before, after, written, bytes_max);
-        let (reason, why) = match catch_unwind(AssertUnwindSafe(diff)) {
+        let mut differ = self.cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let diff = || differ.diff_encoded(before, after, written, bytes_max);
+        let outcome = catch_unwind(AssertUnwindSafe(diff));
+        if outcome.is_err() {
+            *differ = RowDiffer::new();
+        }
+        drop(differ);
+        let (reason, why) = match outcome {
             Ok(Ok(changes)) => {
-                self.pending = (!changes.is_empty()).then(|| Item::Transaction(changes.encode()));
+                self.pending =
+                    changes.map(|changes| (Item::Transaction(changes.bytes.into()), changes.size));
                 self.is_failing = false;
                 return;
             }
@@ -86,15 +98,12 @@ impl Collector {
                 let why = error.to_string();
                 (self.classify(error), why)
             }
-            Err(_) => {
-                self.differ = RowDiffer::new();
-                (GapReason::CaptureFailed, "internal error".to_owned())
-            }
+            Err(_) => (GapReason::CaptureFailed, "internal error".to_owned()),
         };
         if !std::mem::replace(&mut self.is_failing, true) {
             tracing::warn!(why, "failed to capture a transaction for the change feed");
         }
-        self.pending = Some(Item::Gap(reason));
+        self.pending = Some((Item::Gap(reason), 0));
     }
 
     /// Returns the reason for the gap that `error` causes, and records a node-local failure.
@@ -113,14 +122,23 @@ impl Collector {
     }
 
     fn confirm(&mut self) {
-        if let Some(Item::Transaction(encoded)) = &self.pending {
-            self.bytes += encoded.len();
+        if let Some((item, size)) = self.pending.take() {
+            self.bytes += size;
+            self.captured.items.push(item);
         }
-        self.captured.items.extend(self.pending.take());
     }
 }
 
 impl ChangeCapture {
+    /// Creates a capture that has no events yet, and uses `cache`.
+    #[must_use]
+    pub fn with_cache(cache: CaptureCache) -> Self {
+        Self(Mutex::new(Collector {
+            cache,
+            ..Collector::default()
+        }))
+    }
+
     fn collector(&self) -> MutexGuard<'_, Collector> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -240,7 +258,6 @@ mod tests {
     use sqlrep_env::Env;
     use sqlrep_sql::{Counters, ExecutionContext, Request, SqlSettings, Writer};
     use sqlrep_store::Options;
-    use std::sync::Arc;
 
     #[test]
     fn a_transaction_above_a_limit_is_a_gap_and_still_commits() {

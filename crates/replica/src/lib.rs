@@ -51,7 +51,8 @@ mod sql_memory;
 mod stamp;
 
 pub use capture::{
-    Captured, ChangeCapture, ENTRY_EVENT_BYTES_MAX, LocalFailure, TRANSACTION_EVENT_BYTES_MAX,
+    CaptureCache, Captured, ChangeCapture, ENTRY_EVENT_BYTES_MAX, LocalFailure,
+    TRANSACTION_EVENT_BYTES_MAX,
 };
 pub use change_sink::{ChangeSink, EntryEvents, split_mode_metadata};
 pub use checkpoint_stats::Checkpoints;

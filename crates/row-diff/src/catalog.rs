@@ -1,10 +1,11 @@
 //! The content of `sqlite_schema`.
 
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
 use crate::error::{Result, corrupt};
 use crate::file::File;
-use crate::node::has_row;
-use crate::record::{Encoding, decode};
+use crate::locate::Dirty;
+use crate::node::{Cell, has_row};
+use crate::record::decode;
 use sqlrep_changes::{SchemaObject, Value};
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 pub(crate) const SCHEMA_ROOT: u32 = 1;
 
 /// A row of `sqlite_schema`.
+#[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) rowid: i64,
     pub(crate) object: SchemaObject,
@@ -21,9 +23,10 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    fn parse(rowid: i64, record: Vec<u8>, encoding: Encoding) -> Result<Self> {
+    fn parse(file: &File<'_>, cell: &Cell<'_>) -> Result<Self> {
+        let (rowid, record) = (cell.rowid, cell.payload(file)?.into_owned());
         let malformed = || corrupt(format!("row {rowid} of sqlite_schema is malformed"));
-        let fields = decode(&record, 5, encoding)?;
+        let fields = decode(&record, 5, file.encoding)?;
         let text = |index: usize| match fields.get(index) {
             Some(Value::Text(text) | Value::Blob(text)) => {
                 Ok(String::from_utf8_lossy(text).into_owned())
@@ -68,12 +71,12 @@ pub(crate) fn is_internal(name: &str) -> bool {
     prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"sqlite_"))
 }
 
-/// The schema of some version.
+/// Some or all rows of a schema.
 #[derive(Default)]
 pub(crate) struct Catalog {
-    /// The rows in rowid order.
-    pub(crate) entries: Vec<Entry>,
-    by_root: BTreeMap<u32, usize>,
+    /// The rows by rowid.
+    pub(crate) entries: BTreeMap<i64, Entry>,
+    by_root: BTreeMap<u32, i64>,
 }
 
 impl Catalog {
@@ -81,18 +84,78 @@ impl Catalog {
         let mut catalog = Self::default();
         let mut cursor = Cursor::open(file, (file.page_count > 0).then_some(SCHEMA_ROOT), true)?;
         while let Some(cell) = cursor.take()? {
-            let entry = Entry::parse(cell.rowid, cell.payload(file)?.into(), file.encoding)?;
-            let (root, index) = (entry.root, catalog.entries.len());
-            if root == SCHEMA_ROOT || (root != 0 && catalog.by_root.insert(root, index).is_some()) {
-                return Err(corrupt(format!("page {root} is the root of two b-trees")));
-            }
-            catalog.entries.push(entry);
+            catalog.add(Entry::parse(file, &cell)?)?;
         }
         Ok(catalog)
     }
 
+    /// Returns the rows of each version that the other version doesn't have.
+    pub(crate) fn read_changed(
+        before: &File<'_>,
+        after: &File<'_>,
+        dirty: &Dirty,
+    ) -> Result<(Self, Self)> {
+        let (mut removed, mut added) = (Self::default(), Self::default());
+        for top in dirty.tops(SCHEMA_ROOT) {
+            let mut old_rows = Cursor::open(before, Some(top), true)?;
+            let mut new_rows = Cursor::open(after, Some(top), true)?;
+            prune(&mut old_rows, &mut new_rows, dirty)?;
+            loop {
+                skip_identical(&mut old_rows, &mut new_rows, Some(dirty))?;
+                let (old, new) = take_lowest(&mut old_rows, &mut new_rows)?;
+                let old = old.map(|cell| Entry::parse(before, &cell)).transpose()?;
+                let new = new.map(|cell| Entry::parse(after, &cell)).transpose()?;
+                match (old, new) {
+                    (None, None) => break,
+                    (Some(old), Some(new)) if old.record == new.record => {}
+                    (old, new) => {
+                        old.map_or(Ok(()), |old| removed.add(old))?;
+                        new.map_or(Ok(()), |new| added.add(new))?;
+                    }
+                }
+            }
+        }
+        Ok((removed, added))
+    }
+
+    fn add(&mut self, entry: Entry) -> Result<()> {
+        let root = entry.root;
+        if root == SCHEMA_ROOT || self.by_root.contains_key(&root) {
+            return Err(corrupt(format!("page {root} is the root of two b-trees")));
+        }
+        self.insert(entry);
+        Ok(())
+    }
+
+    /// Inserts a row in place of any rows with the same rowid or root.
+    fn insert(&mut self, entry: Entry) {
+        self.remove(entry.rowid);
+        if entry.root != 0
+            && let Some(stale) = self.by_root.insert(entry.root, entry.rowid)
+        {
+            self.entries.remove(&stale);
+        }
+        self.entries.insert(entry.rowid, entry);
+    }
+
+    fn remove(&mut self, rowid: i64) {
+        if let Some(entry) = self.entries.remove(&rowid) {
+            self.by_root.remove(&entry.root);
+        }
+    }
+
+    /// Applies a result of [`read_changed`](Self::read_changed) to a cache, which may be stale.
+    pub(crate) fn update(&mut self, removed: &Self, added: &Self) {
+        for rowid in removed.entries.keys() {
+            self.remove(*rowid);
+        }
+        for entry in added.entries.values() {
+            self.insert(entry.clone());
+        }
+    }
+
     pub(crate) fn by_root(&self, root: u32) -> Option<&Entry> {
-        self.by_root.get(&root).map(|index| &self.entries[*index])
+        self.entries.get(self.by_root.get(&root)?)
     }
 
     /// Returns the roots of all b-trees.

@@ -143,6 +143,27 @@ impl<'a> Cursor<'a> {
     }
 }
 
+/// Consumes the lowest rowid of two table cursors, and returns its cell in each of them.
+pub(crate) fn take_lowest<'c>(
+    before: &'c mut Cursor<'_>,
+    after: &'c mut Cursor<'_>,
+) -> Result<(Option<Cell<'c>>, Option<Cell<'c>>)> {
+    let old_rowid = before.peek()?.map(|cell| cell.rowid);
+    let new_rowid = after.peek()?.map(|cell| cell.rowid);
+    let rowid = old_rowid.into_iter().chain(new_rowid).min();
+    let old = if old_rowid == rowid {
+        before.take()?
+    } else {
+        None
+    };
+    let new = if new_rowid == rowid {
+        after.take()?
+    } else {
+        None
+    };
+    Ok((old, new))
+}
+
 /// Removes the unchanged subtrees that two newly opened cursors share.
 ///
 /// It isn't enough that a page is unchanged, because SQLite may have freed it or moved it to

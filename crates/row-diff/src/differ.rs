@@ -2,15 +2,17 @@
 
 use crate::catalog::{Catalog, Entry, SCHEMA_ROOT};
 use crate::conversion::Conversion;
-use crate::error::{Result, RowDiffError};
+use crate::encoded::{Changes, EncodedChanges};
+use crate::error::{Result, RowDiffError, corrupt};
 use crate::file::{File, HEADER_BYTES, Pages};
 use crate::layout::Layouts;
-use crate::locate::{Dirty, locate};
+use crate::locate::locate;
 use crate::pairing::{Schema, pair};
 use crate::parents::Parents;
 use crate::rows::{Versions, diff_table};
 use crate::size::{Budget, schema_change_bytes};
-use sqlrep_changes::{SchemaChange, TableChanges, Transaction};
+use crate::sweep::Bookmark;
+use sqlrep_changes::{SchemaChange, Transaction};
 use std::fmt;
 
 /// Finds the changes of commits.
@@ -21,6 +23,7 @@ use std::fmt;
 #[derive(Default)]
 pub struct RowDiffer {
     parents: Parents,
+    bookmark: Bookmark,
     catalog: Catalog,
     layouts: Layouts,
 }
@@ -38,19 +41,43 @@ impl RowDiffer {
         Self::default()
     }
 
-    /// Returns the changes that lead from `before` to `after`.
+    /// Returns the changes that lead from `before` to `after`, or `None` if there are none.
     ///
     /// `written` must list every page that exists in both versions and differs between them. It may
     /// be in any order, and may contain duplicates and other pages. For valid databases, the result
     /// depends only on the two versions and on `bytes_max`.
     ///
-    /// Memory use is proportional to `bytes_max`, the largest row and the number of written pages.
+    /// Memory use is a small multiple of `bytes_max`, plus an amount proportional to the largest
+    /// row and the number of written pages.
     ///
     /// # Errors
     ///
-    /// Returns [`RowDiffError::TooLarge`] if the changes exceed `bytes_max`, by an estimate that is
-    /// slightly above the length of [`Transaction::encode`]. Also fails if a page can't be read, or
-    /// if a part of the database that the commit changed is corrupt.
+    /// Returns [`RowDiffError::TooLarge`] if the changes exceed `bytes_max`. A row counts as 32
+    /// bytes plus its encoded values, and a value as at least 8 bytes. Also fails if a page can't
+    /// be read, or if a part of the database that the commit changed is corrupt.
+    pub fn diff_encoded(
+        &mut self,
+        before: &dyn Pages,
+        after: &dyn Pages,
+        written: &[u32],
+        bytes_max: usize,
+    ) -> Result<Option<EncodedChanges>, RowDiffError> {
+        let (before, after) = (&File::open(before)?, &File::open(after)?);
+        let budget = &mut Budget::new(bytes_max);
+        self.layouts.trim(&self.catalog);
+        let changes = if before.has_format_of(after) {
+            self.diff_written(before, after, written, budget)?
+        } else {
+            self.diff_files(before, after, budget)?
+        };
+        Ok(changes.encode(budget.used()))
+    }
+
+    /// Returns the decoded result of [`diff_encoded`](Self::diff_encoded).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`diff_encoded`](Self::diff_encoded).
     pub fn diff(
         &mut self,
         before: &dyn Pages,
@@ -58,128 +85,132 @@ impl RowDiffer {
         written: &[u32],
         bytes_max: usize,
     ) -> Result<Transaction, RowDiffError> {
-        let (before, after) = (&File::open(before)?, &File::open(after)?);
-        let budget = &mut Budget::new(bytes_max);
-        self.layouts.trim(&self.catalog);
-        let mut versions = Versions {
+        let Some(changes) = self.diff_encoded(before, after, written, bytes_max)? else {
+            return Ok(Transaction::default());
+        };
+        Transaction::decode(&changes.bytes).map_err(|error| corrupt(error.to_string()))
+    }
+
+    /// Compares files that may differ on any page.
+    fn diff_files(
+        &mut self,
+        before: &File<'_>,
+        after: &File<'_>,
+        budget: &mut Budget,
+    ) -> Result<Changes> {
+        let versions = Versions {
             before,
             after,
             dirty: None,
         };
-        if !before.has_format_of(after) {
-            self.catalog = Catalog::read(after)?;
-            return self.diff_all_objects(versions, budget);
-        }
+        self.catalog = Catalog::read(after)?;
+        let earlier = Catalog::read(before)?;
+        diff_objects(versions, &earlier, &self.catalog, &mut self.layouts, budget)
+    }
 
+    fn diff_written(
+        &mut self,
+        before: &File<'_>,
+        after: &File<'_>,
+        written: &[u32],
+        budget: &mut Budget,
+    ) -> Result<Changes> {
         let written = normalize(before, after, written)?;
-        let dirty = locate(before, &written, &mut self.parents, &mut self.catalog)?;
-        versions.dirty = Some(&dirty);
-        let has_new_schema = dirty.tops(SCHEMA_ROOT).next().is_some();
-        if has_new_schema {
-            self.catalog = Catalog::read(after)?;
-        }
-        // This comes first because a commit stands even if its changes are too large.
-        self.update_hints(versions, &dirty, &written, has_new_schema)?;
-        if has_new_schema {
-            return self.diff_all_objects(versions, budget);
-        }
+        let dirty = locate(
+            before,
+            &written,
+            &mut self.parents,
+            &mut self.bookmark,
+            &mut self.catalog,
+        )?;
+        let (removed, added) = Catalog::read_changed(before, after, &dirty)?;
+        // The subtrees of the b-trees whose schema rows are unchanged.
+        let mut subtrees = dirty.subtrees.clone();
+        subtrees.retain(|(root, _)| removed.by_root(*root).is_none());
 
-        let mut tables = Vec::new();
-        for subtrees in dirty.subtrees.chunk_by(|left, right| left.0 == right.0) {
+        // The caches come first because a commit stands even if its changes are too large. The scan
+        // descends from pages that are known to be in use, because SQLite also writes freed pages,
+        // whose pointers are obsolete.
+        self.catalog.update(&removed, &added);
+        let is_changed = |page: u32| {
+            page > before.page_count || written.binary_search(&page).is_ok() || dirty.contains(page)
+        };
+        let roots = (added.entries.values()).map(|entry| entry.root);
+        let tops = subtrees.iter().map(|(_, top)| *top);
+        let starts = roots.filter(|root| is_changed(*root)).chain(tops);
+        (self.parents).scan(after, starts, |target| is_changed(target.page))?;
+
+        let versions = Versions {
+            before,
+            after,
+            dirty: Some(&dirty),
+        };
+        let mut changes = diff_objects(versions, &removed, &added, &mut self.layouts, budget)?;
+        for subtrees in subtrees.chunk_by(|left, right| left.0 == right.0) {
             if let Some(table) = self.catalog.by_root(subtrees[0].0)
                 && table.has_rows()
                 && table.is_reported()
             {
                 let layout = self.layouts.get(&table.object, after.encoding)?;
                 let same = Conversion::identity(layout.clone(), layout);
-                let root = table.root;
-                tables.extend(diff_table(versions, Some(root), root, &same, budget)?);
+                let rows = diff_table(versions, Some(table.root), table.root, &same, budget)?;
+                changes.tables.extend(rows);
             }
         }
-        Ok(transaction(Vec::new(), tables))
-    }
-
-    /// Records the pointers that the commit wrote. It descends from pages that are known to be in
-    /// use, because SQLite also writes freed pages, whose pointers are obsolete.
-    fn update_hints(
-        &mut self,
-        versions: Versions<'_>,
-        dirty: &Dirty,
-        written: &[u32],
-        has_new_schema: bool,
-    ) -> Result<()> {
-        let is_changed = |page: u32| {
-            page > versions.before.page_count
-                || written.binary_search(&page).is_ok()
-                || dirty.contains(page)
-        };
-        let starts: Vec<u32> = if has_new_schema {
-            self.catalog
-                .roots()
-                .filter(|root| is_changed(*root))
-                .collect()
-        } else {
-            dirty.subtrees.iter().map(|(_, top)| *top).collect()
-        };
-        self.parents
-            .scan(versions.after, starts, |target| is_changed(target.page))?;
-        Ok(())
-    }
-
-    /// Compares versions whose schemas may differ. `self.catalog` must be the later schema.
-    fn diff_all_objects(
-        &mut self,
-        versions: Versions<'_>,
-        budget: &mut Budget,
-    ) -> Result<Transaction> {
-        let before = Schema {
-            file: versions.before,
-            catalog: &Catalog::read(versions.before)?,
-        };
-        let after = Schema {
-            file: versions.after,
-            catalog: &self.catalog,
-        };
-        let pairs = pair(before, after, &mut self.layouts)?;
-
-        let object = |entry: Option<&Entry>| entry.map(|entry| entry.object.clone());
-        let change = |old, new, conversion: Option<&Conversion>| SchemaChange {
-            before: object(old),
-            after: object(new),
-            columns: conversion.map(Conversion::columns).unwrap_or_default(),
-        };
-        let dropped = pairs
-            .dropped
-            .iter()
-            .map(|old| change(Some(*old), None, None));
-        let changed = (pairs.successors.iter())
-            .filter(|next| next.old.is_none_or(|old| old.object != next.new.object))
-            .map(|next| change(next.old, Some(next.new), next.conversion.as_ref()));
-        let schema: Vec<SchemaChange> = dropped.chain(changed).collect();
-        budget.charge(schema.iter().map(schema_change_bytes).sum())?;
-
-        let mut tables = Vec::new();
-        for next in pairs.successors {
-            let (old_root, root) = (next.old.map(|old| old.root), next.new.root);
-            let is_untouched = old_root == Some(root)
-                && (versions.dirty).is_some_and(|dirty| dirty.tops(root).next().is_none());
-            let conversion = match next.conversion {
-                Some(conversion) => conversion,
-                None if is_untouched || !next.new.has_rows() => continue,
-                None => {
-                    let layout = self.layouts.get(&next.new.object, after.file.encoding)?;
-                    Conversion::identity(layout.clone(), layout)
-                }
-            };
-            tables.extend(diff_table(versions, old_root, root, &conversion, budget)?);
-        }
-        Ok(transaction(schema, tables))
+        Ok(changes)
     }
 }
 
-fn transaction(schema: Vec<SchemaChange>, mut tables: Vec<TableChanges>) -> Transaction {
-    tables.sort_by(|left, right| left.table.name.cmp(&right.table.name));
-    Transaction { schema, tables }
+/// Compares the objects in `earlier` with those in `later`, including the rows of tables.
+fn diff_objects(
+    versions: Versions<'_>,
+    earlier: &Catalog,
+    later: &Catalog,
+    layouts: &mut Layouts,
+    budget: &mut Budget,
+) -> Result<Changes> {
+    let before = Schema {
+        file: versions.before,
+        catalog: earlier,
+    };
+    let after = Schema {
+        file: versions.after,
+        catalog: later,
+    };
+    let pairs = pair(before, after, layouts)?;
+
+    let object = |entry: Option<&Entry>| entry.map(|entry| entry.object.clone());
+    let change = |old, new, conversion: Option<&Conversion>| SchemaChange {
+        before: object(old),
+        after: object(new),
+        columns: conversion.map(Conversion::columns).unwrap_or_default(),
+    };
+    let dropped = pairs
+        .dropped
+        .iter()
+        .map(|old| change(Some(*old), None, None));
+    let changed = (pairs.successors.iter())
+        .filter(|next| next.old.is_none_or(|old| old.object != next.new.object))
+        .map(|next| change(next.old, Some(next.new), next.conversion.as_ref()));
+    let schema: Vec<SchemaChange> = dropped.chain(changed).collect();
+    budget.charge(schema.iter().map(schema_change_bytes).sum())?;
+
+    let mut tables = Vec::new();
+    for next in pairs.successors {
+        let (old_root, root) = (next.old.map(|old| old.root), next.new.root);
+        let is_untouched = old_root == Some(root)
+            && (versions.dirty).is_some_and(|dirty| dirty.tops(root).next().is_none());
+        let conversion = match next.conversion {
+            Some(conversion) => conversion,
+            None if is_untouched || !next.new.has_rows() => continue,
+            None => {
+                let layout = layouts.get(&next.new.object, after.file.encoding)?;
+                Conversion::identity(layout.clone(), layout)
+            }
+        };
+        tables.extend(diff_table(versions, old_root, root, &conversion, budget)?);
+    }
+    Ok(Changes { schema, tables })
 }
 
 /// Returns the written pages that need to be located, in ascending order. An appended or truncated
@@ -207,17 +238,10 @@ fn normalize(before: &File<'_>, after: &File<'_>, written: &[u32]) -> Result<Vec
 ///
 /// Fails if a page can't be read or a table is corrupt.
 pub fn is_logically_equal(before: &dyn Pages, after: &dyn Pages) -> Result<bool, RowDiffError> {
-    let versions = Versions {
-        before: &File::open(before)?,
-        after: &File::open(after)?,
-        dirty: None,
-    };
-    let mut differ = RowDiffer {
-        catalog: Catalog::read(versions.after)?,
-        ..RowDiffer::default()
-    };
-    match differ.diff_all_objects(versions, &mut Budget::new(0)) {
+    let (before, after) = (&File::open(before)?, &File::open(after)?);
+    // Any change exceeds a limit of 0.
+    match RowDiffer::new().diff_files(before, after, &mut Budget::new(0)) {
         Err(RowDiffError::TooLarge { .. }) => Ok(false),
-        other => other.map(|changes| changes.is_empty()),
+        other => other.map(|_| true),
     }
 }

@@ -81,7 +81,7 @@ impl Layouts {
     /// Discards the definitions that `catalog` doesn't have, once they outnumber its objects.
     pub(crate) fn trim(&mut self, catalog: &Catalog) {
         if self.0.len() > 2 * catalog.entries.len() {
-            let entries = catalog.entries.iter();
+            let entries = catalog.entries.values();
             let current: BTreeSet<&String> = entries.map(|entry| &entry.object.sql).collect();
             self.0.retain(|sql, _| current.contains(sql));
         }

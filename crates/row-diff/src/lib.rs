@@ -1,9 +1,9 @@
 //! Finds the rows that differ between two versions of a SQLite database file.
 //!
-//! [`RowDiffer::diff`] takes the file before and after one commit, and returns the commit's net
-//! effect as a [`Transaction`](sqlrep_changes::Transaction). It reads the
-//! [file format](https://sqlite.org/fileformat2.html) directly, so it doesn't matter which
-//! connection, process or SQLite version wrote the pages.
+//! [`RowDiffer::diff_encoded`] takes the file before and after one commit, and returns the commit's
+//! net effect as an encoded [`Transaction`](sqlrep_changes::Transaction). It reads the [file
+//! format](https://sqlite.org/fileformat2.html) directly, so it doesn't matter which connection,
+//! process or SQLite version wrote the pages.
 //!
 //! # Method
 //!
@@ -14,7 +14,7 @@
 //!    those subtrees, the unchanged pages that both versions contain are skipped.
 //! 3. The remaining cells of both versions are merged in key order. Only cells whose bytes differ
 //!    are decoded.
-//! 4. If the commit wrote to `sqlite_schema`, the objects of both versions are paired first, and
+//! 4. If the commit wrote to `sqlite_schema`, the objects whose rows differ are paired first, and
 //!    the earlier rows of an altered table are converted to its new columns.
 //!
 //! # Cost
@@ -23,9 +23,10 @@
 //!
 //! - If the hints are missing or stale, the differ reads the schema and all interior pages.
 //! - If an overflow page without a valid hint changed, and the page that holds its cell did not,
-//!   the differ reads the whole file.
-//! - A schema change reads the schema. If it changes the meaning of a table's stored records, as
-//!   `DROP COLUMN` or a new default does, it also reads that table.
+//!   the differ reads one b-tree after another until it finds the page. The next such search
+//!   continues from there.
+//! - If a schema change alters the meaning of a table's stored records, as `DROP COLUMN` or a new
+//!   default does, the differ reads that table.
 //!
 //! # Interpretation
 //!
@@ -43,6 +44,7 @@ mod catalog;
 mod conversion;
 mod cursor;
 mod differ;
+mod encoded;
 mod error;
 mod file;
 mod layout;
@@ -54,8 +56,10 @@ mod record;
 pub mod replay;
 mod rows;
 mod size;
+mod sweep;
 mod tuple;
 
 pub use differ::{RowDiffer, is_logically_equal};
+pub use encoded::EncodedChanges;
 pub use error::{ReadError, RowDiffError};
 pub use file::{Image, Pages};

@@ -3,8 +3,9 @@
 use crate::catalog::Catalog;
 use crate::error::{Result, RowDiffError, corrupt};
 use crate::file::{File, u32_at};
-use crate::node::{DEPTH_MAX, height};
+use crate::node::{DEPTH_MAX, Node, height};
 use crate::parents::{Parents, Role, Target, verify};
+use crate::sweep::{Bookmark, sweep};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The verified position of a page in the earlier version.
@@ -51,6 +52,7 @@ pub(crate) fn locate(
     file: &File<'_>,
     written: &[u32],
     parents: &mut Parents,
+    bookmark: &mut Bookmark,
     catalog: &mut Catalog,
 ) -> Result<Dirty> {
     let mut search = Search {
@@ -61,7 +63,7 @@ pub(crate) fn locate(
         places: BTreeMap::new(),
         missing: written.to_vec(),
     };
-    search.run()?;
+    search.run(bookmark)?;
     let places = search.places;
     let located = || written.iter().filter_map(|page| places.get(page));
     let mut owners: Vec<u32> = located().map(|place| place.owner).collect();
@@ -94,7 +96,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Tries the ways to find the pages in order of their cost.
-    fn run(&mut self) -> Result<()> {
+    fn run(&mut self, bookmark: &mut Bookmark) -> Result<()> {
         if self.follow_hints()? || self.search_freelist(false)? || self.scan_written_cells()? {
             return Ok(());
         }
@@ -102,9 +104,23 @@ impl Search<'_> {
         if self.follow_hints()? || self.search_freelist(true)? {
             return Ok(());
         }
-        if self.scan_interior_pages()? || self.scan_written_cells()? {
+        if (self.may_miss_tree_page()? && self.scan_interior_pages()?)
+            || self.scan_written_cells()?
+        {
             return Ok(());
         }
+        sweep(
+            self.file,
+            self.catalog,
+            &self.missing,
+            self.parents,
+            bookmark,
+        )?;
+        if self.follow_hints()? {
+            return Ok(());
+        }
+        // The file is damaged. This scan doesn't depend on the bookmark, so its outcome is the same
+        // on every node.
         let corruption = self
             .parents
             .scan(self.file, self.catalog.roots(), |_| true)?;
@@ -208,6 +224,16 @@ impl Search<'_> {
         let is_overflow = |target: Target| target.role == Role::Overflow;
         self.parents.scan(self.file, starts, is_overflow)?;
         self.follow_hints()
+    }
+
+    /// Returns whether a missing page looks like a b-tree page. Interior pages lead to no others.
+    fn may_miss_tree_page(&self) -> Result<bool> {
+        for page in &self.missing {
+            if unless_corrupt(Node::read(self.file, *page))?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn scan_interior_pages(&mut self) -> Result<bool> {

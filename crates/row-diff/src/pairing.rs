@@ -26,7 +26,8 @@ pub(crate) struct Pairs<'a> {
     pub(crate) successors: Vec<Successor<'a>>,
 }
 
-/// A version and its schema.
+/// A version and its schema. Names are unique, so the rows that are the same in both versions can
+/// be omitted without changing how the other rows are paired.
 #[derive(Clone, Copy)]
 pub(crate) struct Schema<'a> {
     pub(crate) file: &'a File<'a>,
@@ -35,7 +36,7 @@ pub(crate) struct Schema<'a> {
 
 impl<'a> Schema<'a> {
     fn entries(self) -> impl DoubleEndedIterator<Item = &'a Entry> {
-        let entries = self.catalog.entries.iter();
+        let entries = self.catalog.entries.values();
         entries.filter(|entry| entry.is_reported())
     }
 
@@ -78,11 +79,9 @@ pub(crate) fn pair<'a>(
 
     // A renamed table keeps its row in `sqlite_schema`, even if auto-vacuum moves its root.
     let mut renamed = BTreeMap::new();
-    let entries = &before.catalog.entries;
     for new in after.entries() {
         if !old_names.contains_key(&name(new))
-            && let Ok(index) = entries.binary_search_by_key(&new.rowid, |entry| entry.rowid)
-            && let old = &entries[index]
+            && let Some(old) = before.catalog.entries.get(&new.rowid)
             && matcher.is_rename(old, new, new_names.contains_key(&name(old)))?
         {
             renamed.insert(new.rowid, old);

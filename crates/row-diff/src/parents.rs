@@ -40,7 +40,7 @@ impl Parents {
         &mut self,
         file: &File<'_>,
         starts: impl IntoIterator<Item = u32>,
-        follow: impl Fn(Target) -> bool,
+        mut follow: impl FnMut(Target) -> bool,
     ) -> Result<Option<RowDiffError>> {
         self.0.resize(file.page_count as usize + 1, 0);
         let (role, depth) = (Role::Tree, 0);

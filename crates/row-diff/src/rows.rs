@@ -1,15 +1,17 @@
 //! Compares the rows of one table in two versions.
 
 use crate::conversion::Conversion;
-use crate::cursor::{Cursor, prune, skip_identical};
+use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
+use crate::encoded::{Rows, append_key};
 use crate::error::Result;
 use crate::file::File;
 use crate::locate::Dirty;
-use crate::size::{Budget, ROW_BYTES, image_bytes, table_bytes};
-use crate::tuple::{Tuple, compare, compare_all};
-use sqlrep_changes::{RowChange, TableChanges, Value};
-use std::cmp::Ordering;
+use crate::node::Cell;
+use crate::size::{Budget, row_bytes, table_bytes};
+use crate::tuple::compare_all;
+use sqlrep_changes::{RowChange, Table, Value};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 /// The two versions that are compared.
 #[derive(Clone, Copy)]
@@ -27,13 +29,13 @@ pub(crate) fn diff_table(
     new_root: u32,
     conversion: &Conversion,
     budget: &mut Budget,
-) -> Result<Option<TableChanges>> {
+) -> Result<Option<(Table, Rows)>> {
     let dirty = versions.dirty.filter(|_| conversion.preserves_records);
     let mut merge = Merge {
         versions: Versions { dirty, ..versions },
         conversion,
         budget,
-        rows: Vec::new(),
+        rows: Rows::default(),
     };
     match dirty {
         Some(dirty) if old_root == Some(new_root) => {
@@ -43,35 +45,13 @@ pub(crate) fn diff_table(
         }
         _ => merge.subtrees(old_root, new_root)?,
     }
-    let mut rows = merge.rows;
+    let rows = merge.rows;
     if rows.is_empty() {
         return Ok(None);
     }
     let table = conversion.new.table.clone();
     budget.charge(table_bytes(&table))?;
-    // The order in which rows are found depends on which pages were written.
-    rows.sort_by(|left, right| order(left, right, &table.primary_key));
-    Ok(Some(TableChanges { table, rows }))
-}
-
-/// Orders deletes before updates before inserts, and each kind by key.
-fn order(left: &RowChange, right: &RowChange, primary_key: &[usize]) -> Ordering {
-    fn image(row: &RowChange) -> &[Value] {
-        row.after
-            .as_deref()
-            .or(row.before.as_deref())
-            .unwrap_or(&[])
-    }
-    let rank = |row: &RowChange| (row.after.is_some(), row.before.is_none(), row.rowid);
-    rank(left).cmp(&rank(right)).then_with(|| {
-        let (left, right) = (image(left), image(right));
-        let mut orders = primary_key
-            .iter()
-            .map(|key| compare(&left[*key], &right[*key]));
-        orders
-            .find(|order| order.is_ne())
-            .unwrap_or(Ordering::Equal)
-    })
+    Ok(Some((table, rows)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +64,7 @@ struct Merge<'a> {
     versions: Versions<'a>,
     conversion: &'a Conversion,
     budget: &'a mut Budget,
-    rows: Vec<RowChange>,
+    rows: Rows,
 }
 
 impl Merge<'_> {
@@ -109,9 +89,8 @@ impl Merge<'_> {
         )
     }
 
-    /// Consumes and decodes the next row.
-    fn take(&self, side: Side, cursor: &mut Cursor<'_>) -> Result<Option<Vec<Value>>> {
-        let Some(cell) = cursor.take()? else {
+    fn decode(&self, side: Side, cell: Option<Cell<'_>>) -> Result<Option<Vec<Value>>> {
+        let Some(cell) = cell else {
             return Ok(None);
         };
         let (Versions { before, after, .. }, conversion) = (self.versions, self.conversion);
@@ -121,44 +100,29 @@ impl Merge<'_> {
         }))
     }
 
-    fn emit(
-        &mut self,
-        rowid: Option<i64>,
-        before: Option<Vec<Value>>,
-        after: Option<Vec<Value>>,
-    ) -> Result<()> {
-        if let (Some(before), Some(after)) = (&before, &after)
+    fn emit(&mut self, row: &RowChange) -> Result<()> {
+        if let (Some(before), Some(after)) = (&row.before, &row.after)
             && compare_all(before, after).is_eq()
         {
             return Ok(());
         }
-        let images = before.iter().chain(&after).map(|image| image_bytes(image));
-        self.budget.charge(ROW_BYTES + images.sum::<usize>())?;
-        self.rows.push(RowChange {
-            rowid,
-            before,
-            after,
-        });
+        self.budget.charge(row_bytes(row))?;
+        self.rows.push(row, &self.conversion.new.table.primary_key);
         Ok(())
     }
 
     fn merge_by_rowid(&mut self, before: &mut Cursor<'_>, after: &mut Cursor<'_>) -> Result<()> {
         loop {
             self.skip_identical(before, after)?;
-            let old_rowid = before.peek()?.map(|cell| cell.rowid);
-            let new_rowid = after.peek()?.map(|cell| cell.rowid);
-            let rowid = old_rowid.into_iter().chain(new_rowid).min();
-            if rowid.is_none() {
+            let (old, new) = take_lowest(before, after)?;
+            let Some(cell) = old.as_ref().or(new.as_ref()) else {
                 return Ok(());
-            }
-            let (mut old, mut new) = (None, None);
-            if old_rowid == rowid {
-                old = self.take(Side::Before, before)?;
-            }
-            if new_rowid == rowid {
-                new = self.take(Side::After, after)?;
-            }
-            self.emit(rowid, old, new)?;
+            };
+            self.emit(&RowChange {
+                rowid: Some(cell.rowid),
+                before: self.decode(Side::Before, old)?,
+                after: self.decode(Side::After, new)?,
+            })?;
         }
     }
 
@@ -166,84 +130,98 @@ impl Merge<'_> {
     /// unknown. Both trees have the same order, so once a key is found in both, the waiting rows
     /// before that key have no partner.
     fn merge_by_key(&mut self, before: &mut Cursor<'_>, after: &mut Cursor<'_>) -> Result<()> {
-        let (mut old, mut new) = (Waiting::default(), Waiting::default());
+        let table = &self.conversion.new.table;
+        let (mut old, mut new) = (Waiting::new(table), Waiting::new(table));
+        let mut key = Vec::new();
         loop {
             let has_match = self.skip_identical(before, after)?;
             let (has_old, has_new) = (before.peek()?.is_some(), after.peek()?.is_some());
             if has_match || !has_new {
-                self.release(Side::Before, &mut old, usize::MAX)?;
+                self.release(&mut old, usize::MAX)?;
             }
             if has_match || !has_old {
-                self.release(Side::After, &mut new, usize::MAX)?;
+                self.release(&mut new, usize::MAX)?;
+            }
+            if !has_old && !has_new {
+                return Ok(());
             }
             // The next common key is waiting on at most one side, so all rows on the other side are
             // changes. Reading from the shorter side therefore keeps both sides within the limit.
             self.budget.check(old.bytes.min(new.bytes))?;
-            let (side, other_side, row, own, other) =
-                if has_old && (!has_new || old.bytes <= new.bytes) {
-                    let row = self.take(Side::Before, before)?;
-                    (Side::Before, Side::After, row, &mut old, &mut new)
-                } else {
-                    let row = self.take(Side::After, after)?;
-                    (Side::After, Side::Before, row, &mut new, &mut old)
-                };
-            let Some(row) = row else {
-                return Ok(());
+            let (cells, own, other) = if has_old && (!has_new || old.bytes <= new.bytes) {
+                ((before.take()?, None), &mut old, &mut new)
+            } else {
+                ((None, after.take()?), &mut new, &mut old)
             };
-            let key = Tuple::project(&row, &self.conversion.new.table.primary_key);
-            let Some(earlier_rows) = other.position(&key) else {
-                own.push(key, row);
+            let mut row = RowChange {
+                rowid: None,
+                before: self.decode(Side::Before, cells.0)?,
+                after: self.decode(Side::After, cells.1)?,
+            };
+            key.clear();
+            append_key(&row, &table.primary_key, &mut key);
+            if let Some(earlier_rows) = other.position(&key) {
+                self.release(own, usize::MAX)?;
+                self.release(other, earlier_rows)?;
+                if let Some(partner) = other.pop() {
+                    row.before = row.before.or(partner.before);
+                    row.after = row.after.or(partner.after);
+                }
+            } else if has_old && has_new {
+                own.push(&key, &row);
                 continue;
-            };
-            self.release(side, own, usize::MAX)?;
-            self.release(other_side, other, earlier_rows)?;
-            match side {
-                Side::Before => self.emit(None, Some(row), other.pop())?,
-                Side::After => self.emit(None, other.pop(), Some(row))?,
             }
+            self.emit(&row)?;
         }
     }
 
     /// Reports up to `count` waiting rows as deletes or inserts.
-    fn release(&mut self, side: Side, waiting: &mut Waiting, count: usize) -> Result<()> {
-        for row in std::iter::from_fn(|| waiting.pop()).take(count) {
-            match side {
-                Side::Before => self.emit(None, Some(row), None)?,
-                Side::After => self.emit(None, None, Some(row))?,
-            }
-        }
-        Ok(())
+    fn release(&mut self, waiting: &mut Waiting, count: usize) -> Result<()> {
+        let mut rows = std::iter::from_fn(|| waiting.pop()).take(count);
+        rows.try_for_each(|row| self.emit(&row))
     }
 }
 
 /// The rows of one version whose keys have not been seen in the other version yet.
 #[derive(Default)]
 struct Waiting {
-    rows: VecDeque<(Tuple, Vec<Value>)>,
+    columns: usize,
+    /// The key of each row, and the row as an encoded delete or insert.
+    rows: VecDeque<(Rc<[u8]>, Box<[u8]>)>,
     /// For each key, the number of rows that were pushed before it.
-    numbers: BTreeMap<Tuple, usize>,
+    numbers: BTreeMap<Rc<[u8]>, usize>,
     popped: usize,
     /// The size of the rows as deletes or inserts.
     bytes: usize,
 }
 
 impl Waiting {
-    fn position(&self, key: &Tuple) -> Option<usize> {
+    fn new(table: &Table) -> Self {
+        Self {
+            columns: table.columns.len(),
+            ..Self::default()
+        }
+    }
+
+    fn position(&self, key: &[u8]) -> Option<usize> {
         Some(self.numbers.get(key)? - self.popped)
     }
 
-    fn push(&mut self, key: Tuple, row: Vec<Value>) {
-        self.bytes += ROW_BYTES + image_bytes(&row);
+    fn push(&mut self, key: &[u8], row: &RowChange) {
+        let (key, mut encoded) = (Rc::<[u8]>::from(key), Vec::new());
+        row.encode(&mut encoded);
+        self.bytes += row_bytes(row);
         self.numbers
             .insert(key.clone(), self.popped + self.rows.len());
-        self.rows.push_back((key, row));
+        self.rows.push_back((key, encoded.into()));
     }
 
-    fn pop(&mut self) -> Option<Vec<Value>> {
-        let (key, row) = self.rows.pop_front()?;
+    fn pop(&mut self) -> Option<RowChange> {
+        let (key, encoded) = self.rows.pop_front()?;
+        let row = RowChange::decode(&encoded, self.columns).expect("`push` encoded the row");
         self.numbers.remove(&key);
         self.popped += 1;
-        self.bytes -= ROW_BYTES + image_bytes(&row);
+        self.bytes -= row_bytes(&row);
         Some(row)
     }
 }

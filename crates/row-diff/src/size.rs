@@ -1,14 +1,18 @@
-//! The size limit of a result. The sizes here are close upper bounds of the encoded sizes, and
-//! depend on nothing but the result.
+//! The size limit of a result. The sizes here are upper bounds of the encoded sizes, and depend on
+//! nothing but the result. Rows and values have minimum sizes, so that the limit also bounds the
+//! memory of a consumer that decodes them.
 
 use crate::error::{Result, RowDiffError};
-use sqlrep_changes::{Column, SchemaChange, Table, Value};
+use sqlrep_changes::{Column, RowChange, SchemaChange, Table, Value};
 
 /// Maximum size of a length or count.
 const LENGTH_BYTES: usize = 5;
 
-/// Maximum size of a row change without its images: the rowid and three flags.
-pub(crate) const ROW_BYTES: usize = 13;
+/// Size of a row change without its values. The rowid, flags and counts take at most 19 bytes.
+const ROW_BYTES: usize = 32;
+
+/// Minimum size of a value. A decoded value takes four times as much.
+const VALUE_BYTES_MIN: usize = 8;
 
 /// The part of the size limit that is still available.
 pub(crate) struct Budget {
@@ -21,6 +25,10 @@ impl Budget {
         // The format's version, and the counts of schema changes and tables.
         let used = 1 + 2 * LENGTH_BYTES;
         Self { bytes_max, used }
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used
     }
 
     /// Fails if the result can't grow by `bytes`.
@@ -49,16 +57,18 @@ fn string_bytes(string: impl AsRef<[u8]>) -> usize {
 }
 
 fn value_bytes(value: &Value) -> usize {
-    1 + match value {
+    let content = match value {
         Value::Null => 0,
         Value::Integer(number) => number_bytes(number.unsigned_abs()),
         Value::Real(_) => 8,
         Value::Text(bytes) | Value::Blob(bytes) => string_bytes(bytes),
-    }
+    };
+    VALUE_BYTES_MIN.max(1 + content)
 }
 
-pub(crate) fn image_bytes(image: &[Value]) -> usize {
-    number_bytes(image.len() as u64) + image.iter().map(value_bytes).sum::<usize>()
+pub(crate) fn row_bytes(row: &RowChange) -> usize {
+    let values = row.before.iter().chain(&row.after).flatten();
+    ROW_BYTES + values.map(value_bytes).sum::<usize>()
 }
 
 pub(crate) fn table_bytes(table: &Table) -> usize {

@@ -5,16 +5,20 @@ use sqlrep_changes::Value;
 use std::cmp::Ordering;
 use std::fmt;
 
-/// Orders values by storage class and then by content. Values are equal only if they are identical,
-/// so `1` differs from `1.0`, and `0.0` from `-0.0`.
-pub(crate) fn compare(left: &Value, right: &Value) -> Ordering {
-    let class = |value: &Value| match value {
+/// Returns the rank of a value's storage class.
+pub(crate) fn class(value: &Value) -> u8 {
+    match value {
         Value::Null => 0,
         Value::Integer(_) => 1,
         Value::Real(_) => 2,
         Value::Text(_) => 3,
         Value::Blob(_) => 4,
-    };
+    }
+}
+
+/// Orders values by storage class and then by content. Values are equal only if they are identical,
+/// so `1` differs from `1.0`, and `0.0` from `-0.0`.
+pub(crate) fn compare(left: &Value, right: &Value) -> Ordering {
     match (left, right) {
         (Value::Integer(left), Value::Integer(right)) => left.cmp(right),
         (Value::Real(left), Value::Real(right)) => left.total_cmp(right),

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
-use sqlrep_replica::{ChangeCapture, Replica, leader_stamp, request_seed};
+use sqlrep_replica::{CaptureCache, ChangeCapture, Replica, leader_stamp, request_seed};
 use sqlrep_sql::{
     Counters, ExecutionContext, Reply, Request, SharedOutcome, SqlFailure, SqlSettings, Stop,
     Writer,
@@ -44,6 +44,8 @@ pub(crate) fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// The configuration that all epochs of a machine share.
 #[derive(Clone)]
 pub(crate) struct EpochConfig {
+    /// Outlives each epoch, because filling it again can take a scan of the database.
+    pub(crate) capture_cache: CaptureCache,
     pub(crate) replica: Arc<Replica>,
     pub(crate) settings: SqlSettings,
     /// Maximum total size in bytes of the page images in one part of a page set.
@@ -175,7 +177,8 @@ impl PageEpoch {
         if is_on == self.capture.is_some() || replica.store().newest().0 != self.version {
             return;
         }
-        self.capture = is_on.then(Arc::default);
+        let cache = self.lead.capture_cache.clone();
+        self.capture = is_on.then(|| Arc::new(ChangeCapture::with_cache(cache)));
         if let Some(writer) = &mut self.writer {
             writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
         }

@@ -5,7 +5,7 @@ use crate::metadata::Metadata;
 use crate::state::State;
 use crate::{PART_IMAGE_BYTES_MAX, PageModeError};
 use sqlrep_core::{Applied, AppliedState, Committed, EpochId, Interrupt, Mismatch};
-use sqlrep_replica::{Mode, Replica, ReplicaError, Sink};
+use sqlrep_replica::{CaptureCache, Mode, Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, SqlSettings, Stop, Writer};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -47,6 +47,7 @@ impl PageMachine {
         }
         let state = Arc::new(Mutex::new(State::begin(replica.clone(), metadata)));
         let lead = EpochConfig {
+            capture_cache: CaptureCache::default(),
             replica: replica.clone(),
             settings,
             part_image_bytes_max,

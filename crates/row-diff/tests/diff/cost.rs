@@ -117,6 +117,54 @@ fn scans_are_not_repeated() {
 }
 
 #[test]
+fn the_search_for_an_overflow_page_stops_early_and_resumes() {
+    let mut database = Database::from_image(Database::new("").run(&format!(
+        "PRAGMA page_size = 512; CREATE TABLE early(a); CREATE INDEX i ON early(a);
+         CREATE TABLE big(a); CREATE TABLE late(a); {} {} {}",
+        fill("early", 1000, "zeroblob(90)"),
+        fill("big", 100, "zeroblob(2000)"),
+        fill("late", 10_000, "zeroblob(90)"),
+    )));
+    let mut overwrite = |row: usize| {
+        let (reads, _, rows) = measure(&mut database, &format!("{OVERWRITE} WHERE rowid = {row}"));
+        assert_eq!(rows, 1);
+        reads
+    };
+    // Only `early` and the end of `big` are read. The index has another 250 pages.
+    let reads = overwrite(99);
+    assert!(reads < 300, "{reads}");
+    for row in (1..99).rev().step_by(3).chain([30, 60]) {
+        let reads = overwrite(row);
+        // A search reads at most two leaves, with 40 overflow pages each.
+        assert!(reads < 130, "row {row}: {reads}");
+    }
+}
+
+#[test]
+fn a_schema_change_reads_only_the_schema_rows_near_it() {
+    let tables: Vec<_> = (0..1500)
+        .map(|n| format!("CREATE TABLE o{n}(a);"))
+        .collect();
+    let setup = format!("PRAGMA page_size = 512; BEGIN; {} COMMIT", tables.concat());
+    let mut database = Database::from_image(Database::new("").run(&setup));
+    measure(
+        &mut database,
+        "CREATE TABLE first(a); INSERT INTO o1 VALUES (1)",
+    );
+    for (sql, expected) in [
+        ("CREATE TABLE t(a); INSERT INTO o2 VALUES (1)", 1),
+        ("INSERT INTO t VALUES (1)", 1),
+        ("CREATE INDEX i ON t(a)", 0),
+        ("ALTER TABLE o700 ADD b; INSERT INTO o700 VALUES (1, 2)", 1),
+        ("ALTER TABLE o2 RENAME TO u", 0),
+        ("DROP TABLE o1; DELETE FROM u", 1),
+    ] {
+        let (reads, _, rows) = measure(&mut database, sql);
+        assert!(reads < 80 && rows == expected, "{sql}: {reads}, {rows}");
+    }
+}
+
+#[test]
 fn adding_and_renaming_do_not_read_the_table() {
     let mut database = large("");
     measure(&mut database, "UPDATE r SET a = 1 WHERE k = 2");
@@ -148,7 +196,7 @@ fn a_commit_that_is_too_large_is_rejected_early() {
     }
 }
 
-/// A file that is longer than 1 GiB, of which only the first pages exist.
+/// A file that is longer than 1 GiB, of which all but the first pages are zeros.
 struct Extended<'a>(Counted<'a>);
 
 impl Pages for Extended<'_> {
@@ -161,7 +209,8 @@ impl Pages for Extended<'_> {
     }
 
     fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
-        self.0.read(page)
+        let zeros = |_| vec![0; self.page_size() as usize].into();
+        Ok(self.0.read(page).unwrap_or_else(zeros))
     }
 }
 

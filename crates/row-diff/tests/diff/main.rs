@@ -5,6 +5,7 @@ mod corruption;
 mod cost;
 mod database;
 mod equality;
+mod memory;
 mod model;
 mod random;
 mod rows;

@@ -2,7 +2,7 @@
 
 use crate::database::{Database, describe, diff, fill, written};
 use sqlrep_changes::{RowChange, Table, TableChanges, Transaction, Value};
-use sqlrep_row_diff::{RowDiffError, RowDiffer};
+use sqlrep_row_diff::{EncodedChanges, Image, RowDiffError, RowDiffer};
 
 #[test]
 fn an_insert_has_the_table_the_rowid_and_the_values() {
@@ -178,9 +178,14 @@ fn the_size_limit_applies_to_the_result_and_not_to_the_pages() {
         "DELETE FROM w WHERE k BETWEEN 100 AND 130; UPDATE w SET k = k + 0.5 WHERE k % 100 = 0;
          UPDATE r SET a = 1 WHERE k % 100 = 0; VACUUM",
     );
-    let size = changes.encode().len();
+    let (old, new) = (Image::new(&before), Image::new(&database.image));
+    let pages = written(&before, &database.image);
+    let encoded = RowDiffer::new().diff_encoded(&old, &new, &pages, usize::MAX);
+    let EncodedChanges { bytes, size, .. } = encoded.unwrap().unwrap();
+    assert_eq!(bytes, changes.encode());
+    assert!((bytes.len()..bytes.len() + bytes.len() / 8).contains(&size));
     let limited = |bytes_max| diff(&mut RowDiffer::new(), &before, &database.image, bytes_max);
-    assert_eq!(limited(size + size / 20).unwrap(), changes);
+    assert_eq!(limited(size).unwrap(), changes);
     let error = limited(size - 1).unwrap_err();
     assert!(matches!(error, RowDiffError::TooLarge { bytes_max } if bytes_max == size - 1));
     assert!(!error.is_retryable());
