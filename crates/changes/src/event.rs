@@ -32,8 +32,8 @@ pub struct Table {
 /// An insert, update or delete of one row. At least one of the two images is present, and each has
 /// one value for each of [`Table::columns`].
 ///
-/// A row is identified by its rowid, or by its primary key in a WITHOUT ROWID table. Changing that
-/// identity is therefore a delete and an insert.
+/// A row is identified by its rowid and its primary key, as far as its table has them. Changing
+/// either is therefore a delete and an insert.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RowChange {
     /// The rowid, or `None` in a WITHOUT ROWID table.

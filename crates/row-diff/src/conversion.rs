@@ -83,6 +83,14 @@ impl Conversion {
         old_key.eq(new_key) && (new.has_rowids() || old.encoding == new.encoding)
     }
 
+    /// Returns whether two images of a row differ in a primary key column that isn't new.
+    pub(crate) fn changes_key(&self, before: &[Value], after: &[Value]) -> bool {
+        self.new.table.primary_key.iter().any(|&column| {
+            (self.sources.as_ref()).is_none_or(|sources| sources[column].is_some())
+                && compare(&before[column], &after[column]).is_ne()
+        })
+    }
+
     /// Returns the value of [`SchemaChange::columns`](sqlrep_changes::SchemaChange::columns).
     pub(crate) fn columns(&self) -> Vec<Column> {
         let describe = |(index, source): (usize, &Option<usize>)| {

@@ -34,10 +34,9 @@
 //! fit, such as a renamed column or a dropped and an added column, the differ picks one. The row
 //! changes always match that choice, so [`replay`] arrives at the later version in every case.
 //!
-//! The key of a WITHOUT ROWID table is compared by exact value. Changing `'a'` to `'A'` in a
-//! `NOCASE` key is therefore a delete and an insert. Tables whose names start with `sqlite_` and
-//! automatic indexes are ignored. A virtual table has only schema changes, and its shadow tables
-//! are ordinary tables.
+//! A primary key is compared by exact value. Changing `'a'` to `'A'` in a `NOCASE` key is therefore
+//! a delete and an insert. Tables whose names start with `sqlite_` and automatic indexes are
+//! ignored. A virtual table has only schema changes, and its shadow tables are ordinary tables.
 #![forbid(unsafe_code)]
 
 mod catalog;

@@ -118,11 +118,23 @@ impl Merge<'_> {
             let Some(cell) = old.as_ref().or(new.as_ref()) else {
                 return Ok(());
             };
-            self.emit(&RowChange {
+            let mut row = RowChange {
                 rowid: Some(cell.rowid),
                 before: self.decode(Side::Before, old)?,
                 after: self.decode(Side::After, new)?,
-            })?;
+            };
+            // SQLite reuses rowids, so this may be an unrelated row, and a consumer that goes by
+            // the primary key must learn that the earlier key is gone.
+            if let (Some(old), Some(new)) = (&row.before, &row.after)
+                && self.conversion.changes_key(old, new)
+            {
+                self.emit(&RowChange {
+                    rowid: row.rowid,
+                    before: row.before.take(),
+                    after: None,
+                })?;
+            }
+            self.emit(&row)?;
         }
     }
 
@@ -182,14 +194,17 @@ impl Merge<'_> {
     }
 }
 
+/// A result of [`append_key`].
+type Key = Rc<[u8]>;
+
 /// The rows of one version whose keys have not been seen in the other version yet.
 #[derive(Default)]
 struct Waiting {
     columns: usize,
     /// The key of each row, and the row as an encoded delete or insert.
-    rows: VecDeque<(Rc<[u8]>, Box<[u8]>)>,
+    rows: VecDeque<(Key, Box<[u8]>)>,
     /// For each key, the number of rows that were pushed before it.
-    numbers: BTreeMap<Rc<[u8]>, usize>,
+    numbers: BTreeMap<Key, usize>,
     popped: usize,
     /// The size of the rows as deletes or inserts.
     bytes: usize,
@@ -208,7 +223,7 @@ impl Waiting {
     }
 
     fn push(&mut self, key: &[u8], row: &RowChange) {
-        let (key, mut encoded) = (Rc::<[u8]>::from(key), Vec::new());
+        let (key, mut encoded) = (Key::from(key), Vec::new());
         row.encode(&mut encoded);
         self.bytes += row_bytes(row);
         self.numbers

@@ -227,11 +227,8 @@ fn check_form(changes: &Transaction) {
         for row in &table.rows {
             assert!(row.before != row.after);
             let image = row.before.as_ref().or(row.after.as_ref()).unwrap();
-            let columns = table
-                .table
-                .primary_key
-                .iter()
-                .filter(|_| row.rowid.is_none());
+            // A rowid may be deleted and inserted with different primary keys.
+            let columns = table.table.primary_key.iter();
             let key: Vec<_> = columns.map(|column| &image[*column]).collect();
             assert!(
                 keys.insert((row.rowid, format!("{key:?}"))),

@@ -132,6 +132,17 @@ fn utf16_text_is_converted_as_sqlite_converts_it() {
 }
 
 #[test]
+fn another_primary_key_under_the_same_rowid_is_another_row() {
+    let mut database =
+        Database::new("CREATE TABLE t(k PRIMARY KEY, a); INSERT INTO t VALUES ('a', 1)");
+    database.expect(
+        "DELETE FROM t; INSERT INTO t VALUES ('b', 1)",
+        &["t#1 ('a', 1) -> ()", "t#1 () -> ('b', 1)"],
+    );
+    database.expect("UPDATE t SET a = 2", &["t#1 ('b', 1) -> ('b', 2)"]);
+}
+
+#[test]
 fn a_write_to_an_overflow_page_alone_is_an_update() {
     let mut database = Database::new(&format!(
         "CREATE TABLE t(a); {}",
