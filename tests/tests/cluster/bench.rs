@@ -69,6 +69,17 @@ fn the_library_is_compared_with_plain_sqlite() {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
+fn the_change_feed_is_compared_with_a_cluster_without_it() {
+    let wanted = [
+        "feed on / off >= 0.75",
+        "write to a consumer on the leader, median <= 10",
+        "write to a consumer on a follower, median <= 10",
+    ];
+    assert_eq!(targets(&bench(&["changes", "--json"])), wanted);
+}
+
+#[test]
+#[ignore = "benchmark; run by `cargo xtask e2e`"]
 fn components_are_compared_with_their_baselines() {
     let log = bench(&["log", "--json"]);
     let wanted = [

@@ -17,13 +17,15 @@
 //! | rolling | one | the longest write gap during a rolling restart |
 //! | restart | one | the restart time of a killed node, and how much log it replays |
 //!
-//! `sqlrep bench library` uses the same kind of cluster, through `libsqlrep` instead of HTTP.
+//! `sqlrep bench library` uses the same kind of cluster, through `libsqlrep` instead of HTTP, and
+//! `sqlrep bench changes` uses two such clusters to measure the change feed.
 //!
 //! The nodes and the load generator share the machine. Rates therefore depend on all of them
 //! together, whereas counters and node CPU times describe only the nodes.
 
 mod backup;
 mod bulk;
+mod changes;
 pub(crate) mod client;
 mod drivers;
 mod failover_clients;
@@ -39,6 +41,7 @@ pub(crate) mod rolling;
 mod secured;
 mod writes;
 
+pub use changes::changes;
 #[cfg(unix)]
 pub use library::library;
 

@@ -20,6 +20,8 @@ pub(crate) enum Bench {
     /// Measure an application that uses libsqlrep on three nodes, compared with plain SQLite
     #[cfg(unix)]
     Library(MeasureArguments),
+    /// Measure the cost and the latency of the change feed on three nodes
+    Changes(ChangesArguments),
     /// Compare statement mode with page mode, plain SQLite and raw fsyncs
     Modes(ModesArguments),
     /// Measure transactions that exceed memory on three nodes: an INSERT, an UPDATE of every row
@@ -122,6 +124,17 @@ pub(crate) struct HttpArguments {
     #[arg(long, value_name = "S", default_value_t = 60,
           value_parser = clap::value_parser!(u64).range(1..=86_400), hide_default_value = true)]
     pub(crate) load_s: u64,
+}
+
+/// Flags of `sqlrep bench changes`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ChangesArguments {
+    #[command(flatten)]
+    pub(crate) measure: MeasureArguments,
+
+    /// Replication mode. Default: statement
+    #[arg(long, default_value = "statement", hide_default_value = true)]
+    pub(crate) mode: Mode,
 }
 
 /// Flags of `sqlrep bench modes`.

@@ -17,7 +17,7 @@ use arguments::{
 };
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
-use sqlrep_bench::http::{HttpBench, Part, http};
+use sqlrep_bench::http::{HttpBench, Part, changes, http};
 use sqlrep_bench::large::{LargeBench, large};
 use sqlrep_bench::log::{LogBench, log};
 use sqlrep_bench::modes::{Comparison, Deployment, ModesBench, Workload, modes, page};
@@ -42,6 +42,7 @@ impl Bench {
             Self::Library(measure) => measure,
             Self::Embedded(embedded) => &embedded.measure,
             Self::Http(http) => &http.measure,
+            Self::Changes(changes) => &changes.measure,
             Self::Modes(modes) => &modes.measure,
             Self::Growth(growth) => return (&growth.dir, growth.json),
             Self::Large(LargeArguments { database, .. })
@@ -190,19 +191,31 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         Bench::Http(http) => run_http(http, directory, on_report)?,
         #[cfg(unix)]
         Bench::Library(measure) => {
-            let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-            let bench = HttpBench {
-                mode: sqlrep_node::Mode::Page,
-                rounds: measure.rounds,
-                slice: measure.slice(),
-                sync_floor: measure.floor(),
-                ..HttpBench::new(program, directory.to_owned(), env)
-            };
+            let bench = http_bench(measure, sqlrep_node::Mode::Page, directory)?;
             sqlrep_bench::http::library(&bench, on_report)?;
+        }
+        Bench::Changes(arguments) => {
+            let mode = arguments.mode.to_node_mode();
+            on_report(changes(&http_bench(&arguments.measure, mode, directory)?)?);
         }
         Bench::Modes(modes) => run_modes(modes, directory, printer)?,
     }
     Ok(())
+}
+
+fn http_bench(
+    measure: &MeasureArguments,
+    mode: sqlrep_node::Mode,
+    directory: &Path,
+) -> Result<HttpBench, BenchError> {
+    let program = std::env::current_exe().map_err(BenchError::Runtime)?;
+    Ok(HttpBench {
+        mode,
+        rounds: measure.rounds,
+        slice: measure.slice(),
+        sync_floor: measure.floor(),
+        ..HttpBench::new(program, directory.to_owned(), Env::real())
+    })
 }
 
 fn run_http(
@@ -210,18 +223,12 @@ fn run_http(
     directory: &Path,
     on_report: &mut dyn FnMut(Report),
 ) -> Result<(), BenchError> {
-    let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-    let measure = &arguments.measure;
     let bench = HttpBench {
         other: arguments.beside.clone(),
-        mode: arguments.mode.to_node_mode(),
-        rounds: measure.rounds,
-        slice: measure.slice(),
-        sync_floor: measure.floor(),
         kills: arguments.kills,
         database_bytes: arguments.database_mb * 1_000_000,
         restart_load: Duration::from_secs(arguments.load_s),
-        ..HttpBench::new(program, directory.to_owned(), Env::real())
+        ..http_bench(&arguments.measure, arguments.mode.to_node_mode(), directory)?
     };
     let all = [
         (HttpPart::Writes, Part::Writes),
