@@ -70,16 +70,21 @@ impl Cluster {
                 node.spawn(&bootstrap_flags);
             }
         }
-        self.wait_until_ready_within(limit);
+        for at in 0..self.nodes.len() {
+            until_within(
+                limit,
+                &format!("node {} is ready", self.nodes[at].id),
+                || {
+                    self.nodes.iter_mut().for_each(NodeProcess::assert_running);
+                    self.nodes[at].is_ready().then_some(())
+                },
+            );
+        }
     }
 
     pub(crate) fn wait_until_ready(&self) {
-        self.wait_until_ready_within(LIMIT);
-    }
-
-    fn wait_until_ready_within(&self, limit: Duration) {
         for node in &self.nodes {
-            until_within(limit, &format!("node {} is ready", node.id), || {
+            until(&format!("node {} is ready", node.id), || {
                 node.is_ready().then_some(())
             });
         }

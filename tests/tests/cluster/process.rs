@@ -145,6 +145,14 @@ impl NodeProcess {
         process.is_some_and(|process| process.try_wait().unwrap().is_none())
     }
 
+    /// Panics with the node's exit status if the node has exited.
+    pub(crate) fn assert_running(&mut self) {
+        let process = self.process.as_mut().expect("the node was not started");
+        if let Some(status) = process.try_wait().unwrap() {
+            panic!("node {} exited unexpectedly: {status}", self.id);
+        }
+    }
+
     /// Returns the sorted numbers of the node's database generations, including a generation that
     /// is still being received.
     pub(crate) fn generations(&self) -> Vec<u64> {
