@@ -50,7 +50,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Returns a command line without a node ID or a mode.
-fn rqlited(node: &NodeProcess, flags: &[String]) -> Command {
+pub(crate) fn rqlited(node: &NodeProcess, flags: &[String]) -> Command {
     let mut command = program();
     command.args([
         "rqlited",

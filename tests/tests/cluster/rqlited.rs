@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::command::{program, run};
 use crate::mode::mode;
+use crate::rqlite_start::rqlited;
 use crate::waiting::{LIMIT, until};
 use serde_json::json;
 use std::io::Read;
@@ -127,17 +128,14 @@ fn metrics_are_exported_to_an_opentelemetry_collector() {
     let collector = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = collector.local_addr().unwrap().to_string();
     let node = &mut cluster.nodes[0];
-    let mut command = program();
-    command.args([
-        "rqlited",
-        "-http-addr",
-        &node.http,
-        "-raft-addr",
-        &node.raft,
-    ]);
-    command.args(["-otlp-endpoint", &address, "-otlp-insecure"]);
-    command.args(["-otlp-interval=50ms", "-mode", mode()]);
-    command.arg(&node.directory);
+    let export = [
+        "-otlp-endpoint",
+        &address,
+        "-otlp-insecure",
+        "-otlp-interval=50ms",
+    ];
+    let flags = export.into_iter().chain(["-mode", mode()]);
+    let command = rqlited(node, &flags.map(str::to_owned).collect::<Vec<_>>());
     node.spawn_as(command);
     let (mut connection, _) = collector.accept().unwrap();
     connection.set_read_timeout(Some(LIMIT)).unwrap();

@@ -24,6 +24,10 @@ enum Chunk {
 /// The receiving end of a pipe that streams a file.
 pub struct Content {
     chunks: mpsc::Receiver<Chunk>,
+    #[cfg_attr(
+        not(feature = "places"),
+        allow(dead_code, reason = "only object stores need the size")
+    )]
     expected_bytes: u64,
 }
 

@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Waits until the connection is closed. If that happens during an upload, the SFTP library
-    /// goes on accepting requests, and lets each of them time out.
+    /// continues to accept requests, and lets each of them time out.
     async fn closed(&self) {
         while !self.connection.is_closed() {
             tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
