@@ -34,11 +34,15 @@ use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use workers::Workers;
 
 /// Delay before a failed exchange with other members is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of reads that hold events from the disk. Each has its own copy of the events,
+/// which can be as large as an entry.
+const DISK_READS_MAX: usize = 4;
 
 /// The change feed of one node.
 pub(crate) struct Feed {
@@ -47,6 +51,7 @@ pub(crate) struct Feed {
     recorder: Arc<Recorder>,
     env: Env,
     workers: Workers,
+    disk_reads: Semaphore,
     /// The reason why the holes of the change log can't be filled, if they can't. Receivers are
     /// also notified whenever a part of a hole has been closed.
     stall: watch::Sender<Option<String>>,
@@ -71,6 +76,7 @@ impl Feed {
             recorder,
             env: env.clone(),
             workers: Workers::new(env.executor.clone()),
+            disk_reads: Semaphore::new(DISK_READS_MAX),
             stall: watch::Sender::new(None),
             outgoing: watch::Sender::new(None),
             announced: watch::Sender::new(None),
@@ -130,11 +136,19 @@ impl Feed {
         }
     }
 
-    /// Reads from the change log, on a worker unless the events are in memory.
-    async fn read_log(&self, after: u64, bytes_max: usize) -> Result<LogRead, String> {
+    /// Reads from the change log, on a worker unless the events are in memory. The caller must
+    /// keep the permit, if there is one, until it has converted the events.
+    async fn read_log(
+        &self,
+        after: u64,
+        bytes_max: usize,
+    ) -> Result<(LogRead, Option<SemaphorePermit<'_>>), String> {
+        let mut permit = None;
         let read = match self.log().read_buffered(after, bytes_max) {
             Some(read) => read,
             None => {
+                let acquired = self.disk_reads.acquire().await;
+                permit = Some(acquired.expect("the semaphore is never closed"));
                 let recorder = self.recorder.clone();
                 let read = self
                     .workers
@@ -146,7 +160,7 @@ impl Feed {
         if matches!(read, LogRead::Hole { .. }) {
             self.recorder.holes.notify_one();
         }
-        Ok(read)
+        Ok((read, permit))
     }
 }
 

@@ -178,9 +178,10 @@ impl<'a> Reading<'a> {
         let bytes_max = self.gap.map_or(self.bytes_max, |_| 1);
         let read = match after < applied {
             true => feed.read_log(after, bytes_max).await,
-            false => Ok(LogRead::CaughtUp),
+            false => Ok((LogRead::CaughtUp, None)),
         };
-        Ok(match read.map_err(FeedError::Unavailable)? {
+        let (read, _permit) = read.map_err(FeedError::Unavailable)?;
+        Ok(match read {
             LogRead::BeforeStart { start } => self.skip(GapReason::Disabled, start),
             LogRead::Expired { through } => self.skip(GapReason::Expired, through),
             LogRead::Lost { through } => self.skip(GapReason::Lost, through),

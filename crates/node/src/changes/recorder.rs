@@ -46,10 +46,7 @@ impl Recorder {
         bytes_max: u64,
     ) -> Arc<Self> {
         let log = ChangeLog::open(disk, bytes_max);
-        let durable = store
-            .durable()
-            .position
-            .map_or(0, |position| position.index);
+        let durable = store.durable().position.map_or(0, |at| at.index);
         if log.status().head > durable {
             warn_if_failed(log.truncate_after(durable), "truncate");
         }

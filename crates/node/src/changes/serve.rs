@@ -59,7 +59,8 @@ impl Feed {
         if let Some(cached) = cached {
             return self.chunk(cached, offset);
         }
-        let (mut entries, through) = match self.read_log(after, BATCH_BYTES).await? {
+        let (read, _permit) = self.read_log(after, BATCH_BYTES).await?;
+        let (mut entries, through) = match read {
             LogRead::Entries { entries, through } => (entries, through.min(end)),
             LogRead::Expired { through } => {
                 let through = through.min(end);

@@ -4,6 +4,7 @@ use super::{SECOND, assert_unavailable, insert, set_feed, start, then_rows};
 use crate::changes::{Seen, TABLE, feed, history, now, read_all, seen};
 use crate::simulated::mode::{test_in_both_modes, test_in_mode};
 use crate::simulated::world::{LIMIT, World, rows, simulated, write};
+use futures_util::future::join_all;
 use sqlrep_changes::{Cursor, GapReason, Position};
 use sqlrep_core::ReadLevel;
 use sqlrep_disk::{Disk, Loss};
@@ -82,8 +83,10 @@ fn events_survive_restarts_and_power_losses() {
                 }
             }
             nodes = world.ready().await;
-            for node in &nodes {
-                assert!(history(node).await == before);
+            // More consumers than may read from the disk at once.
+            let consumers = nodes.iter().flat_map(|node| [node; 5]);
+            for records in join_all(consumers.map(history)).await {
+                assert!(records == before);
             }
         }
     });
