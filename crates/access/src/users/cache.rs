@@ -18,7 +18,14 @@ struct CachedGrant {
     /// version from being allocated at the same address.
     table: Weak<UserTable>,
     header: Box<[u8]>,
-    needs: &'static [Permission],
+    needs: Needs,
+}
+
+/// What a request must be allowed to do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Needs {
+    Permissions(&'static [Permission]),
+    Changes,
 }
 
 impl AuthCache {
@@ -30,6 +37,16 @@ impl AuthCache {
     /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
     /// cached form of [`Users::allow`].
     pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
+        self.check(users, header, Needs::Permissions(needs)).await
+    }
+
+    /// Returns whether the credentials in an `Authorization` header grant the permission `changes`,
+    /// which allows reading the change feed.
+    pub async fn allows_changes(&self, users: &Users, header: &[u8]) -> bool {
+        self.check(users, header, Needs::Changes).await
+    }
+
+    async fn check(&self, users: &Users, header: &[u8], needs: Needs) -> bool {
         let table = Arc::downgrade(&users.table.get());
         let is_same = |last: &CachedGrant| {
             // Compare in constant time, because a proxy sends the requests of many users over one
@@ -41,7 +58,10 @@ impl AuthCache {
             return true;
         }
         let credentials = Credentials::from_basic_header(header);
-        let allowed = users.allow(credentials.as_ref(), needs).await;
+        let allowed = match needs {
+            Needs::Permissions(needs) => users.allow(credentials.as_ref(), needs).await,
+            Needs::Changes => users.allow_changes(credentials.as_ref()).await,
+        };
         *self.last() = allowed.then(|| CachedGrant {
             table,
             header: header.into(),

@@ -10,7 +10,11 @@ use std::path::Path;
 /// The user name whose permissions apply to all clients, including anonymous ones.
 const WILDCARD_USER: &str = "*";
 
-/// A permission. All but [`Changes`](Self::Changes) are defined by rqlite.
+/// The permission to read the change feed. It isn't a [`Permission`], because a new variant would
+/// break programs that match on that enum.
+const CHANGES: &str = "changes";
+
+/// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
     /// All permissions.
@@ -41,12 +45,10 @@ pub enum Permission {
     LeaderOps,
     /// Open the web console.
     Ui,
-    /// Read the change feed.
-    Changes,
 }
 
 impl Permission {
-    const NAMES: [(&'static str, Self); 15] = [
+    const NAMES: [(&'static str, Self); 14] = [
         ("all", Self::All),
         ("join", Self::Join),
         ("join-read-only", Self::JoinReadOnly),
@@ -61,7 +63,6 @@ impl Permission {
         ("snapshot", Self::Snapshot),
         ("leader-ops", Self::LeaderOps),
         ("ui", Self::Ui),
-        ("changes", Self::Changes),
     ];
 
     fn from_name(name: &str) -> Option<Self> {
@@ -84,6 +85,8 @@ pub(super) struct User {
     /// An Argon2 hash or a plaintext password.
     pub(super) password: String,
     permissions: BTreeSet<Permission>,
+    /// Whether the user has the permission [`CHANGES`].
+    has_changes: bool,
 }
 
 pub(super) struct UserTable {
@@ -98,7 +101,8 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
         let granted = Permission::NAMES
             .iter()
             .filter(|(_, one)| user.permissions.contains(one));
-        let granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
+        let mut granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
+        granted.extend(user.has_changes.then_some(CHANGES));
         serde_json::json!([name, user.password, granted])
     };
     let canonical: serde_json::Value = users.iter().map(fields).collect();
@@ -166,12 +170,14 @@ impl UserTable {
                      `sqlrep password`"
                 ));
             }
-            let permissions = entry.perms.iter().map(|word| {
+            let has_changes = entry.perms.iter().any(|word| word == CHANGES);
+            let others = entry.perms.iter().filter(|word| *word != CHANGES);
+            let permissions = others.map(|word| {
                 Permission::from_name(word).ok_or_else(|| {
                     let all = Permission::NAMES.map(|(known, _)| known).join(", ");
                     format!(
                         "user {name:?} has the unknown permission {word:?}; valid permissions \
-                         are {all}"
+                         are {all}, {CHANGES}"
                     )
                 })
             });
@@ -183,6 +189,7 @@ impl UserTable {
                     User {
                         password,
                         permissions,
+                        has_changes,
                     },
                 )
                 .is_some()
@@ -208,6 +215,14 @@ impl UserTable {
             })
         };
         has(user) || has(WILDCARD_USER)
+    }
+
+    /// Returns whether the authenticated `user`, or without a user any client, may read the change
+    /// feed.
+    pub(super) fn allows_changes(&self, user: Option<&str>) -> bool {
+        let user = user.unwrap_or(WILDCARD_USER);
+        let has = |name: &str| self.users.get(name).is_some_and(|user| user.has_changes);
+        has(user) || has(WILDCARD_USER) || self.allows(user, Permission::All)
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {
@@ -277,6 +292,7 @@ mod tests {
             ("\"a\"", "\"b\""),
             ("\"x\"", "\"y\""),
             ("\"ui\"", "\"all\""),
+            ("\"ui\"", "\"ui\",\"changes\""),
         ] {
             assert_ne!(tag(text), tag(&text.replace(from, to)));
         }

@@ -207,6 +207,22 @@ impl Users {
         self.allowed(credentials, needs, &[]).await.is_some()
     }
 
+    /// Returns whether the client has the permission `changes`, which `all` includes.
+    async fn allow_changes(&self, credentials: Option<&Credentials>) -> bool {
+        let table = self.table.get();
+        let is_public = table.allows_changes(None);
+        let Some(Credentials { user, password }) = credentials.filter(|_| !is_public) else {
+            return is_public;
+        };
+        let started = Instant::now();
+        let is_known = self.checker.verify(&table, user, password).await;
+        let allowed = is_known && table.allows_changes(Some(user));
+        if !allowed {
+            tokio::time::sleep_until(started + REJECTION_DELAY).await;
+        }
+        allowed
+    }
+
     /// Returns the subset of the optional permissions `more` that the client has, or `None` if the
     /// client lacks any permission in `needs`.
     pub async fn allowed(

@@ -11,7 +11,7 @@
 use crate::response::ApiError;
 use crate::router::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
-use sqlrep_access::Permission::{self, Backup, Changes, Execute, Query, Ready};
+use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
 use std::sync::Arc;
@@ -165,7 +165,7 @@ impl Authorizer {
         let token = bearer_token(header);
         match (self.keys_for(token), &self.users) {
             (Some(keys), _) => Ok(keys.verify_changes(token.ok_or(JwtRejection::Missing)?)?),
-            (None, Some(users)) => allow_if(cache.allows(users, header, &[Changes]).await),
+            (None, Some(users)) => allow_if(cache.allows_changes(users, header).await),
             (None, None) => Ok(()),
         }
     }
