@@ -17,6 +17,9 @@ const SERVER_SHARES: usize = 4;
 /// therefore be sent, and a stalled consumer leaves room for the others.
 const BUDGET_SHARES: usize = 4;
 
+/// Maximum number of large batches that are rendered at a time.
+const RENDERERS_MAX: usize = 2;
+
 /// The state that the streams of a server share.
 pub(crate) struct Streams {
     slots: Arc<Semaphore>,
@@ -24,6 +27,8 @@ pub(crate) struct Streams {
     /// One permit for each byte of the large chunks that consumers haven't read yet.
     memory: Arc<Semaphore>,
     charge_max: u32,
+    /// One permit for each large batch that may be rendered.
+    pub(super) renderers: Arc<Semaphore>,
     is_closed: watch::Sender<bool>,
 }
 
@@ -45,6 +50,7 @@ impl Streams {
             slots_max,
             memory: Arc::new(Semaphore::new(bytes)),
             charge_max: u32::try_from(bytes.div_ceil(BUDGET_SHARES)).unwrap_or(u32::MAX),
+            renderers: Arc::new(Semaphore::new(RENDERERS_MAX)),
             is_closed: watch::Sender::new(false),
         })
     }

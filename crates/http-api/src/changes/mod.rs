@@ -9,6 +9,7 @@
 
 mod limits;
 mod message;
+mod render;
 mod request;
 mod stream;
 

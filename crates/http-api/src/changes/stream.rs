@@ -2,6 +2,7 @@
 
 use super::limits::Slot;
 use super::message;
+use super::render::{Chunk, Renderer, is_large};
 use super::request::{StreamRequest, TableFilter};
 use crate::access::auth::{Authorizer, header};
 use crate::response::ApiError;
@@ -9,8 +10,8 @@ use crate::response::budget::ReservedBody;
 use crate::router::Call;
 use bytes::Bytes;
 use sqlrep_access::AuthCache;
-use sqlrep_changes::{Cursor, Event, GapReason, Position, Record};
-use sqlrep_service::{ChangeBatch, ChangeFeed};
+use sqlrep_changes::{Cursor, Position};
+use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,19 +52,11 @@ impl Consumer {
     }
 }
 
-/// The messages of one batch.
-struct Chunk {
-    text: Vec<u8>,
-    /// The stream's cursor after these messages.
-    cursor: Cursor,
-    is_last: bool,
-}
-
 pub(super) struct ChangeStream {
     feed: Arc<dyn ChangeFeed>,
     slot: Slot,
     consumer: Consumer,
-    tables: TableFilter,
+    tables: Arc<TableFilter>,
     /// Every selected event up to this cursor has been passed to the connection.
     cursor: Cursor,
     until: Option<Position>,
@@ -95,7 +88,7 @@ impl ChangeStream {
             feed,
             slot,
             consumer,
-            tables: request.tables,
+            tables: Arc::new(request.tables),
             cursor,
             until: until.map(|until| until.position),
             start: Some(message::start(cursor, until, warnings)),
@@ -127,8 +120,7 @@ impl ChangeStream {
     async fn next_messages(&mut self) -> Result<Bytes, ApiError> {
         let mut reserved = None;
         loop {
-            let batch = self.read().await?;
-            let chunk = self.render(batch);
+            let chunk = self.next_chunk().await?;
             if chunk.text.is_empty() {
                 (self.cursor, reserved) = (chunk.cursor, None);
                 // Skipping a long backlog may never have to wait for the feed.
@@ -149,6 +141,35 @@ impl ChangeStream {
         }
     }
 
+    /// Reads and renders the next batch. Only a few streams hold a large batch at a time, and they
+    /// render it on the blocking pool. The other streams drop the batch, and read it again in turn.
+    async fn next_chunk(&mut self) -> Result<Chunk, ApiError> {
+        let mut batch = self.read().await?;
+        let renderer = Renderer {
+            tables: self.tables.clone(),
+            cursor: self.cursor,
+            until: self.until,
+            is_heartbeat_due: Instant::now() >= self.heartbeat_at,
+        };
+        if !is_large(&batch) {
+            return Ok(renderer.render(batch));
+        }
+        let renderers = self.slot.streams.renderers.clone();
+        let permit = match renderers.clone().try_acquire_owned() {
+            Ok(permit) => permit,
+            Err(_) => {
+                drop(batch);
+                let permit = renderers.acquire_owned().await;
+                batch = self.read().await?;
+                permit.expect("the semaphore is never closed")
+            }
+        };
+        // The job holds the permit, because it continues if the consumer disconnects.
+        let rendered = tokio::task::spawn_blocking(move || (renderer.render(batch), permit)).await;
+        let failed = |error| FeedError::Unavailable(format!("failed to render events: {error}"));
+        Ok(rendered.map_err(failed)?.0)
+    }
+
     async fn read(&mut self) -> Result<ChangeBatch, ApiError> {
         if let Some(batch) = self.first_batch.take() {
             return Ok(batch);
@@ -158,47 +179,5 @@ impl ChangeStream {
             wait_max = wait_max.min(END_CHECK_INTERVAL);
         }
         Ok(self.feed.read(self.cursor, BATCH_BYTES, wait_max).await?)
-    }
-
-    fn render(&self, batch: ChangeBatch) -> Chunk {
-        let at = |position| Cursor {
-            position,
-            cluster: batch.next.cluster,
-        };
-        let (mut text, mut passed) = (Vec::new(), self.cursor.position);
-        for record in batch.records {
-            if self.is_past_end(&record, passed) {
-                break;
-            }
-            passed = record.position;
-            message::record(&mut text, &record, at(passed), &self.tables);
-        }
-        let reached_end = self.until.filter(|until| *until <= batch.next.position);
-        let cursor = reached_end.map_or(batch.next, |until| at(until.max(passed)));
-        if reached_end.is_some() {
-            message::position(&mut text, "end", cursor);
-        } else if text.is_empty() && Instant::now() >= self.heartbeat_at {
-            message::position(&mut text, "heartbeat", cursor);
-        }
-        Chunk {
-            text,
-            cursor,
-            is_last: reached_end.is_some(),
-        }
-    }
-
-    /// Returns whether a record says nothing about the changes up to the end of the stream. A gap
-    /// can reach back to `previous`, the position of the event before it.
-    fn is_past_end(&self, record: &Record, previous: Position) -> bool {
-        let Some(until) = self.until else {
-            return false;
-        };
-        match record.event {
-            Event::Gap(GapReason::OtherHistory) => false,
-            Event::Gap(GapReason::TooLarge | GapReason::CaptureFailed)
-            | Event::Transaction(_)
-            | Event::Replaced => record.position > until,
-            Event::Gap(_) => previous >= until,
-        }
     }
 }

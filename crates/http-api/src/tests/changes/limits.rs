@@ -59,6 +59,18 @@ async fn large_messages_wait_for_memory_and_small_ones_do_not() {
     assert_eq!(waiting.rest().await, expected);
 }
 
+#[tokio::test(start_paused = true)]
+async fn streams_take_turns_at_a_large_transaction() {
+    let (feed, api) = super::serve();
+    feed.commit([insert(&["t"], &Value::Blob(vec![0; 600 << 10]))]);
+    let mut consumers = Vec::new();
+    for _ in 0..6 {
+        consumers.push(Consumer::open(&api, "after=0&until=1", &[]).await.rest());
+    }
+    let received = futures_util::future::join_all(consumers).await;
+    assert_eq!(received, ["start 0; transaction 1.0 t; end 1"; 6]);
+}
+
 async fn start(options: Options) -> (Arc<FakeFeed>, Server) {
     let (feed, mock) = FakeFeed::with_mock(Mock::new());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
