@@ -22,6 +22,23 @@ pub(crate) fn stdout() -> Box<dyn Write> {
     }
 }
 
+/// Returns whether `output` is a pipe whose reader has exited, without writing to it. Like a write,
+/// this waits while the pipe is full.
+#[cfg(unix)]
+pub(crate) fn is_closed_pipe(output: impl std::os::fd::AsFd) -> bool {
+    use tokio::{io::Interest, net::unix::pipe::Sender};
+    let probe = async {
+        // The checked constructors would make the output non-blocking.
+        let pipe = Sender::from_owned_fd_unchecked(output.as_fd().try_clone_to_owned()?)?;
+        Ok(pipe.ready(Interest::WRITABLE).await?.is_write_closed())
+    };
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_io().build();
+    // The probe fails for a regular file, which can't be polled.
+    let is_closed = runtime.and_then(|runtime| runtime.block_on(probe));
+    is_closed.unwrap_or(false)
+}
+
 /// A writer that escapes control characters and replaces invalid UTF-8.
 struct Escaping<W> {
     to: W,
@@ -128,6 +145,16 @@ mod tests {
             }
             assert_eq!(escaping.to, "é\\u{9b}2J\u{fffd}\\u{1b}€\n".as_bytes());
         }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_closed_pipe_is_detected_without_a_write() {
+        let (reader, writer) = io::pipe().unwrap();
+        assert!(!is_closed_pipe(&writer));
+        drop(reader);
+        assert!(is_closed_pipe(writer));
+        assert!(!is_closed_pipe(tempfile::tempfile().unwrap()));
     }
 
     #[test]

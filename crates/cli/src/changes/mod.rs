@@ -217,6 +217,11 @@ impl<'a, W: Write> Follower<'a, W> {
                         false => Stop::Rejected(cause),
                     };
                 }
+                // `sqlrep changes | head -1` would otherwise run until the next change.
+                #[cfg(unix)]
+                "heartbeat" if terminal::is_closed_pipe(io::stdout()) => {
+                    return Stop::Output(ErrorKind::BrokenPipe.into());
+                }
                 "end" => return Stop::End,
                 _ => {}
             }
