@@ -149,7 +149,7 @@ impl Connection {
         let registration = Registration::new(context.clone(), role)?;
         let configure = |sqlite| {
             let counters = Counters::default();
-            // SQLite recognizes shadow tables only if it knows their module when it reads the schema.
+            // SQLite recognizes shadow tables only if their module precedes the schema.
             built_in::install(&sqlite, built_ins, &partial_write)?;
             settings::apply(&sqlite, &context, writes)?;
             random::install(&sqlite, &context)?;

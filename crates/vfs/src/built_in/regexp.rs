@@ -38,8 +38,9 @@ const STATE_BYTES: usize = 32;
 /// in the worst case.
 const WORK_MAX: usize = 1 << 29;
 
-/// Limit on the total [`Pattern::memory_bytes`] in [`RECENT`].
-const RECENT_BYTES_MAX: usize = 16 << 20;
+/// Limit on the total [`Pattern::memory_bytes`] in [`RECENT`]. Three patterns of the largest size
+/// fit.
+const RECENT_BYTES_MAX: usize = 64 << 20;
 
 /// The most recently compiled patterns of the process. SQLite keeps a pattern only for one
 /// execution of a statement, so a CHECK constraint would otherwise be compiled for every INSERT.
@@ -130,15 +131,13 @@ impl Pattern {
             return Ok(found.clone());
         }
         let pattern = Arc::new(Self::compile(&source)?);
-        if pattern.memory_bytes() <= RECENT_BYTES_MAX {
-            let mut recent = recent();
-            recent.push_front(pattern.clone());
-            let mut bytes = 0;
-            recent.retain(|one| {
-                bytes += one.memory_bytes();
-                bytes <= RECENT_BYTES_MAX
-            });
-        }
+        let mut recent = recent();
+        recent.push_front(pattern.clone());
+        let mut bytes = 0;
+        recent.retain(|one| {
+            bytes += one.memory_bytes();
+            bytes <= RECENT_BYTES_MAX
+        });
         Ok(pattern)
     }
 
@@ -210,4 +209,16 @@ fn reason(error: &regex::Error) -> &'static str {
 
 fn invalid_pattern(reason: &str) -> rusqlite::Error {
     sql_error(format!("invalid REGEXP pattern: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_of_the_largest_size_is_compiled_once() {
+        let [first, second] = [(); 2].map(|()| Pattern::find_or_compile(br"^\w{1,30}$").unwrap());
+        assert_eq!(Some(&first.size), SIZE_LIMITS.last());
+        assert!(Arc::ptr_eq(&first, &second));
+    }
 }

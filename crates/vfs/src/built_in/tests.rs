@@ -168,3 +168,48 @@ fn a_table_is_not_used_after_a_failed_drop() {
     }
     sqlite.execute_batch("ROLLBACK").unwrap();
 }
+
+#[test]
+fn an_integer_key_is_compared_as_in_an_ordinary_table() {
+    for (column, key) in [("id integer primary key,", "id"), ("", "rowid")] {
+        let sqlite = guarded();
+        let setup = format!(
+            "CREATE VIRTUAL TABLE v USING vec0({column} a float[1]);
+            CREATE TABLE t ({column} a);
+            INSERT INTO t({key}, a) VALUES (0, '[1]'), (2, '[2]'), (20, '[3]');
+            INSERT INTO v({key}, a) SELECT {key}, a FROM t"
+        );
+        sqlite.execute_batch(&setup).unwrap();
+        for value in "NULL '2abc' 'a' x'32' 2.5 2.0 '2' '2e1' 2".split(' ') {
+            let [found, expected] = ["v", "t"].map(|table| {
+                let sql = format!("SELECT {key} FROM {table} WHERE {key} = {value}");
+                outcome(&sqlite, &sql).unwrap()
+            });
+            assert_eq!(found, expected, "{value}");
+        }
+        let update = |new: i64| format!("UPDATE v SET {key} = {new}, a = '[5]' WHERE {key} = 2");
+        outcome(&sqlite, &update(2)).unwrap();
+        let error = outcome(&sqlite, &update(9)).unwrap_err();
+        assert!(error.contains("primary key"), "{error}");
+        outcome(&sqlite, "UPDATE v SET a = '[6]'").unwrap();
+    }
+}
+
+#[test]
+fn a_missing_text_key_does_not_silently_empty_a_search() {
+    let sqlite = guarded();
+    let setup = "CREATE VIRTUAL TABLE v USING vec0(id TEXT PRIMARY KEY, a float[1]);
+        INSERT INTO v VALUES ('a', '[1]'), ('b', '[2]'), ('c', '[3]');
+        UPDATE v SET a = '[4]' WHERE id = 'a'";
+    sqlite.execute_batch(setup).unwrap();
+    let search = |keys: &str| {
+        let sql = format!("SELECT id FROM v WHERE a MATCH '[0]' AND k = 1 AND id IN ({keys})");
+        outcome(&sqlite, &sql)
+    };
+    let nearest = Ok(vec![Value::Text("c".to_owned())]);
+    assert_eq!(search("'a', 'c'"), nearest);
+    assert_eq!(search("'gone', 'lost'"), Ok(Vec::new()));
+    assert!(search("'c', 'gone'").unwrap_err().contains("subquery"));
+    let existing = "SELECT id FROM v WHERE id IN ('c', 'gone')";
+    assert_eq!(search(existing), nearest);
+}

@@ -37,11 +37,18 @@ fn is_portable(text: &[u8]) -> bool {
     elements.iter().all(is_allowed) && elements.iter().any(u8::is_ascii_digit)
 }
 
-/// Checks the arguments of `vec0`, and returns the positions of the vector columns among the
-/// columns other than the primary key.
-pub(super) fn vector_positions(arguments: &[String]) -> Result<Vec<usize>, String> {
+/// The columns of a `vec0` table that need checks.
+#[derive(Default)]
+pub(super) struct Columns {
+    /// The positions of the vector columns among the columns other than the primary key.
+    pub(super) vectors: Vec<usize>,
+    pub(super) has_text_key: bool,
+}
+
+/// Checks the arguments of `vec0`.
+pub(super) fn parse_columns(arguments: &[String]) -> Result<Columns, String> {
     let invalid = |reason: &str| Err(format!("vec0 constructor error: {reason}"));
-    let (mut vectors, mut position) = (Vec::new(), 0);
+    let (mut columns, mut position) = (Columns::default(), 0);
     for argument in arguments {
         // The parser reads an uninitialized token if it can't scan the first token.
         if !argument.starts_with(|first: char| first.is_ascii_alphabetic() || first == '+') {
@@ -57,19 +64,25 @@ pub(super) fn vector_positions(arguments: &[String]) -> Result<Vec<usize>, Strin
         if words.iter().any(|word| digits(word) > DIGITS_MAX) {
             return invalid(&format!("the number in '{argument}' is too large"));
         }
-        let is =
-            |at: usize, word: &str| words.get(at).is_some_and(|w| w.eq_ignore_ascii_case(word));
+        // sqlite-vec accepts any prefix of a keyword.
+        let is = |at: usize, keyword: &str| {
+            let word = words.get(at).map(|word| word.to_ascii_lowercase());
+            word.is_some_and(|word| keyword.starts_with(&word))
+        };
         if argument.contains('[') {
             if position >= VECTOR_POSITIONS {
                 return invalid(&format!(
                     "vector columns must be among the first {VECTOR_POSITIONS} columns"
                 ));
             }
-            vectors.push(position);
-        } else if is(2, "primary") || (is(0, "chunk_size") && argument.contains('=')) {
+            columns.vectors.push(position);
+        } else if is(2, "primary") && !is(2, "partition") && is(3, "key") {
+            columns.has_text_key = is(1, "text");
+            continue;
+        } else if is(0, "chunk_size") && argument.contains('=') {
             continue;
         }
         position += 1;
     }
-    Ok(vectors)
+    Ok(columns)
 }

@@ -10,11 +10,14 @@
 //! | frees its state even if DROP TABLE fails | the table is no longer called |
 //! | loses its shadow tables in ALTER TABLE RENAME | the statement is rejected |
 //! | dereferences NULL in a comparison with a metadata column | the search returns no rows |
+//! | takes NULL or any text for an integer key | the lookup returns no rows |
+//! | ignores an UPDATE of an integer key | the statement is rejected |
+//! | finds nothing if an IN list of text keys has a missing key | the search is rejected |
 //!
 //! All `x_` functions require the arguments that <https://sqlite.org/vtab.html> specifies.
 
 use super::library;
-use super::vector_input::{check_vector, vector_positions};
+use super::vector_input::{Columns, check_vector, parse_columns};
 use crate::meter::with_overdraft;
 use rusqlite::ffi::{self, sqlite3_module, sqlite3_value, sqlite3_vtab, sqlite3_vtab_cursor};
 use rusqlite::types::ValueRef;
@@ -27,6 +30,9 @@ use std::{ptr, slice};
 
 /// The first byte of the plan of a nearest-neighbor search. Four bytes per argument follow.
 const SEARCH_PLAN: u8 = b'3';
+
+/// The plan of a lookup by key, which is the only argument.
+const LOOKUP_PLAN: &CStr = c"2!___";
 
 /// The arguments of `xUpdate` that precede the columns: the old key, the new rowid and the new key.
 const KEY_ARGUMENTS: usize = 3;
@@ -80,7 +86,7 @@ struct Table {
     inner: *mut sqlite3_vtab,
     connection: *mut ffi::sqlite3,
     module: Registered,
-    vector_positions: Vec<usize>,
+    columns: Columns,
     /// Whether `xUpdate` is running. A foreign key on a shadow table could call it again.
     updating: Cell<bool>,
     /// Whether a failed DROP TABLE has freed the state of `inner`.
@@ -186,6 +192,19 @@ impl Argument {
         unsafe { ffi::sqlite3_value_type(self.0) }
     }
 
+    /// Applies numeric affinity, and returns the value if it equals an integer.
+    #[allow(clippy::cast_precision_loss, reason = "a whole real converts exactly")]
+    fn to_integer(self) -> Option<i64> {
+        // SAFETY: the value is valid while the method runs.
+        let kind = unsafe { ffi::sqlite3_value_numeric_type(self.0) };
+        // SAFETY: as above.
+        let integer = unsafe { ffi::sqlite3_value_int64(self.0) };
+        // SAFETY: as above.
+        let real = unsafe { ffi::sqlite3_value_double(self.0) };
+        let is_whole = kind == ffi::SQLITE_FLOAT && real == integer as f64;
+        (kind == ffi::SQLITE_INTEGER || is_whole).then_some(integer)
+    }
+
     fn check_vector(self) -> Result<(), Failure> {
         let kind = self.kind();
         let first = match kind {
@@ -278,6 +297,36 @@ impl Table {
         unsafe { ffi::sqlite3_total_changes64(self.connection) }
     }
 
+    /// Rejects an IN list that contains both existing and missing keys. This moves `cursor`.
+    fn check_keys(&self, cursor: *mut sqlite3_vtab_cursor, list: Argument) -> Result<(), Failure> {
+        let (mut key, mut found, mut missing) = (ptr::null_mut(), false, false);
+        // SAFETY: `list` is an IN list that the plan receives as a whole.
+        let mut code = unsafe { ffi::sqlite3_vtab_in_first(list.0, &raw mut key) };
+        while code == ffi::SQLITE_OK {
+            let (plan, mut keys) = (LOOKUP_PLAN.as_ptr(), [key]);
+            self.call(|methods| {
+                let keys = keys.as_mut_ptr();
+                // SAFETY: the cursor is open, and the plan takes one argument.
+                Some(unsafe { methods.xFilter?(cursor, 0, plan, 1, keys) })
+            })?;
+            // SAFETY: the cursor is open.
+            let at_end = self.module.methods.xEof.map(|eof| unsafe { eof(cursor) });
+            found |= at_end == Some(0);
+            missing |= at_end != Some(0);
+            // SAFETY: as for the first key.
+            code = unsafe { ffi::sqlite3_vtab_in_next(list.0, &raw mut key) };
+        }
+        match code {
+            ffi::SQLITE_DONE if found && missing => Err(Failure::Rejected(
+                "the IN list of a vec0 search contains a text key that isn't in the table; select \
+                 the keys from the table with a subquery"
+                    .to_owned(),
+            )),
+            ffi::SQLITE_DONE => Ok(()),
+            code => Err(Failure::Library(code)),
+        }
+    }
+
     /// Closes the BLOBs that are open for writing. Each is a statement without SQL text.
     fn close_blobs(&self) {
         let mut previous = ptr::null_mut();
@@ -314,8 +363,8 @@ unsafe extern "C" fn x_construct<const CREATE: bool>(
     let arguments = unsafe { array(values, count) }.iter().skip(NAME_ARGUMENTS);
     // SAFETY: the strings are NUL-terminated.
     let arguments = arguments.map(|one| unsafe { CStr::from_ptr(*one) }.to_string_lossy().into());
-    let vector_positions = match vector_positions(&arguments.collect::<Vec<_>>()) {
-        Ok(positions) => positions,
+    let columns = match parse_columns(&arguments.collect::<Vec<_>>()) {
+        Ok(columns) => columns,
         Err(reason) => {
             // SAFETY: `message` is valid for a write.
             unsafe { message.write(sqlite_string(reason)) };
@@ -349,7 +398,7 @@ unsafe extern "C" fn x_construct<const CREATE: bool>(
             inner,
             connection,
             module,
-            vector_positions,
+            columns,
             updating: Cell::new(false),
             unusable: Cell::new(false),
         });
@@ -416,9 +465,18 @@ unsafe extern "C" fn x_update(
     // SAFETY: SQLite passes `count` values.
     let arguments: &[Argument] = unsafe { array(values.cast(), count) };
     let update = |table: &Table| {
-        let positions = table.vector_positions.iter();
+        let positions = table.columns.vectors.iter();
         let mut vectors = positions.filter_map(|at| arguments.get(KEY_ARGUMENTS + at));
         vectors.try_for_each(|vector| vector.check_vector())?;
+        if let [old, _, new, ..] = arguments
+            && !table.columns.has_text_key
+            && old.kind() != ffi::SQLITE_NULL
+            && old.to_integer() != new.to_integer()
+        {
+            // sqlite-vec has this message for a text key.
+            let message = "UPDATEs on vec0 primary key values are not allowed.";
+            return Err(Failure::Rejected(message.to_owned()));
+        }
         if table.updating.replace(true) {
             let message = "a vec0 table can't be changed while it is being changed";
             return Err(Failure::Rejected(message.to_owned()));
@@ -539,7 +597,16 @@ unsafe extern "C" fn x_filter(
         {
             vector.check_vector()?;
         }
-        if search.is_some_and(|steps| compares_with_null(steps, arguments)) {
+        let mut described = search.unwrap_or_default().chunks(4).zip(arguments);
+        // `[` marks an IN list of keys.
+        let keys = described.find(|(step, _)| step.starts_with(b"["));
+        if let Some((_, keys)) = keys.filter(|_| table.columns.has_text_key) {
+            table.check_keys(inner, *keys)?;
+        }
+        let is_impossible_key = steps == Some(LOOKUP_PLAN.to_bytes())
+            && !table.columns.has_text_key
+            && arguments.first().and_then(|key| key.to_integer()).is_none();
+        if is_impossible_key || search.is_some_and(|steps| compares_with_null(steps, arguments)) {
             // sqlite-vec empties the cursor before it rejects an empty plan.
             drop(run(c"".as_ptr()));
             return Ok(());
