@@ -114,8 +114,8 @@ impl Functions {
             let loaded = library.load_into(sqlite);
             loaded.map_err(|source| SqlFailure::Connection { operation, source })?;
         }
-        // SQLite prefers an exact number of arguments, so a built-in extension would hide a function
-        // that accepts any number.
+        // SQLite prefers an exact number of arguments, so a built-in extension would hide a
+        // function that accepts any number.
         let variadic = self.scalars.iter().filter(|one| one.arguments.is_none());
         let overrides = variadic.filter_map(|one| {
             let arguments = Some(sqlrep_vfs::built_in_argument_count(&one.name)?);
