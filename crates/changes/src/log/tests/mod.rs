@@ -1,3 +1,5 @@
+//! Tests of the change log on a simulated disk.
+
 mod model;
 
 use crate::{ChangeLog, Cursor, EntryChanges, Item, LogRead};
