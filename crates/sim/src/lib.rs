@@ -50,6 +50,8 @@
 //! - Queued writes and loads take effect at most once, in order and as reported.
 //! - Every restore of the backup is a state that the cluster committed, and contains every write
 //!   that was acknowledged with `durable=backup`.
+//! - Applying the change feed to a copy of the database reproduces the cluster's tables. All nodes
+//!   serve the same events, and announce whatever is missing.
 //!
 //! The simulation does not cover membership changes or thread interleavings. The multi-process
 //! tests in `tests/` run real threads.
@@ -89,12 +91,14 @@ pub const EXPECTED_PANIC: &str = "SQLite accepted the name, so the savepoint is 
 /// The ways in which interactive transactions end, by their names in [`Report::counts`].
 pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 
-/// The [`Report::counts`] names for backups, queued writes and loads: injected faults, completed
-/// operations and performed checks. A run of many seeds must increment every one of these counters.
+/// The [`Report::counts`] names for backups, queued writes, loads and the change feed: injected
+/// faults, completed operations and performed checks. A run of many seeds must increment every one
+/// of these counters.
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &bucket::EFFECTS,
     &client::journal::COUNTERS,
     &check::restores::COUNTERS,
+    &check::feed::COUNTERS,
     &[check::journal::DURABLE_RESTORES],
 ];

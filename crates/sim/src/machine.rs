@@ -7,6 +7,7 @@
 
 use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
+use crate::check::feed::FeedConfig;
 use crate::client;
 use crate::client::journal::{self, JournalClient};
 use crate::random::Random;
@@ -135,6 +136,7 @@ pub(crate) struct SimulationConfig {
     pub(crate) file_loads: bool,
     /// The `pipelined_transactions` setting, which has an effect only in page mode.
     pub(crate) pipelined: bool,
+    pub(crate) feed: Option<FeedConfig>,
 }
 
 impl SimulationConfig {
@@ -147,6 +149,8 @@ impl SimulationConfig {
         // Half of the runs in statement mode behave like a cluster of an earlier release, where
         // writers don't wait. The rules have no effect in page mode.
         let is_upgraded = seed.is_multiple_of(4);
+        // Two consecutive seeds out of every ten, so that both modes are covered.
+        let file_loads = seed % 10 >= 8;
         Self {
             // Alternate by seed, so that any range of seeds covers both modes.
             mode: [Mode::Statement, Mode::Page][usize::from(!seed.is_multiple_of(2))],
@@ -173,9 +177,10 @@ impl SimulationConfig {
             },
             statements_max: random.chance(25).then_some(20),
             backup: random.chance(75).then(|| BackupConfig::generate(&random)),
-            // Two consecutive seeds out of every ten, so that both modes are covered.
-            file_loads: seed % 10 >= 8,
+            file_loads,
             pipelined: seed % 4 == 3,
+            // The feed requires the newest rules.
+            feed: (!is_upgraded && seed % 3 != 2).then(|| FeedConfig::generate(seed, file_loads)),
         }
     }
 }
@@ -383,6 +388,9 @@ impl Machine {
             let settings = &mut options.cluster_settings;
             settings.insert("statements_max".to_owned(), limit.to_string());
         }
+        if let Some(feed) = self.shape.feed {
+            feed.configure(&mut options);
+        }
         options.backup = self.shape.backup.clone().map(|backup| ContinuousBackup {
             store: self.bucket.connect(self.number),
             interval: backup.interval,
@@ -458,6 +466,17 @@ impl Machine {
         true
     }
 
+    /// Silently flips a bit in a file of the change log, and returns that file's path.
+    pub(crate) fn rot_changes(&self, random: &Random) -> Option<String> {
+        let disk = self.disk();
+        let mut paths = disk.list_all();
+        paths.retain(|path| path.starts_with("changes/"));
+        let path = (!paths.is_empty()).then(|| random.pick(&paths))?;
+        let bytes = disk.read_file(path).filter(|bytes| !bytes.is_empty())?;
+        disk.flip(path, random.below(bytes.len() as u64), 1 << random.below(8));
+        Some(path.clone())
+    }
+
     /// Returns the generation of the database that is known to be corrupt.
     pub(crate) fn corrupt_generation(&self) -> Option<u64> {
         self.state().corrupt_generation
@@ -507,6 +526,13 @@ impl Machine {
             let service = node.page_service(options).expect("the mode is page mode");
             let client = client::Client::new(&self.world, self, &node, boot, clients);
             tasks.spawn(client.run_on_pages(service));
+        }
+        if let Some(feed) = self.shape.feed {
+            let client = |number| client::Client::new(&self.world, self, &node, boot, number);
+            tasks.spawn(client(CLIENTS + 1).consume(node.admin(), feed));
+            if clients > 0 {
+                tasks.spawn(client(CLIENTS + 2).run_transactions());
+            }
         }
         let api = journal::api(&self.world, self, &node, boot);
         tasks.spawn(JournalClient::new(&self.world, self, &node, api.clone(), boot).run());

@@ -139,6 +139,9 @@ impl Simulation {
             self.world
                 .problem("the nodes did not converge to the same index and checksum");
         }
+        if self.shape.feed.is_some() {
+            self.await_consumers();
+        }
         if self.shape.backup.is_some() {
             self.await_backup();
         }
@@ -155,6 +158,19 @@ impl Simulation {
                 .problem(format_args!("the simulation failed: {error}"));
         }
         self.restores.step();
+    }
+
+    /// Waits until every consumer has reproduced the final state, and every node has served its
+    /// whole backlog.
+    fn await_consumers(&mut self) {
+        self.world.feed().begin_audit(self.world.now());
+        let is_done = |simulation: &Self| simulation.world.feed().unfinished().is_empty();
+        if !self.until(HEALED_MAX, is_done) {
+            let unfinished = self.world.feed().unfinished();
+            self.world.problem(format_args!(
+                "the change feed was not read to its end within {HEALED_MAX:?}: {unfinished:?}"
+            ));
+        }
     }
 
     /// Waits until a restore yields the cluster's final state.

@@ -1,6 +1,7 @@
 //! The state that all parts of a simulation share: the seed, history, trace, violations and current
 //! stage.
 
+use crate::check::feed::Ledger;
 use crate::client::SharedSession;
 use crate::history::History;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ pub(crate) struct SavedWorld {
     calls: usize,
     leaders: BTreeMap<u64, u64>,
     checksums: BTreeMap<u64, (u64, u64)>,
+    feed: Box<Ledger>,
 }
 
 struct State {
@@ -62,6 +64,7 @@ pub(crate) struct World {
     pub(crate) history: History,
     state: Arc<Mutex<State>>,
     values: Arc<AtomicU64>,
+    feed: Arc<Mutex<Ledger>>,
 }
 
 impl World {
@@ -83,11 +86,17 @@ impl World {
                 load_began: false,
             })),
             values: Arc::default(),
+            feed: Arc::default(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns what the consumers of the change feed have seen.
+    pub(crate) fn feed(&self) -> MutexGuard<'_, Ledger> {
+        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the simulated time: the exact time inside a node, and the time of the current tick
@@ -163,6 +172,12 @@ impl World {
         }
     }
 
+    /// Returns whether more than one node has been the leader.
+    pub(crate) fn has_failed_over(&self) -> bool {
+        let leaders = &self.state().leaders;
+        leaders.values().min() != leaders.values().max()
+    }
+
     /// Records a node's checksum at an index, and checks that all nodes agree.
     pub(crate) fn checksum(&self, node: u64, index: u64, checksum: u64) {
         let known = *self
@@ -196,6 +211,7 @@ impl World {
             calls: self.history.len(),
             leaders: state.leaders.clone(),
             checksums: state.checksums.clone(),
+            feed: Box::new(self.feed().clone()),
         }
     }
 
@@ -203,6 +219,7 @@ impl World {
     /// use them again.
     pub(crate) fn rewind(&self, saved: SavedWorld) {
         self.history.rewind(saved.calls);
+        *self.feed() = *saved.feed;
         let mut state = self.state();
         state.leaders = saved.leaders;
         let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);

@@ -9,6 +9,35 @@ fn simulation_finds_no_violation() {
     assert!(report.counts["page commits"] > 20, "{:?}", report.counts);
 }
 
+/// Runs seeds whose change feed must be complete, until one of them has included a snapshot install
+/// and a failover. The first seed normally does, but this build doesn't replay a seed exactly.
+fn assert_feed_reproduces_the_tables(seeds: [u64; 2]) {
+    let is_thorough = |seed| {
+        let report = sqlrep_sim::run(seed);
+        assert_eq!(report.problems, Vec::<String>::new(), "seed {seed}");
+        [
+            ("complete feeds across a snapshot install", 1),
+            ("complete feeds across a failover", 1),
+            ("copies that the feed reproduced", 3),
+            ("transactions in the feed", 100),
+            ("schema changes in the feed", 5),
+        ]
+        .iter()
+        .all(|(counter, count_min)| report.counts.get(counter) >= Some(count_min))
+    };
+    assert!(seeds.into_iter().any(is_thorough));
+}
+
+#[test]
+fn change_feed_reproduces_the_tables_in_statement_mode() {
+    assert_feed_reproduces_the_tables([10, 6]);
+}
+
+#[test]
+fn change_feed_reproduces_the_tables_in_page_mode() {
+    assert_feed_reproduces_the_tables([33, 51]);
+}
+
 #[test]
 fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;

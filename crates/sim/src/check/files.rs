@@ -8,11 +8,14 @@ use sqlrep_store::{Options, Store};
 use sqlrep_vfs::rusqlite::{self, Connection};
 use std::sync::Arc;
 
+/// Name of the counter for nodes that have installed a snapshot or a loaded database.
+pub(super) const FROM_SNAPSHOT: &str = "databases from a snapshot";
+
 /// Checks the files of every node, and that files at the same log position are identical.
 pub(crate) fn check(world: &World, machines: &[Machine]) {
     let mut found: Vec<(u64, Base)> = Vec::new();
     for machine in machines {
-        match base(machine) {
+        match base(&machine.disk()) {
             Ok(base) => found.push((machine.number, base)),
             // A flipped bit remains in the file if the node never read the page.
             Err(Corruption { generation, what })
@@ -35,7 +38,7 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
             xxhash_rust::xxh3::xxh3_64(&base.bytes)
         ));
         if base.generation > 1 {
-            world.count("databases from a snapshot");
+            world.count(FROM_SNAPSHOT);
         }
         let (other, first) = &found[0];
         if base.position == first.position && base.bytes != first.bytes {
@@ -48,6 +51,7 @@ struct Base {
     /// A generation above 1 was installed from a leader's snapshot.
     generation: u64,
     position: String,
+    index: u64,
     bytes: Vec<u8>,
 }
 
@@ -57,15 +61,34 @@ struct Corruption {
     what: String,
 }
 
-fn base(machine: &Machine) -> Result<Base, Corruption> {
-    let disk = machine.disk();
+/// Returns the log index and the database of a running node's last checkpoint.
+pub(crate) fn read_checkpoint(machine: &Machine) -> Result<(u64, Connection), String> {
+    // Opening a store modifies its files, and calls on the node's disk would use up its faults.
+    let (disk, copy) = (machine.disk(), SimulatedDisk::new(0));
+    for path in disk
+        .list_all()
+        .iter()
+        .filter(|path| path.starts_with("db/"))
+    {
+        for (end, _) in path.match_indices('/') {
+            let created = copy.create_dir(&path[..end]);
+            created.map_err(|error| error.to_string())?;
+        }
+        copy.write_file(path, &disk.read_file(path).unwrap_or_default());
+    }
+    let base = base(&copy).map_err(|corruption| corruption.what)?;
+    let sqlite = open_checked(&base.bytes).map_err(|error| error.to_string())?;
+    Ok((base.index, sqlite))
+}
+
+fn base(disk: &SimulatedDisk) -> Result<Base, Corruption> {
     let options = Options::new(Arc::new(disk.clone()) as Arc<dyn Disk>);
     let opened = Store::open(options).map_err(|error| Corruption {
         generation: 0,
         what: error.to_string(),
     })?;
     let generation = opened.generation();
-    of_store(&disk, &opened).map_err(|what| Corruption { generation, what })
+    of_store(disk, &opened).map_err(|what| Corruption { generation, what })
 }
 
 fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
@@ -79,6 +102,10 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
     Ok(Base {
         generation: store.generation(),
         position,
+        index: store
+            .durable()
+            .position
+            .map_or(0, |position| position.index),
         bytes,
     })
 }

@@ -2,11 +2,13 @@
 //!
 //! [`registers`] checks linearizability. [`ids`], [`bank`] and [`counter`] check for lost and
 //! spurious writes. [`files`] checks the integrity of the nodes' files. [`journal`] checks queued
-//! writes, loads and durable writes, and [`restores`] checks the backup.
+//! writes, loads and durable writes, [`restores`] checks the backup, and [`feed`] checks the change
+//! feed.
 
 mod bank;
 mod counter;
-mod files;
+pub(crate) mod feed;
+pub(crate) mod files;
 mod ids;
 pub(crate) mod journal;
 mod registers;
@@ -42,4 +44,7 @@ pub(crate) fn all(world: &World, machines: &[Machine]) {
         journal::check(world, &calls);
     }
     files::check(world, machines);
+    if let Some(config) = machines[0].shape.feed {
+        feed::check(world, config);
+    }
 }

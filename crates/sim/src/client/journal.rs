@@ -4,6 +4,7 @@
 //! a journal that holds only the load's own id. A read of the journal thus shows which writes
 //! happened, how often, and in which order.
 
+use crate::check::feed::FeedConfig;
 use crate::history::{CallResult, JournalOp, Operation, Route};
 use crate::machine::{Machine, name};
 use crate::random::Random;
@@ -146,6 +147,8 @@ impl JournalClient {
             }
             60..88 => self.read().await,
             88..98 => self.load_text(*self.random.pick(&[0, LARGE_REPLY])).await,
+            // A long text replaces the database, which would interrupt the feed.
+            98..108 if shape.feed.is_some_and(FeedConfig::is_complete) => self.load_text(0).await,
             98..108 => self.load_text(LONG).await,
             _ => self.load_file().await,
         };

@@ -5,9 +5,11 @@
 //! identifies the call that wrote it. A client is killed together with its node, and its pending
 //! call then has no result in the history.
 
+mod consumer;
 pub(crate) mod journal;
 pub(crate) mod pages;
 mod session;
+mod transactions;
 
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};
 use crate::machine::{Machine, name};
@@ -137,7 +139,12 @@ impl Client {
                 "INSERT OR IGNORE INTO accounts VALUES ({account}, {BALANCE})"
             ));
         }
-        while !matches!(self.execute(&sql, Shape::Execute, None).await, Ok(reply) if first_error(&reply).is_none())
+        self.insist(&sql).await;
+    }
+
+    /// Repeats a transaction until it succeeds.
+    async fn insist(&self, sql: &[String]) {
+        while !matches!(self.execute(sql, Shape::Execute, None).await, Ok(reply) if first_error(&reply).is_none())
         {
             tokio::time::sleep(self.random.millis(10, 200)).await;
         }

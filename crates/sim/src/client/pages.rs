@@ -4,7 +4,7 @@
 //! Its operations go into the same history as those of the other clients. It also checks its copy
 //! against the checksum of every state that it reads.
 
-use super::{Client, REGISTERS, RETRIES, session};
+use super::{Client, REGISTERS, RETRIES, session, transactions};
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};
 use crate::world::Stage;
 use sqlrep_core::ReadLevel;
@@ -136,7 +136,11 @@ impl Client {
             // The defaults of the other columns would depend on the host.
             Operation::Insert { ids } => {
                 let insert = |id| format!("INSERT INTO ids VALUES ({id}, '', zeroblob(40))");
-                (ids.iter().map(insert).collect(), CallResult::Done)
+                let mut sql: Vec<_> = ids.iter().map(insert).collect();
+                if self.machine.shape.feed.is_some() {
+                    sql.extend(transactions::generate(&self.random));
+                }
+                (sql, CallResult::Done)
             }
             _ => {
                 let values = query(connection, &session::reads(operation).join(" UNION ALL "))?;

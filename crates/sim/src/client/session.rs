@@ -108,6 +108,28 @@ impl Client {
         self.record_end(call, &operation, &result);
     }
 
+    /// Runs `sql` in a session that continues after failed statements, and then `writes`, which
+    /// must succeed.
+    pub(super) async fn run_session(&self, sql: &[String], writes: Vec<String>) -> CallResult {
+        let begin = *self.random.pick(&[Begin::Deferred, Begin::Immediate]);
+        let (id, total_max) = match self.begin(begin, ReadLevel::Weak).await {
+            Ok(begun) => begun,
+            Err(result) => return result,
+        };
+        if let Err(why) = self.run_in(id, total_max, sql).await {
+            self.world.note(format_args!("{} ignores {why}", self.name));
+        }
+        let open = OpenSession {
+            id,
+            total_max,
+            writes,
+            done: CallResult::Done,
+        };
+        let ending =
+            [SessionEnd::Commit, SessionEnd::RollBack][usize::from(self.random.chance(20))];
+        self.finish(open, ending).await
+    }
+
     /// Finishes a session that another client started.
     pub(super) async fn take_over(&self, lent: SharedSession) {
         let result = self.finish(lent.open, SessionEnd::HandOver).await;

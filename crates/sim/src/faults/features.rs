@@ -1,4 +1,5 @@
-//! Faults that target backups and loads. They have their own schedule, alongside the other faults.
+//! Faults that target backups, loads and the change feed. They have their own schedule, alongside
+//! the other faults.
 //!
 //! A *rewind* replaces the data directories of all nodes with earlier copies, which were taken
 //! together while all nodes were down. Rewinding a single node would revoke its votes and
@@ -8,7 +9,7 @@
 //! meanwhile. The other faults therefore usually pause for a rewind and for the first such
 //! partition.
 
-use super::{Action, Faults};
+use super::{Action, Faults, isolate};
 use crate::machine::{DiskCopy, NODES, Phase, SimulationConfig, name};
 use crate::random::Random;
 use crate::world::{SavedWorld, World};
@@ -24,12 +25,18 @@ const DEPOSED: &str = "partitioned leader that reaches the store";
 const DAMAGE: &str = "damaged backup";
 const REWIND: &str = "rewind";
 const FAILOVER: &str = "failover during a load";
+const STRANDED: &str = "leader isolated beyond the log's retention";
 
 /// The kinds of faults, by their names in the report.
-pub(crate) const KINDS: [&str; 7] = [OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, REWIND, FAILOVER];
+pub(crate) const KINDS: [&str; 8] = [
+    OUTAGE, UNRELIABLE, SLOW, DEPOSED, DAMAGE, REWIND, FAILOVER, STRANDED,
+];
 
 /// Minimum time between two failovers during loads, so that the cluster still makes progress.
 const FAILOVER_PAUSE: Duration = Duration::from_secs(2);
+
+/// Time that suffices for an election and for many entries after it.
+const STRANDED_FOR: Duration = Duration::from_secs(5);
 
 enum Rewind {
     /// The directories will be copied at this time, or once the cluster has formed if that is
@@ -47,6 +54,8 @@ pub(super) struct Schedule {
     damage_at: Option<Duration>,
     /// The earliest time for a failover during a load.
     failover_at: Option<Duration>,
+    /// The earliest time for isolating the leader until it needs a snapshot.
+    strand_at: Option<Duration>,
     /// No other fault is injected before this time.
     pub(super) exclusive_until: Duration,
     has_deposed: bool,
@@ -66,6 +75,8 @@ impl Schedule {
             rewind: when(if has_backup { 35 } else { 0 }).map(Rewind::CopyAt),
             damage_at: when(if has_backup { 20 } else { 0 }),
             failover_at: when(if shape.file_loads { 80 } else { 25 }),
+            strand_at: (shape.feed.filter(|feed| feed.strands_leader))
+                .map(|_| random.millis(1_000, 5_000)),
             exclusive_until: Duration::ZERO,
             has_deposed: false,
             random,
@@ -95,6 +106,12 @@ impl Faults {
         };
         if now < self.features.exclusive_until {
             return;
+        }
+        if is_due(self.features.strand_at)
+            && self.features.rewind.is_none()
+            && let Some(leader) = self.leader()
+        {
+            return self.strand(sim, leader);
         }
         if now >= self.features.next && !self.features.kinds.is_empty() {
             let kind = *self.features.random.pick(&self.features.kinds);
@@ -177,11 +194,18 @@ impl Faults {
     /// Partitions `node` from its peers if it is still the leader.
     pub(super) fn isolate_leader(&self, sim: &mut Sim<'_>, node: u64) {
         if self.leader() == Some(node) {
-            for other in (1..=NODES).filter(|other| *other != node) {
-                sim.partition(name(node), name(other));
-            }
+            isolate(sim, node);
             self.report(DEPOSED, &name(node));
         }
+    }
+
+    /// Isolates the leader while the others continue, so that it must later fetch their events.
+    fn strand(&mut self, sim: &mut Sim<'_>, leader: u64) {
+        self.features.strand_at = None;
+        self.pause_other_faults(sim, STRANDED_FOR);
+        isolate(sim, leader);
+        self.schedule(STRANDED_FOR, Action::Repair);
+        self.report(STRANDED, &name(leader));
     }
 
     /// Kills the leader at about the time when the load that has just begun commits.

@@ -7,6 +7,7 @@
 pub(crate) mod features;
 
 use crate::bucket::Bucket;
+use crate::check::feed::DAMAGED_LOG;
 use crate::machine::{Machine, NODES, Phase, ProcessCommand, name};
 use crate::random::Random;
 use crate::world::World;
@@ -273,9 +274,7 @@ impl Faults {
                 self.schedule(duration, Action::Repair);
             }
             "isolation" => {
-                for other in (1..=NODES).filter(|other| *other != node) {
-                    sim.partition(name(node), name(other));
-                }
+                isolate(sim, node);
                 self.schedule(duration, Action::Repair);
             }
             "one-way partition" => {
@@ -340,10 +339,21 @@ impl Faults {
         }
     }
 
-    /// Flips a bit in the database file. Only one machine is ever affected, because a corrupt
-    /// majority cannot be distinguished from a correct one.
+    /// Flips a bit in the database file or the change log. Only one machine is ever affected,
+    /// because a corrupt majority cannot be distinguished from a correct one.
     fn rot(&self) {
-        if self.machine(self.corruptible_node).rot(&self.random) {
+        let machine = self.machine(self.corruptible_node);
+        if machine.shape.feed.is_some()
+            && self.random.chance(50)
+            && let Some(path) = machine.rot_changes(&self.random)
+        {
+            self.world.note(format_args!(
+                "bit rot in {path} on {}",
+                name(machine.number)
+            ));
+            return self.world.count(DAMAGED_LOG);
+        }
+        if machine.rot(&self.random) {
             self.world
                 .note(format_args!("bit rot on {}", name(self.corruptible_node)));
             self.world.count("bit rot");
@@ -418,6 +428,13 @@ impl Faults {
     pub(crate) fn step_without_faults(&mut self, sim: &mut Sim<'_>) {
         self.reap(sim);
         self.run_due_actions(sim);
+    }
+}
+
+/// Partitions `node` from its peers.
+fn isolate(sim: &Sim<'_>, node: u64) {
+    for other in (1..=NODES).filter(|other| *other != node) {
+        sim.partition(name(node), name(other));
     }
 }
 
