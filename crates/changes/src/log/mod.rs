@@ -264,7 +264,7 @@ impl ChangeLog {
         let failure = error.map(DiskError::to_string);
         let earlier = std::mem::replace(&mut lock(&self.state).failure, failure);
         if let (None, Some(error)) = (earlier, error) {
-            tracing::warn!(%error, "failed to store changes; this node's change log may have holes");
+            tracing::warn!(%error, "failed to store changes; the change log may have holes");
         }
     }
 
