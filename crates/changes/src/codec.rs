@@ -11,6 +11,9 @@ use bytes::Bytes;
 
 const FORMAT: u8 = 1;
 
+/// SQLite's BLOBs are shorter than this in every configuration.
+const BLOB_BYTES_END: usize = 1 << 31;
+
 /// The reasons for a gap, in the order of their codes.
 const GAP_REASONS: [GapReason; 7] = [
     GapReason::Expired,
@@ -151,6 +154,14 @@ impl Encoder {
             Value::Blob(blob) => {
                 self.0.push(4);
                 self.bytes(blob);
+            }
+            Value::PartialBlob { length, ranges } => {
+                self.0.push(5);
+                self.unsigned(*length as u64);
+                self.list(ranges, |out, (offset, bytes)| {
+                    out.unsigned(*offset as u64);
+                    out.bytes(bytes);
+                });
             }
         }
     }
@@ -311,8 +322,27 @@ impl<'a> Decoder<'a> {
             2 => Value::Real(f64::from_le_bytes(self.array()?)),
             3 => Value::Text(self.bytes()?.to_vec()),
             4 => Value::Blob(self.bytes()?.to_vec()),
+            5 => self.partial_blob()?,
             other => return Err(malformed(format!("unknown storage class {other}"))),
         })
+    }
+
+    fn partial_blob(&mut self) -> Decoded<Value> {
+        let length = self.below(BLOB_BYTES_END, "the length of a partial blob")?;
+        let (mut ranges, mut end) = (Vec::new(), 0);
+        for _ in 0..self.length()? {
+            let offset = self.below(length, "an offset in a partial blob")?;
+            let bytes = self.bytes()?;
+            if offset < end {
+                return Err(malformed("the ranges of a partial blob are out of order"));
+            }
+            if bytes.is_empty() || bytes.len() > length - offset {
+                return Err(malformed("a range of a partial blob is empty or too long"));
+            }
+            end = offset + bytes.len();
+            ranges.push((offset, bytes.to_vec()));
+        }
+        Ok(Value::PartialBlob { length, ranges })
     }
 
     fn row(&mut self, columns: usize) -> Decoded<RowChange> {
@@ -466,6 +496,52 @@ mod tests {
         };
         assert_eq!(decoded.tables[0].rows, [insert]);
         assert_eq!(decoded.encode(), &bytes[..]);
+    }
+
+    fn partial_insert(length: usize, ranges: &[(usize, &str)]) -> (RowChange, Vec<u8>) {
+        let ranges = ranges.iter().map(|&(offset, text)| (offset, text.into()));
+        let ranges = ranges.collect();
+        let row = RowChange {
+            rowid: None,
+            before: None,
+            after: Some(vec![Value::PartialBlob { length, ranges }]),
+        };
+        let mut bytes = Vec::new();
+        row.encode(&mut bytes);
+        (row, bytes)
+    }
+
+    #[test]
+    fn partial_blobs_round_trip() {
+        let example = partial_insert(130, &[(0, "a"), (128, "bc")]);
+        assert_eq!(
+            example.1,
+            b"\0\0\x01\x01\x05\x82\x01\x02\0\x01a\x80\x01\x02bc"
+        );
+        let (empty, longest) = (
+            partial_insert(0, &[]),
+            partial_insert(BLOB_BYTES_END - 1, &[]),
+        );
+        for (row, bytes) in [example, empty, longest] {
+            assert_eq!(RowChange::decode(&bytes, 1).unwrap(), row);
+            assert!((0..bytes.len()).all(|end| RowChange::decode(&bytes[..end], 1).is_err()));
+        }
+    }
+
+    #[test]
+    fn invalid_partial_blobs_are_rejected() {
+        for (length, ranges, cause) in [
+            (BLOB_BYTES_END, &[][..], "the length of a partial blob"),
+            (4, &[(4, "a")], "an offset in a partial blob"),
+            (4, &[(usize::MAX, "a")], "an offset in a partial blob"),
+            (4, &[(3, "ab")], "empty or too long"),
+            (4, &[(0, "")], "empty or too long"),
+            (4, &[(2, "a"), (0, "b")], "out of order"),
+            (4, &[(0, "ab"), (1, "c")], "out of order"),
+        ] {
+            let error = RowChange::decode(&partial_insert(length, ranges).1, 1).unwrap_err();
+            assert!(error.to_string().contains(cause), "{ranges:?}: {error}");
+        }
     }
 
     #[test]

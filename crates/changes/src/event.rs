@@ -16,6 +16,15 @@ pub enum Value {
     Text(Vec<u8>),
     /// BLOB.
     Blob(Vec<u8>),
+    /// Parts of a BLOB in which a `vec0` table stores vectors. In an update, both images have the
+    /// same length and offsets, and the omitted bytes are unchanged. In an insert or a delete, the
+    /// omitted bytes are zero.
+    PartialBlob {
+        /// The length of the whole BLOB.
+        length: usize,
+        /// The offset and the bytes of each part, in ascending order and without overlaps.
+        ranges: Vec<(usize, Vec<u8>)>,
+    },
 }
 
 /// The columns of a table at the end of a transaction.

@@ -83,7 +83,8 @@ fn append_value(value: &Value, out: &mut Vec<u8>) {
     const SIGN: u64 = 1 << 63;
     out.push(class(value));
     match value {
-        Value::Null => {}
+        // A partial blob is never part of a key.
+        Value::Null | Value::PartialBlob { .. } => {}
         Value::Integer(number) => out.extend((number.cast_unsigned() ^ SIGN).to_be_bytes()),
         Value::Real(number) => {
             let inverted = if number.is_sign_negative() {

@@ -7,6 +7,7 @@ use crate::catalog::Catalog;
 use crate::error::{Result, RowDiffError, corrupt};
 use crate::record::{Encoding, decode};
 use crate::tuple::from_sqlite;
+use crate::vectors;
 use rusqlite::{Connection, ErrorCode, Row};
 use sqlrep_changes::{SchemaObject, Table, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +42,8 @@ pub(crate) struct Layout {
     /// The number of fields in a complete record.
     pub(crate) width: usize,
     pub(crate) encoding: Encoding,
+    /// Whether the table's blobs are reported in part. See [`vectors`].
+    pub(crate) holds_vectors: bool,
 }
 
 impl Layout {
@@ -202,7 +205,7 @@ fn scratch(name: &str, sql: &str, encoding: Encoding) -> rusqlite::Result<Connec
 }
 
 fn parse(table: &SchemaObject, encoding: Encoding) -> rusqlite::Result<Layout> {
-    let name = &table.name;
+    let (name, holds_vectors) = (&table.name, vectors::is_storage(table));
     let sqlite = scratch(name, &table.sql, encoding)?;
     let declaration = Declaration::read(&sqlite, name)?;
     let columns = &declaration.columns;
@@ -252,6 +255,7 @@ fn parse(table: &SchemaObject, encoding: Encoding) -> rusqlite::Result<Layout> {
         key,
         width,
         encoding,
+        holds_vectors,
     })
 }
 

@@ -36,7 +36,9 @@
 //!
 //! A primary key is compared by exact value. Changing `'a'` to `'A'` in a `NOCASE` key is therefore
 //! a delete and an insert. Tables whose names start with `sqlite_` and automatic indexes are
-//! ignored. A virtual table has only schema changes, and its shadow tables are ordinary tables.
+//! ignored. A virtual table has only schema changes, and its shadow tables are ordinary tables,
+//! except that the vectors of a `vec0` table are reported as [partial
+//! blobs](sqlrep_changes::Value::PartialBlob).
 #![forbid(unsafe_code)]
 
 mod catalog;
@@ -57,6 +59,7 @@ mod rows;
 mod size;
 mod sweep;
 mod tuple;
+mod vectors;
 
 pub use differ::{RowDiffer, is_logically_equal};
 pub use encoded::EncodedChanges;

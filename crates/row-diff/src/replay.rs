@@ -129,11 +129,20 @@ impl Model {
             let image = image.map_or(&[][..], Vec::as_slice);
             expect(name, table.columns.len(), image.len())?;
             let key = row_key(row.rowid, image, &table.primary_key);
-            let existing = match &row.after {
-                Some(after) => contents.rows.insert(key, Tuple(after.clone())),
-                None => contents.rows.remove(&key),
-            };
-            expect((name, row.rowid), existing, row.before.clone().map(Tuple))?;
+            let existing = contents.rows.remove(&key);
+            let is_update = row.before.is_some() && row.after.is_some();
+            let base = existing.as_ref().filter(|_| is_update);
+            let [before, after] = [&row.before, &row.after].map(|image| {
+                let whole = image.as_ref().map(|image| {
+                    complete(image, base).ok_or_else(|| {
+                        let what = (name, row.rowid);
+                        ReplayError::Mismatch(format!("{what:?}: a partial blob doesn't fit"))
+                    })
+                });
+                whole.transpose()
+            });
+            expect((name, row.rowid), existing, before?)?;
+            contents.rows.extend(after?.map(|after| (key, after)));
         }
         self.store(name, contents);
         Ok(())
@@ -223,6 +232,27 @@ impl Contents {
         self.columns = names;
         Ok(self)
     }
+}
+
+/// Returns an image with whole blobs, or `None` if a partial blob doesn't fit. The omitted bytes
+/// are those of `base`, which is the row that an update changes, or else zeros.
+fn complete(image: &[Value], base: Option<&Tuple>) -> Option<Tuple> {
+    let values = image.iter().enumerate().map(|(column, value)| {
+        let Value::PartialBlob { length, ranges } = value else {
+            return Some(value.clone());
+        };
+        let mut blob = match base.map(|base| base.0.get(column)) {
+            None => vec![0; *length],
+            Some(Some(Value::Blob(blob))) if blob.len() == *length => blob.clone(),
+            Some(_) => return None,
+        };
+        for (offset, bytes) in ranges {
+            let part = blob.get_mut(*offset..)?.get_mut(..bytes.len())?;
+            part.copy_from_slice(bytes);
+        }
+        Some(Value::Blob(blob))
+    });
+    values.collect::<Option<_>>().map(Tuple)
 }
 
 fn identity(object: &SchemaObject) -> (String, String) {

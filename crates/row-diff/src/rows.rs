@@ -9,6 +9,7 @@ use crate::locate::Dirty;
 use crate::node::Cell;
 use crate::size::{Budget, row_bytes, table_bytes};
 use crate::tuple::compare_all;
+use crate::vectors;
 use sqlrep_changes::{RowChange, Table, Value};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -100,14 +101,17 @@ impl Merge<'_> {
         }))
     }
 
-    fn emit(&mut self, row: &RowChange) -> Result<()> {
+    fn emit(&mut self, mut row: RowChange) -> Result<()> {
         if let (Some(before), Some(after)) = (&row.before, &row.after)
             && compare_all(before, after).is_eq()
         {
             return Ok(());
         }
-        self.budget.charge(row_bytes(row))?;
-        self.rows.push(row, &self.conversion.new.table.primary_key);
+        if self.conversion.new.holds_vectors {
+            vectors::reduce(&mut row);
+        }
+        self.budget.charge(row_bytes(&row))?;
+        self.rows.push(&row, &self.conversion.new.table.primary_key);
         Ok(())
     }
 
@@ -128,13 +132,13 @@ impl Merge<'_> {
             if let (Some(old), Some(new)) = (&row.before, &row.after)
                 && self.conversion.changes_key(old, new)
             {
-                self.emit(&RowChange {
+                self.emit(RowChange {
                     rowid: row.rowid,
                     before: row.before.take(),
                     after: None,
                 })?;
             }
-            self.emit(&row)?;
+            self.emit(row)?;
         }
     }
 
@@ -183,14 +187,14 @@ impl Merge<'_> {
                 own.push(&key, &row);
                 continue;
             }
-            self.emit(&row)?;
+            self.emit(row)?;
         }
     }
 
     /// Reports up to `count` waiting rows as deletes or inserts.
     fn release(&mut self, waiting: &mut Waiting, count: usize) -> Result<()> {
         let mut rows = std::iter::from_fn(|| waiting.pop()).take(count);
-        rows.try_for_each(|row| self.emit(&row))
+        rows.try_for_each(|row| self.emit(row))
     }
 }
 

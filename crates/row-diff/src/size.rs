@@ -13,6 +13,7 @@ const ROW_BYTES: usize = 32;
 
 /// Minimum size of a value. A decoded value takes four times as much.
 const VALUE_BYTES_MIN: usize = 8;
+const _: () = assert!(size_of::<Value>() <= 4 * VALUE_BYTES_MIN);
 
 /// The part of the size limit that is still available.
 pub(crate) struct Budget {
@@ -62,6 +63,12 @@ fn value_bytes(value: &Value) -> usize {
         Value::Integer(number) => number_bytes(number.unsigned_abs()),
         Value::Real(_) => 8,
         Value::Text(bytes) | Value::Blob(bytes) => string_bytes(bytes),
+        Value::PartialBlob { ranges, .. } => {
+            let ranges = ranges
+                .iter()
+                .map(|(_, bytes)| 2 * LENGTH_BYTES + bytes.len());
+            2 * LENGTH_BYTES + ranges.sum::<usize>()
+        }
     };
     VALUE_BYTES_MIN.max(1 + content)
 }

@@ -13,6 +13,7 @@ pub(crate) fn class(value: &Value) -> u8 {
         Value::Real(_) => 2,
         Value::Text(_) => 3,
         Value::Blob(_) => 4,
+        Value::PartialBlob { .. } => 5,
     }
 }
 
@@ -25,6 +26,13 @@ pub(crate) fn compare(left: &Value, right: &Value) -> Ordering {
         (Value::Text(left), Value::Text(right)) | (Value::Blob(left), Value::Blob(right)) => {
             left.cmp(right)
         }
+        (
+            Value::PartialBlob { length, ranges },
+            Value::PartialBlob {
+                length: other_length,
+                ranges: other_ranges,
+            },
+        ) => (length, ranges).cmp(&(other_length, other_ranges)),
         _ => class(left).cmp(&class(right)),
     }
 }

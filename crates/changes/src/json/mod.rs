@@ -79,6 +79,8 @@ fn notice(out: &mut Vec<u8>, operation: &str, reason: &str, message: &str) {
 /// With `exact`, the storage class and the bytes can be recovered: a REAL always has a decimal
 /// point or an exponent, a BLOB is `{"blob":"BASE64"}`, and TEXT that isn't valid UTF-8 is
 /// `{"text":"BASE64"}`.
+///
+/// A partial BLOB is `{"length":N,"ranges":[{"offset":N,"blob":"BASE64"}]}` in both forms.
 pub fn value(out: &mut Vec<u8>, value: &Value, exact: bool) {
     match value {
         Value::Null => out.extend_from_slice(b"null"),
@@ -95,7 +97,23 @@ pub fn value(out: &mut Vec<u8>, value: &Value, exact: bool) {
         Value::Text(text) => bytes_as_text(out, text),
         Value::Blob(bytes) if exact => tagged(out, "blob", bytes),
         Value::Blob(bytes) => base64(out, bytes),
+        Value::PartialBlob { length, ranges } => partial_blob(out, *length, ranges),
     }
+}
+
+fn partial_blob(out: &mut Vec<u8>, length: usize, ranges: &[(usize, Vec<u8>)]) {
+    out.extend_from_slice(br#"{"length":"#);
+    integer(out, length);
+    out.extend_from_slice(br#","ranges":["#);
+    for (index, (offset, bytes)) in ranges.iter().enumerate() {
+        out.extend((index > 0).then_some(b','));
+        out.extend_from_slice(br#"{"offset":"#);
+        integer(out, offset);
+        out.extend_from_slice(br#","blob":"#);
+        base64(out, bytes);
+        out.push(b'}');
+    }
+    out.extend_from_slice(b"]}");
 }
 
 fn tagged(out: &mut Vec<u8>, tag: &str, bytes: &[u8]) {
@@ -400,6 +418,27 @@ mod tests {
             render(&transaction, Selection { exact: true, ..ALL }),
             r#"{"op":"INSERT","table":"t","new_row_id":0,"after":{"a":-0.0,"b":1e+21,"c":"é","d":{"text":"/w=="},"e":{"blob":""}}}"#
         );
+    }
+
+    #[test]
+    fn a_partial_blob_is_the_same_in_both_forms() {
+        let two = vec![(0, vec![0xde, 0xad]), (99, vec![0xff])];
+        let values = [Vec::new(), two].map(|ranges| Value::PartialBlob {
+            length: 100,
+            ranges,
+        });
+        let insert = RowChange {
+            rowid: None,
+            before: None,
+            after: Some(values.into()),
+        };
+        let transaction = rows(table("t", &["a", "b"], vec![insert]));
+        for exact in [false, true] {
+            assert_eq!(
+                render(&transaction, Selection { exact, ..ALL }),
+                r#"{"op":"INSERT","table":"t","after":{"a":{"length":100,"ranges":[]},"b":{"length":100,"ranges":[{"offset":0,"blob":"3q0="},{"offset":99,"blob":"/w=="}]}}}"#
+            );
+        }
     }
 
     #[test]

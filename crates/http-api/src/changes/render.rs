@@ -38,6 +38,8 @@ pub(super) fn is_large(batch: &ChangeBatch) -> bool {
         bytes += size_of::<Value>();
         if let Value::Text(content) | Value::Blob(content) = value {
             bytes += content.len();
+        } else if let Value::PartialBlob { ranges, .. } = value {
+            bytes += ranges.iter().map(|(_, part)| part.len()).sum::<usize>();
         }
         bytes > LARGE_BYTES
     })

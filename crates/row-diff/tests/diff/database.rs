@@ -124,6 +124,12 @@ fn literal(value: &Value) -> String {
         Value::Text(text) => format!("'{}'", String::from_utf8_lossy(text)),
         Value::Blob(blob) if blob.len() > 8 => format!("<{} bytes>", blob.len()),
         Value::Blob(blob) => format!("{blob:?}"),
+        Value::PartialBlob { length, ranges } => {
+            let ranges = ranges
+                .iter()
+                .map(|(start, bytes)| *start..start + bytes.len());
+            format!("<{:?} of {length}>", ranges.collect::<Vec<_>>())
+        }
     }
 }
 

@@ -10,3 +10,4 @@ mod model;
 mod random;
 mod rows;
 mod schema;
+mod vectors;
