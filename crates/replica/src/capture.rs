@@ -7,10 +7,9 @@
 use crate::EntryEvents;
 use sqlrep_changes::{GapReason, Item};
 use sqlrep_env::UnixMillis;
-use sqlrep_row_diff::{Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
+use sqlrep_row_diff::{Page, Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
 use sqlrep_store::{Installer, PageCount, PageNumber, Store, StoreError, Version};
 use sqlrep_vfs::{Commit, CommitObserver};
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -207,10 +206,10 @@ impl Pages for StorePages<'_> {
         count.0
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
         let Self(store, (version, _)) = self;
         let image = store.image_at(page_number(page)?, *version)?;
-        Ok(Cow::Owned(image.into()))
+        Ok(Page::Shared(image))
     }
 }
 
@@ -226,8 +225,8 @@ impl Pages for CommitPages<'_> {
         self.0.count().0
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
-        Ok(self.0.image(page_number(page)?)?)
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
+        Ok(self.0.image(page_number(page)?)?.into())
     }
 }
 
@@ -243,11 +242,11 @@ impl Pages for LoadedPages<'_> {
         self.1.borrow().received_pages().0
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
         let mut image = vec![0; self.page_size() as usize];
         let mut installer = self.1.borrow_mut();
         installer.read_back(page_number(page)?, &mut image)?;
-        Ok(Cow::Owned(image))
+        Ok(Page::Shared(image.into()))
     }
 }
 

@@ -2,8 +2,10 @@
 
 use crate::error::{ReadError, Result, RowDiffError, corrupt};
 use crate::record::Encoding;
+use bytes::Bytes;
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::ops::Deref;
 
 /// Size of the database header at the start of page 1.
 pub(crate) const HEADER_BYTES: usize = 100;
@@ -14,6 +16,36 @@ const LOCK_BYTE: u32 = 1 << 30;
 /// Number of times that one comparison may follow a pointer to each page, on average. A valid file
 /// stays well below this limit, and a cycle reaches it.
 const VISITS_PER_PAGE: u64 = 16;
+
+/// The bytes of a page. A page store can share its own image, so that the page isn't copied.
+#[derive(Clone, Debug)]
+pub enum Page<'a> {
+    /// Bytes that the file lends.
+    Borrowed(&'a [u8]),
+    /// Reference-counted bytes.
+    Shared(Bytes),
+}
+
+impl Deref for Page<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Borrowed(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl<'a> From<Cow<'a, [u8]>> for Page<'a> {
+    fn from(bytes: Cow<'a, [u8]>) -> Self {
+        match bytes {
+            Cow::Borrowed(bytes) => Self::Borrowed(bytes),
+            Cow::Owned(bytes) => Self::Shared(bytes.into()),
+        }
+    }
+}
 
 /// One version of a database file.
 pub trait Pages {
@@ -28,7 +60,7 @@ pub trait Pages {
     /// # Errors
     ///
     /// The error is returned to the caller as the source of [`RowDiffError::Read`].
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError>;
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError>;
 }
 
 /// A database file in memory.
@@ -56,15 +88,14 @@ impl Pages for Image<'_> {
         u32::try_from(self.bytes.len().div_ceil(self.page_size as usize)).unwrap_or(u32::MAX)
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
         let index = page.checked_sub(1).ok_or("there is no page 0")?;
         let image = self
             .bytes
             .chunks(self.page_size as usize)
             .nth(index as usize);
-        Ok(image
-            .ok_or("the page is beyond the end of the file")?
-            .into())
+        let image = image.ok_or("the page is beyond the end of the file")?;
+        Ok(Page::Borrowed(image))
     }
 }
 
@@ -87,7 +118,7 @@ pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
 /// A version whose header has been validated.
 pub(crate) struct File<'a> {
     pages: &'a dyn Pages,
-    first_page: Cow<'a, [u8]>,
+    first_page: Page<'a>,
     page_size: u32,
     pub(crate) page_count: u32,
     /// The page size without the reserved bytes at the end of each page.
@@ -100,7 +131,7 @@ impl<'a> File<'a> {
     pub(crate) fn open(pages: &'a dyn Pages) -> Result<Self> {
         let mut file = Self {
             pages,
-            first_page: Cow::Borrowed(&[]),
+            first_page: Page::Borrowed(&[]),
             page_size: pages.page_size(),
             page_count: pages.page_count(),
             usable: 0,
@@ -141,7 +172,7 @@ impl<'a> File<'a> {
         self.page_count > 0 && format(self) == format(other)
     }
 
-    fn fetch(&self, page: u32) -> Result<Cow<'a, [u8]>> {
+    fn fetch(&self, page: u32) -> Result<Page<'a>> {
         let read = self.pages.read(page);
         let bytes = read.map_err(|source| RowDiffError::Read { page, source })?;
         if bytes.len() != self.page_size as usize {
@@ -150,11 +181,11 @@ impl<'a> File<'a> {
         Ok(bytes)
     }
 
-    pub(crate) fn read(&self, page: u32) -> Result<Cow<'_, [u8]>> {
+    pub(crate) fn read(&self, page: u32) -> Result<Page<'_>> {
         if !self.has_page(page) {
             Err(corrupt(format!("invalid page number {page}")))
         } else if page == 1 {
-            Ok(Cow::Borrowed(&self.first_page))
+            Ok(Page::Borrowed(&self.first_page))
         } else {
             self.fetch(page)
         }

@@ -64,4 +64,4 @@ mod vectors;
 pub use differ::{RowDiffer, is_logically_equal};
 pub use encoded::EncodedChanges;
 pub use error::{ReadError, RowDiffError};
-pub use file::{Image, Pages};
+pub use file::{Image, Page, Pages};

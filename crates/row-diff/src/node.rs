@@ -1,7 +1,7 @@
 //! B-tree pages and their cells.
 
 use crate::error::{Result, RowDiffError, corrupt};
-use crate::file::{File, HEADER_BYTES, u32_at};
+use crate::file::{File, HEADER_BYTES, Page, u32_at};
 use crate::record::take_varint;
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ pub(crate) struct Node<'a> {
     /// Whether the keys are rowids. Otherwise the page belongs to an index b-tree.
     pub(crate) has_rowids: bool,
     pub(crate) cell_count: usize,
-    bytes: Cow<'a, [u8]>,
+    bytes: Page<'a>,
     usable: usize,
     /// Offset of the cell pointer array.
     pointers: usize,

@@ -2,8 +2,7 @@
 
 use crate::database::{Database, diff, fill, written};
 use sqlrep_env::{Entropy, SimulatedEntropy};
-use sqlrep_row_diff::{Image, Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
-use std::borrow::Cow;
+use sqlrep_row_diff::{Image, Page, Pages, ReadError, RowDiffError, RowDiffer, is_logically_equal};
 use std::error::Error;
 use std::io;
 
@@ -117,7 +116,7 @@ impl Pages for Failing<'_> {
         self.0.page_count()
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
         if page == self.1 {
             return Err(io::Error::from(io::ErrorKind::TimedOut).into());
         }

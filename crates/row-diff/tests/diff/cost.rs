@@ -1,8 +1,7 @@
 //! The cost of a comparison, measured in page reads.
 
 use crate::database::{Database, fill, written};
-use sqlrep_row_diff::{Image, Pages, ReadError, RowDiffer};
-use std::borrow::Cow;
+use sqlrep_row_diff::{Image, Page, Pages, ReadError, RowDiffer};
 use std::cell::Cell;
 
 pub(crate) struct Counted<'a> {
@@ -32,7 +31,7 @@ impl Pages for Counted<'_> {
         self.image.page_count()
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
         self.reads.update(|reads| reads + 1);
         self.image.read(page)
     }
@@ -208,8 +207,8 @@ impl Pages for Extended<'_> {
         1 << 21
     }
 
-    fn read(&self, page: u32) -> Result<Cow<'_, [u8]>, ReadError> {
-        let zeros = |_| vec![0; self.page_size() as usize].into();
+    fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
+        let zeros = |_| Page::Shared(vec![0; self.page_size() as usize].into());
         Ok(self.0.read(page).unwrap_or_else(zeros))
     }
 }
