@@ -1,8 +1,10 @@
 //! The result of a comparison. Rows are encoded as soon as they are found, because a decoded row
 //! can take 32 times as much memory.
 
+use crate::layout::Layout;
 use crate::tuple::class;
-use sqlrep_changes::{RowChange, SchemaChange, Table, Transaction, Value};
+use sqlrep_changes::{RowChange, SchemaChange, Transaction, Value};
+use std::sync::Arc;
 
 /// The changes of a commit.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,7 +19,7 @@ pub struct EncodedChanges {
 /// The changes that a comparison has found.
 pub(crate) struct Changes {
     pub(crate) schema: Vec<SchemaChange>,
-    pub(crate) tables: Vec<(Table, Rows)>,
+    pub(crate) tables: Vec<(Arc<Layout>, Rows)>,
 }
 
 impl Changes {
@@ -26,9 +28,9 @@ impl Changes {
         if self.schema.is_empty() && self.tables.is_empty() {
             return None;
         }
-        (self.tables).sort_by(|left, right| left.0.name.cmp(&right.0.name));
+        (self.tables).sort_by(|left, right| left.0.table.name.cmp(&right.0.table.name));
         let tables = self.tables.iter_mut();
-        let tables = tables.map(|(table, rows)| (&*table, rows.sorted()));
+        let tables = tables.map(|(layout, rows)| (&layout.table, rows.sorted()));
         let bytes = Transaction::assemble(&self.schema, tables);
         Some(EncodedChanges { bytes, size })
     }
@@ -50,6 +52,8 @@ impl Rows {
 
     pub(crate) fn push(&mut self, row: &RowChange, primary_key: &[usize]) {
         let start = self.bytes.len();
+        // A small row then needs one allocation, instead of one for each doubling.
+        self.bytes.reserve(256);
         let rank = u8::from(row.after.is_some()) + u8::from(row.before.is_none());
         self.bytes.push(rank);
         append_key(row, primary_key, &mut self.bytes);

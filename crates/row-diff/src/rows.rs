@@ -5,6 +5,7 @@ use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
 use crate::encoded::{Rows, append_key};
 use crate::error::Result;
 use crate::file::File;
+use crate::layout::Layout;
 use crate::locate::Dirty;
 use crate::node::Cell;
 use crate::size::{Budget, row_bytes, table_bytes};
@@ -13,6 +14,7 @@ use crate::vectors;
 use sqlrep_changes::{RowChange, Table, Value};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The two versions that are compared.
 #[derive(Clone, Copy)]
@@ -30,7 +32,7 @@ pub(crate) fn diff_table(
     new_root: u32,
     conversion: &Conversion,
     budget: &mut Budget,
-) -> Result<Option<(Table, Rows)>> {
+) -> Result<Option<(Arc<Layout>, Rows)>> {
     let dirty = versions.dirty.filter(|_| conversion.preserves_records);
     let mut merge = Merge {
         versions: Versions { dirty, ..versions },
@@ -50,9 +52,8 @@ pub(crate) fn diff_table(
     if rows.is_empty() {
         return Ok(None);
     }
-    let table = conversion.new.table.clone();
-    budget.charge(table_bytes(&table))?;
-    Ok(Some((table, rows)))
+    budget.charge(table_bytes(&conversion.new.table))?;
+    Ok(Some((conversion.new.clone(), rows)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
