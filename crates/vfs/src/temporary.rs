@@ -66,10 +66,14 @@ impl TemporaryFile {
     fn write_front(&mut self, offset: u64, bytes: &[u8]) {
         for part in parts(offset, bytes.len()) {
             let chunk = &mut self.front[part.chunk];
-            if chunk.len() < part.within.end {
-                chunk.resize(part.within.end, 0);
+            let bytes = &bytes[part.bytes];
+            if part.within.end <= chunk.len() {
+                chunk[part.within].copy_from_slice(bytes);
+            } else {
+                // A journal is written by appending, which needs no zeros.
+                chunk.resize(part.within.start, 0);
+                chunk.extend_from_slice(bytes);
             }
-            chunk[part.within].copy_from_slice(&bytes[part.bytes]);
         }
     }
 
