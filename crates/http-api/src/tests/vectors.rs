@@ -456,6 +456,7 @@ async fn status_has_the_fields_that_clients_read() {
             },
             "mem_stats": { "page_count": 3, "page_size": 4096 },
             "pragmas": { "ro": pragmas("delete"), "rw": pragmas("memory") },
+            "extensions": [],
         })
     );
     assert_eq!(whole["node"]["start_time"], "2004-08-19T18:51:06Z");
