@@ -23,6 +23,9 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/cli/",
             "crates/bench/",
             "crates/mirror/",
+            // The dynamic linker loads an extension by path.
+            "crates/node/src/extensions/stage.rs",
+            "crates/vfs/src/loadable.rs",
             "crates/vfs/examples/",
             "xtask/",
         ],

@@ -1,3 +1,5 @@
+//! Tests of copying files, directories and archives into the directory of extensions.
+
 use super::*;
 use flate2::Compression;
 use flate2::write::GzEncoder;
