@@ -146,37 +146,43 @@ fn is_past_first_entry(node: &NodeProcess, log: &str) -> bool {
     first.is_some() && note.is_ok_and(|note| number(&note, "index") > first)
 }
 
-fn has_replayed(log: &str) -> bool {
-    log.contains("log replayed")
+/// Returns whether the node has started again since `start_count`, has replayed part of its log,
+/// and hasn't finished the replay.
+fn is_replaying(node: &NodeProcess, start_count: usize) -> bool {
+    let has_started = node.start_count() > start_count;
+    let log = recent_log(node);
+    let has_begun = is_past_first_entry(node, &log) || replayed_entries(&log) > Some(0);
+    has_started && has_begun && !log.contains("log replayed")
 }
 
-/// Starts all nodes, waits until each has replayed part of its log, and kills them. Returns whether
-/// the replay was interrupted on every node.
-fn kill_during_replay(cluster: &mut Cluster) -> bool {
+/// Kills and restarts all nodes, and kills them again as soon as any node is replaying its log.
+/// Returns whether the second kill interrupted that replay.
+///
+/// Each node starts to replay when it learns the commit index, and needs only a fraction of a
+/// second, so the replays of different nodes don't necessarily overlap.
+fn kill_during_replay(cluster: &mut Cluster, load: &Load) -> bool {
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
     let bootstrap_flags = cluster.bootstrap_flags();
     let start_counts: Vec<usize> = cluster.nodes.iter().map(NodeProcess::start_count).collect();
     for node in &mut cluster.nodes {
         node.spawn(&bootstrap_flags);
     }
-    for (node, before) in cluster.nodes.iter().zip(start_counts) {
-        until("the node has replayed part of its log", || {
-            let is_new = node.start_count() > before;
-            let log = recent_log(node);
-            let begun = is_past_first_entry(node, &log)
-                || replayed_entries(&log) > Some(0)
-                || has_replayed(&log);
-            (is_new && begun).then_some(())
-        });
+    let acknowledged = load.acknowledged();
+    let replaying = until("a node replays its log, or writes resume", || {
+        let found = (0..3).find(|&at| is_replaying(&cluster.nodes[at], start_counts[at]));
+        (found.is_some() || load.acknowledged() > acknowledged).then_some(found)
+    });
+    let first = replaying.unwrap_or(0);
+    for at in first..first + 3 {
+        cluster.nodes[at % 3].kill();
     }
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
-    let interrupted = |node: &NodeProcess| !has_replayed(&recent_log(node));
-    cluster.nodes.iter().all(interrupted)
+    replaying.is_some() && !recent_log(&cluster.nodes[first]).contains("log replayed")
 }
 
-/// The second kill interrupts the nodes in the middle of their replay. A slow disk keeps the
-/// checkpoint seconds behind the applied state, and each write is expensive to apply.
+/// A slow disk keeps the checkpoint seconds behind the applied state, and each write is expensive
+/// to apply, so a restarted node has a log to replay.
 fn cluster_survives_kills_during_log_replay() {
     let mut cluster = Cluster::with_flags(
         3,
@@ -188,20 +194,21 @@ fn cluster_survives_kills_during_log_replay() {
     cluster.start_all();
     cluster.nodes[1].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::heavy(&cluster);
-    wait_for_writes(&load, 40);
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
-    let (done, rejected) = load.finish();
-    let rounds = (1..=15).find(|_| kill_during_replay(&mut cluster));
-    // Page mode copies pages instead of executing SQL, so its replay may finish before the kill.
+    // Page mode copies pages instead of executing SQL, so its replay usually ends before the kill.
+    let must_interrupt = mode() == "statement";
+    let attempts = if must_interrupt { 15 } else { 2 };
+    let interrupted = (0..attempts).any(|_| {
+        wait_for_writes(&load, 40);
+        let interrupted = kill_during_replay(&mut cluster, &load);
+        cluster.start_all();
+        interrupted
+    });
     assert!(
-        rounds.is_some() || mode() == "page",
-        "in every round, a node finished its replay before it was killed"
+        interrupted || !must_interrupt,
+        "none of {attempts} attempts interrupted a replay"
     );
-    cluster.start_all();
-    cluster.nodes[2].execute_ok("INSERT INTO ledger VALUES (0)");
-    let done = done.into_iter().chain([0]).collect();
+    wait_for_writes(&load, 5);
+    let (done, rejected) = load.finish();
     cluster.check_ledger(&done, &rejected);
 }
 
