@@ -199,8 +199,7 @@ impl Disk for RealDisk {
             return Ok(Box::new(()));
         };
         match file.try_lock() {
-            // The lock is released when the file is closed, on drop or at process exit.
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(DirectoryLock(file))),
             Err(fs::TryLockError::WouldBlock) => Err(DiskError::Locked {
                 directory: self.directory.display().to_string(),
             }),
@@ -208,6 +207,17 @@ impl Disk for RealDisk {
                 Err(DiskError::from_io(Operation::Lock, LOCK_FILE, source))
             }
         }
+    }
+}
+
+/// A locked file. The lock is released on drop, or when the process exits.
+struct DirectoryLock(fs::File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing the file isn't enough while a forked child shares its descriptor. If this call
+        // fails, the lock still ends when the last descriptor is closed.
+        self.0.unlock().ok();
     }
 }
 
