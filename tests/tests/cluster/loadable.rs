@@ -92,10 +92,16 @@ fn a_cluster_fails_over_to_a_node_without_the_extension_and_back() {
             .then_some(())
     });
 
+    // The status counts a voter before the membership change is complete. These commits follow it.
+    for table in ["a", "b"] {
+        first.execute_ok(&format!("CREATE TABLE {table} (v)"));
+    }
     first.kill();
     let rejected = until("another node leads", || {
         let response = second.send("/db/execute", r#"["INSERT INTO t VALUES ('x', 0)"]"#);
-        response.ok().filter(|response| response.status == 200)
+        // A write that was forwarded to the killed leader has an unknown outcome.
+        let response = response.ok()?;
+        (response.status == 200 && response.json()["error"].is_null()).then_some(response)
     });
     let expected = "no such collation sequence: backwards";
     assert!(rejected.text.contains(expected), "{}", rejected.text);

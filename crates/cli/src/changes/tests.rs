@@ -97,11 +97,22 @@ fn command_gives_up_if_no_stream_starts_or_if_it_is_rejected() {
     assert!(matches!(run.stop, Stop::Rejected(cause) if cause.ends_with("because of 409")));
 }
 
+/// A pipe without a reader. Another test's child process could inherit a real pipe's reader.
+struct ClosedPipe;
+
+impl Write for ClosedPipe {
+    fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+        Err(ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 #[test]
 fn command_stops_at_a_closed_pipe() {
-    let (reader, writer) = io::pipe().unwrap();
-    drop(reader);
     let responses = [stream(&[&message("start", "4", "")])];
-    let run = follow(&["--positions"], &responses, writer);
+    let run = follow(&["--positions"], &responses, ClosedPipe);
     assert!(matches!(run.stop, Stop::Output(error) if error.kind() == ErrorKind::BrokenPipe));
 }

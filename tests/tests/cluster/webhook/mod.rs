@@ -45,12 +45,15 @@ fn wait_for_copy(cluster: &Cluster, receiver: &Receiver) {
     });
 }
 
-/// Waits until both the log and the status of `node` contain `failure`.
+/// Returns whether both the log and the status of `node` contain `failure`.
+fn is_reported(node: &NodeProcess, failure: &str) -> bool {
+    let reports = [node.stderr(), node.status().to_string()];
+    reports.iter().all(|text| text.contains(failure))
+}
+
 fn wait_for_report(node: &NodeProcess, failure: &str) {
     until(&format!("the node reports {failure:?}"), || {
-        let reports = [node.stderr(), node.status().to_string()];
-        let is_reported = reports.iter().all(|text| text.contains(failure));
-        is_reported.then_some(())
+        is_reported(node, failure).then_some(())
     });
 }
 
@@ -148,20 +151,42 @@ fn rolling_restarts_add_the_webhook_and_repeat_nothing() {
         assert!(cluster.nodes[at].stop().success());
         cluster.nodes[at].spawn(&flags);
         cluster.wait_until_ready();
+        until("the feed is on", || {
+            let status = cluster.nodes[at].status();
+            (status["sqlrep"]["change_feed"]["enabled"] == true).then_some(())
+        });
         cluster.nodes[at].execute_ok("INSERT INTO t (n) VALUES (random())");
     };
     let leader = cluster.leader();
     let [first, second] = [1, 2].map(|offset| (leader + offset) % 3);
     restart(&mut cluster, first);
-    wait_for_report(&cluster.nodes[first], "has no webhook");
+    until("the node reports a leader without a webhook", || {
+        if cluster.leader() == first {
+            restart(&mut cluster, first);
+        }
+        is_reported(&cluster.nodes[first], "has no webhook").then_some(())
+    });
     restart(&mut cluster, second);
     restart(&mut cluster, leader);
     wait_for_copy(&cluster, &receiver);
 
-    let leader = cluster.leader();
-    restart(&mut cluster, leader);
-    wait_for_copy(&cluster, &receiver);
-    assert_eq!(receiver.state().duplicates, 0);
+    // An unplanned election may repeat events, and so may a response that is still in flight.
+    let term = |cluster: &Cluster| {
+        let term = |node: &NodeProcess| node.status()["store"]["raft"]["term"].as_u64();
+        cluster.nodes.iter().filter_map(term).max().unwrap()
+    };
+    let repeated = until("a leader stops without another election", || {
+        let (before, leader) = (term(&cluster), cluster.leader());
+        let delivered = cluster.nodes[leader].status()["cdc"]["highwater_mark"].as_u64()?;
+        if delivered < receiver.state().last_index {
+            return None;
+        }
+        let duplicates = receiver.state().duplicates;
+        restart(&mut cluster, leader);
+        wait_for_copy(&cluster, &receiver);
+        (term(&cluster) == before + 1).then(|| receiver.state().duplicates - duplicates)
+    });
+    assert_eq!(repeated, 0);
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub(super) struct State {
     pub(super) gaps: Vec<String>,
     /// The row events whose `before` differed from the copy.
     pub(super) conflicts: Vec<Value>,
-    last_index: u64,
+    pub(super) last_index: u64,
     rows: BTreeMap<i64, Value>,
     stalled: Vec<TcpStream>,
 }
@@ -97,7 +97,9 @@ impl Receiver {
     }
 
     pub(super) fn start(&mut self) {
-        let listener = Arc::new(TcpListener::bind(&self.address).unwrap());
+        // A child process of another test holds inherited sockets until its `exec`.
+        let listener = until("the port is free", || TcpListener::bind(&self.address).ok());
+        let listener = Arc::new(listener);
         listener.set_nonblocking(true).unwrap();
         let state = self.state.clone();
         self.stop.store(false, Ordering::Release);

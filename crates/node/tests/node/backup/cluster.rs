@@ -7,8 +7,8 @@ use sqlrep_env::{Clock, Env, Moment, UnixMillis};
 use sqlrep_node::{ContinuousBackup, Mode, Net, Node, NodeError, Platform, Profile};
 use sqlrep_sql::Request;
 use sqlrep_transport_tcp::system_sockets;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -41,6 +41,7 @@ pub(crate) struct Cluster {
     mode: Mode,
     backup: BackupFactory,
     pub(crate) clocks: [Arc<AdjustableClock>; 3],
+    disks: [Weak<RealDisk>; 3],
     addresses: Vec<String>,
     /// The running nodes, each with the sequence number of its start.
     pub(crate) nodes: Vec<Option<(usize, Node)>>,
@@ -59,6 +60,7 @@ impl Cluster {
                     ahead_ms: AtomicU64::new(JUMP_MAX_MS),
                 })
             }),
+            disks: Default::default(),
             addresses: Vec::new(),
             nodes: vec![None, None, None],
             starts: 0,
@@ -82,6 +84,9 @@ impl Cluster {
     pub(crate) async fn crash(&mut self, at: usize) {
         drop(self.nodes[at].take());
         sleep(Duration::from_millis(200)).await;
+        // The threads of a dropped node may still write to its directory.
+        let is_released = || self.disks[at].strong_count() == 0;
+        super::wait_until("the crashed node should release its disk", is_released).await;
         self.start_node(at).await;
     }
 
@@ -91,7 +96,7 @@ impl Cluster {
         self.nodes[at] = Some((self.starts, node));
     }
 
-    async fn launch(&self, at: usize, backup: ContinuousBackup) -> Node {
+    async fn launch(&mut self, at: usize, backup: ContinuousBackup) -> Node {
         let builder = Node::builder(self.directory.path().join(at.to_string()))
             .mode(self.mode)
             .profile(Profile::Fast)
@@ -100,9 +105,10 @@ impl Cluster {
                 // Small segments let the threads of a dropped node exit promptly, instead of first
                 // filling a large file.
                 options.log_segment_bytes = SEGMENT_BYTES;
-                let disk = RealDisk::open(&options.directory).unwrap();
+                let disk = Arc::new(RealDisk::open(&options.directory).unwrap());
+                self.disks[at] = Arc::downgrade(&disk);
                 options.surroundings = Some(Platform {
-                    disk: Arc::new(disk),
+                    disk,
                     network: Net::Sockets(
                         system_sockets(&sqlrep_transport_tcp::Options::default()),
                     ),

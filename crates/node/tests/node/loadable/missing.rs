@@ -1,6 +1,7 @@
 //! Nodes that lack an extension which the schema needs.
 
 use super::*;
+use sqlrep_node::Profile;
 use sqlrep_service::Role;
 
 /// Statements that can't run without the extension, and the name that their error must contain.
@@ -139,6 +140,8 @@ async fn a_table_that_is_ordered_by_a_missing_collation_is_never_dumped_as_empty
 #[tokio::test]
 async fn members_report_the_difference_and_survive_a_leader_without_the_extension() {
     let directory = tempfile::tempdir().unwrap();
+    // Long timeouts keep a busy machine from changing the leader.
+    let start = |builder: NodeBuilder| start(builder.profile(Profile::Wide));
     let first = start(extended(directory.path(), 1)).await;
     create_schema(&first).await;
     let second = start(builder(directory.path(), 2).join([first.raft_address()])).await;
@@ -157,9 +160,8 @@ async fn members_report_the_difference_and_survive_a_leader_without_the_extensio
     use_without_extension(&second).await;
     assert_intact(&first).await;
 
-    let address = second.raft_address().to_owned();
     Box::pin(second.stop()).await;
-    let second = start(extended(directory.path(), 2).raft_address(address)).await;
+    let second = start(extended(directory.path(), 2).join([first.raft_address()])).await;
     until(|| reports(&first, &[]) && reports(&second, &[])).await;
     assert_intact(&second).await;
     for node in [second, first] {
