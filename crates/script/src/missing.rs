@@ -5,7 +5,7 @@
 
 use crate::ScriptError;
 use crate::dump::quoted;
-use crate::error::failed;
+use crate::error::{code_and_message, failed};
 use rusqlite::Connection;
 use sqlrep_lexer::{tokens, unquote};
 use std::collections::BTreeSet;
@@ -40,6 +40,8 @@ pub struct MissingPart {
     pub name: String,
     /// The first schema object that needs it, such as `index i`.
     pub object: String,
+    /// The module's error, if the module exists but can't open this virtual table.
+    pub open_error: Option<String>,
 }
 
 impl fmt::Display for MissingPart {
@@ -50,12 +52,16 @@ impl fmt::Display for MissingPart {
             PartKind::Collation => "collation",
         };
         let Self { name, object, .. } = self;
-        write!(f, "{object} needs the {kind} {name}, which isn't available")
+        match &self.open_error {
+            Some(error) => write!(f, "the {kind} {name} failed to open {object}: {error}"),
+            None => write!(f, "{object} needs the {kind} {name}, which isn't available"),
+        }
     }
 }
 
 /// Lists what the schema of the main database needs and `connection` lacks. Each part is listed
-/// once. Functions are compared by name only, and operators such as REGEXP aren't considered.
+/// once. Functions are compared by name only, and operators such as REGEXP aren't considered. The
+/// list also has an element for each virtual table that its module can't open.
 ///
 /// # Errors
 ///
@@ -78,9 +84,10 @@ fn find(sqlite: &Connection) -> rusqlite::Result<Vec<MissingPart>> {
         })?;
     }
     let mut missing = Vec::new();
+    let available = seen.clone();
     let mut objects = sqlite.prepare(
-        "SELECT CAST(type || ' ' || name AS TEXT), CAST(sql AS TEXT) FROM main.sqlite_master
-         WHERE sql IS NOT NULL ORDER BY rowid",
+        "SELECT CAST(type || ' ' || name AS TEXT), CAST(sql AS TEXT), CAST(name AS TEXT)
+         FROM main.sqlite_master WHERE sql IS NOT NULL ORDER BY rowid",
     )?;
     let mut rows = objects.raw_query();
     while let Some(row) = rows.next()? {
@@ -89,13 +96,30 @@ fn find(sqlite: &Connection) -> rusqlite::Result<Vec<MissingPart>> {
             Ok::<_, rusqlite::Error>(String::from_utf8_lossy(bytes))
         };
         for (kind, name) in needed_parts(&text(1)?) {
-            if seen.insert((kind, name.to_ascii_lowercase())) && !exists(sqlite, kind, &name) {
+            let key = (kind, name.to_ascii_lowercase());
+            let open_error = match kind == PartKind::Module && available.contains(&key) {
+                true => try_open(sqlite, &text(2)?),
+                false => None,
+            };
+            if open_error.is_some() || (seen.insert(key) && !exists(sqlite, kind, &name)) {
                 let object = text(0)?.into_owned();
-                missing.push(MissingPart { kind, name, object });
+                missing.push(MissingPart {
+                    kind,
+                    name,
+                    object,
+                    open_error,
+                });
             }
         }
     }
     Ok(missing)
+}
+
+/// Opens a virtual table, and returns the error message if that fails.
+fn try_open(sqlite: &Connection, table: &str) -> Option<String> {
+    // A query would also need a plan, which some modules provide only for a search.
+    let opened = sqlite.pragma(Some("main"), "table_info", table, |_| Ok(()));
+    opened.err().map(|error| code_and_message(&error).1)
 }
 
 /// Tries the parts that the pragmas don't list reliably. `collation_list` includes every name that

@@ -169,7 +169,13 @@ fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<Stri
 fn find_corruption(sqlite: &Connection) -> rusqlite::Result<Option<String>> {
     // Checkpoint any WAL, and clear WAL mode in the file header.
     sqlite.pragma_update_and_check(None, "journal_mode", "DELETE", |_| Ok(()))?;
-    let found: String = sqlite.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+    let check = || sqlite.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
+    // The check opens every virtual table. Another version of sqlite-vec may have created a table
+    // that ours can't open, and the rest of such a database is still usable.
+    let found = check().or_else(|_| {
+        sqlrep_vfs::remove_vector_module(sqlite)?;
+        check()
+    })?;
     Ok((found != "ok").then_some(found))
 }
 

@@ -485,3 +485,44 @@ async fn a_database_with_missing_parts_is_described_and_backed_up() {
                     available";
     assert_eq!(error, Err(FileError::Input(expected.to_owned())));
 }
+
+#[tokio::test]
+async fn a_vector_table_from_a_later_version_is_loaded_with_a_warning() {
+    for mode in [Mode::Statement, Mode::Page] {
+        let fixture = Fixture::start(mode, &[]).await;
+        let file = |more: &str| {
+            fixture.file(&format!(
+                "PRAGMA page_size = 1024;
+                 CREATE TABLE v_chunks (a); INSERT INTO v_chunks VALUES (7);
+                 CREATE TABLE t (a); INSERT INTO t VALUES ('a'); PRAGMA writable_schema = ON;
+                 INSERT INTO sqlite_schema VALUES ('table', 'v', 'v', 0,
+                     'CREATE VIRTUAL TABLE v USING vec0(e float[2], later_option=1)');
+                 UPDATE sqlite_schema SET sql = 'CREATE TABLE t (a CHECK (a REGEXP ''a''))'
+                 WHERE name = 't'; {more}"
+            ))
+        };
+        fixture.load(file("")).await.unwrap();
+        let all = ["SELECT * FROM t, v_chunks"];
+        for (format, vacuum) in [
+            (BackupFormat::Sqlite, false),
+            (BackupFormat::Sqlite, true),
+            (BackupFormat::Sql, false),
+        ] {
+            let backup = fixture.backup(format, vacuum).await;
+            fixture.load(fixture.file("VACUUM")).await.unwrap();
+            fixture.load(backup).await.unwrap();
+            let found = fixture.rows(false, &all).await;
+            assert_eq!(found, [format!("{}: [Text(\"a\"), Integer(7)]", all[0])]);
+            assert_eq!(
+                fixture.node.admin().missing_parts().await.unwrap(),
+                [
+                    "the module vec0 failed to open table v: vec0 constructor error: Unknown table \
+                  option: later_option"
+                ]
+            );
+        }
+        let shared_page = "UPDATE sqlite_schema SET rootpage = 2 WHERE name = 't'";
+        let error = fixture.load(file(shared_page)).await.unwrap_err();
+        assert!(error.to_string().contains("is damaged"), "{error}");
+    }
+}
