@@ -77,6 +77,12 @@ pub(crate) fn is_rqlite_database(file: &Path) -> bool {
     file.ends_with("db.sqlite") && file.with_file_name("raft.db").exists()
 }
 
+/// Lets `sqlite` scan tables whose keys or indexes use the collation of an extension. Each unknown
+/// collation compares like BINARY, so the connection must not write or search with it.
+pub(crate) fn substitute_unknown_collations(sqlite: &Connection) -> rusqlite::Result<()> {
+    sqlite.collation_needed(|sqlite, name| sqlite.create_collation(name, str::cmp))
+}
+
 /// Opens a database for reading. If it is rqlite's, no file is created or changed.
 pub(crate) fn open_read_only(file: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;

@@ -2,6 +2,7 @@
 //!
 //! The comparison is by rows, because `VACUUM`, a load and rqlite all change the bytes of a file.
 
+use crate::local_file::substitute_unknown_collations;
 use flate2::read::MultiGzDecoder;
 use rusqlite::{Connection, OpenFlags};
 use std::error::Error;
@@ -37,6 +38,7 @@ impl Overlap {
         let upload = decompressed.as_ref().map_or(upload, NamedTempFile::path);
         let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
         let sqlite = Connection::open_with_flags(immutable_uri(cluster), flags)?;
+        substitute_unknown_collations(&sqlite)?;
         sqlite.execute("ATTACH ? AS upload", [immutable_uri(upload)])?;
         // Virtual tables have no root page; their rows are in ordinary shadow tables.
         let mut names = sqlite.prepare(
@@ -145,8 +147,22 @@ mod tests {
     fn database(sql: &str) -> NamedTempFile {
         let file = NamedTempFile::new().unwrap();
         let sqlite = Connection::open(file.path()).unwrap();
+        let backwards = |left: &str, right: &str| right.cmp(left);
+        sqlite.create_collation("backwards", backwards).unwrap();
         sqlite.execute_batch(sql).unwrap();
         file
+    }
+
+    #[test]
+    fn tables_that_use_the_collation_of_an_extension_are_compared() {
+        let sql = "CREATE TABLE i (k COLLATE backwards UNIQUE, v);
+            CREATE TABLE w (k COLLATE backwards PRIMARY KEY, v) WITHOUT ROWID;
+            INSERT INTO i VALUES ('a', 1), ('b', 2); INSERT INTO w SELECT * FROM i;";
+        for (change, is_complete) in [("", true), ("DELETE FROM w WHERE v = 1", false)] {
+            let (upload, cluster) = (database(sql), database(&format!("{sql}{change}")));
+            let overlap = Overlap::measure(upload.path(), cluster.path()).unwrap();
+            assert_eq!(overlap.is_complete(), is_complete);
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Reads what sqlrep needs from rqlited's files: the content of the database, and the voters that
 //! the newest snapshot lists.
 
-use crate::local_file::open_read_only;
+use crate::local_file::{open_read_only, substitute_unknown_collations};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use serde::Deserialize;
@@ -69,6 +69,7 @@ impl Content {
         const OBJECTS: &str = "FROM sqlite_schema WHERE name NOT GLOB 'sqlite_stat[1-4]'";
         let stamp = stamp(directory);
         let sqlite = open_read_only(&directory.join(DATABASE))?;
+        substitute_unknown_collations(&sqlite)?;
         sqlite.execute_batch("BEGIN")?;
         let schema = format!("SELECT type, name, tbl_name, sql {OBJECTS}");
         let header = "SELECT * FROM pragma_user_version, pragma_application_id";
@@ -184,11 +185,15 @@ mod tests {
         DELETE FROM "t ""1" WHERE a = 0;
         INSERT INTO k VALUES ('a', 2), ('b', 1);
         INSERT INTO n VALUES (NULL);
+        CREATE TABLE collated (k COLLATE backwards PRIMARY KEY) WITHOUT ROWID;
+        INSERT INTO collated VALUES ('a'), ('b');
     "#;
 
     fn digest_after(sql: &str) -> String {
         let directory = tempfile::tempdir().unwrap();
         let sqlite = Connection::open(directory.path().join(DATABASE)).unwrap();
+        let backwards = |left: &str, right: &str| right.cmp(left);
+        sqlite.create_collation("backwards", backwards).unwrap();
         let all = format!("PRAGMA synchronous=OFF; PRAGMA journal_mode=WAL; {BASE} {sql}");
         sqlite.execute_batch(&all).unwrap();
         Content::read(directory.path()).unwrap().digest
@@ -207,6 +212,7 @@ mod tests {
             "UPDATE k SET v = 3 - v",
             "INSERT INTO n VALUES (NULL); DELETE FROM n WHERE id = 2",
             "INSERT INTO words VALUES ('a')",
+            "UPDATE collated SET k = 'c' WHERE k = 'a'",
             "DROP INDEX by_v",
             "CREATE VIEW v AS SELECT 1",
             "PRAGMA user_version = 1",
