@@ -22,6 +22,7 @@ use crate::StatementError;
 use crate::batch::Batch;
 use crate::metadata::ModeMetadata;
 use crate::parts::{Part, PartOutcome, PartialBody};
+use sqlrep_changes::{GapReason, Item};
 use sqlrep_core::{AppliedState, EntryId, LogIndex, Mismatch, Term};
 use sqlrep_env::{Moment, UnixMillis};
 use sqlrep_replica::{Captured, ChangeCapture, EntryEvents, Finished, LocalFailure, Replica, Sink};
@@ -288,7 +289,10 @@ impl Apply {
         };
         let events = match &self.prepared {
             Some(done) => done.events.clone(),
-            None if self.is_skipped => EntryEvents::Unknown,
+            // A hole would be filled from a node that executed the entry and has thus diverged.
+            None if self.is_skipped => {
+                EntryEvents::Known(metadata.last_stamp, vec![Item::Gap(GapReason::Lost)])
+            }
             None => EntryEvents::NONE,
         };
         let finished = Finished {

@@ -150,7 +150,7 @@ fn a_snapshot_carries_the_setting_and_leaves_a_hole() {
 }
 
 #[test]
-fn an_entry_that_the_operator_skips_is_a_hole() {
+fn an_entry_that_the_operator_skips_is_a_gap() {
     let fixture = capturing(5);
     fixture.machine.set_entry_filter(|entry| entry != id(3));
     let body = body(&fixture, &[Request::execute("DELETE FROM t")]);
@@ -162,7 +162,9 @@ fn an_entry_that_the_operator_skips_is_a_hole() {
     fixture.machine.prepare(command).unwrap();
     fixture.finish(3);
     fixture.finish(4);
-    assert!(fixture.sink.recorded().entries.keys().eq(&[2, 4]));
+    let recorded = fixture.sink.recorded();
+    assert!(recorded.entries.keys().eq(&[2, 3, 4]));
+    assert_eq!(recorded.summary(3), ["lost"]);
 }
 
 /// Rules 36 and 47: a read error, in SQLite or in the comparison, fails the entry on this node.
