@@ -167,13 +167,16 @@ impl<M: StateMachine> Member<M> {
         self.inner.reads.catch_up(wait_max).await
     }
 
-    /// Returns the reason why this node is [out of service](Status::out_of_service) or
-    /// [suspected](Status::in_doubt), without computing the full [`status`](Self::status).
+    /// Returns the reason why this node is [out of service](Status::out_of_service), is
+    /// [suspected](Status::in_doubt) or awaits the leader's state, without computing the full
+    /// [`status`](Self::status).
     #[must_use]
     pub fn distrust_reason(&self) -> Option<String> {
         let trust = self.inner.state.trust.borrow();
         let fault = trust.fault().map(|fault| fault.why.clone());
-        fault.or_else(|| Some(trust.suspicion()?.why.clone()))
+        let differs = || "it differs from the leader's state and will be replaced".to_owned();
+        let reason = fault.or_else(|| Some(trust.suspicion()?.why.clone()));
+        reason.or_else(|| trust.needs_replacement().then(differs))
     }
 
     /// Returns this member's Raft role, without computing the full [`status`](Self::status).

@@ -175,11 +175,13 @@ async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service(
     faulty.machine.corrupt();
     report_mismatch(faulty);
     cluster.leader().await.push("b").await.unwrap();
-    let mut service = 0;
+    let (mut service, mut is_reported) = (0, false);
     until("the state is replaced", || {
         let status = faulty.member.status();
         assert_eq!(status.out_of_service, None);
         assert_eq!(faulty.machine.distrusted(), None);
+        let reason = faulty.member.distrust_reason();
+        is_reported |= reason.is_some_and(|why| why.contains("will be replaced"));
         service += 1;
         status.counts.repairs == 1
     })
@@ -188,6 +190,7 @@ async fn node_with_another_engine_adopts_the_leaders_state_and_stays_in_service(
         service > 1,
         "the status must be checked before the repair too"
     );
+    assert!(is_reported, "the change feed must not trust this state");
     assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     assert_eq!(faulty.machine.installs.load(Ordering::Relaxed), 1);
 }
