@@ -37,6 +37,24 @@ pub struct Cursor {
     pub cluster: Option<u32>,
 }
 
+impl Cursor {
+    /// Returns the hash by which a cursor names the cluster with the ID `cluster`.
+    #[must_use]
+    pub fn cluster_hash(cluster: u64) -> u32 {
+        let [.., a, b, c, d] = xxhash_rust::xxh3::xxh3_64(&cluster.to_le_bytes()).to_le_bytes();
+        u32::from_le_bytes([a, b, c, d])
+    }
+
+    /// Returns the cursor that follows all events of a log entry of the cluster with this ID.
+    #[must_use]
+    pub fn end_of(index: u64, cluster: u64) -> Self {
+        Self {
+            position: Position::end_of(index),
+            cluster: Some(Self::cluster_hash(cluster)),
+        }
+    }
+}
+
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { index, sequence } = self.position;

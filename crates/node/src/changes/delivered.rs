@@ -9,9 +9,11 @@
 use super::messages::ChangesResponse;
 use super::{ChangesCall, Feed, RETRY_INTERVAL};
 use futures_util::future::join_all;
-use sqlrep_changes::{Cursor, Position};
-use sqlrep_core::NodeId;
+use sqlrep_changes::{ChangeLog, ChangesError, Cursor, Position};
+use sqlrep_core::{ClusterId, NodeId};
+use sqlrep_disk::Disk;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for one request. An unreachable member delays a new leader's deliveries by this time.
@@ -20,6 +22,21 @@ const CALL_MAX: Duration = Duration::from_secs(1);
 /// Returns the order of a cursor. Every cursor of `cluster` follows those of a former cluster.
 fn rank(cursor: Cursor, cluster: u32) -> (bool, Position) {
     (cursor.cluster == Some(cluster), cursor.position)
+}
+
+/// Ensures that a node that is about to leave `cluster` by a forced recovery has a cursor.
+///
+/// The lost members may have delivered events without this node's knowledge. A cursor of the former
+/// cluster makes the webhook report that the log indexes start over.
+pub(crate) fn mark_former_cluster(
+    disk: Arc<dyn Disk>,
+    cluster: ClusterId,
+) -> Result<(), ChangesError> {
+    let log = ChangeLog::open(disk, ChangeLog::BYTES_MIN);
+    match log.delivered() {
+        Some(_) => Ok(()),
+        None => log.set_delivered(Cursor::end_of(0, cluster.0)),
+    }
 }
 
 impl Feed {
@@ -111,7 +128,11 @@ impl Feed {
 
     /// Sends `cursor` to the members that lack it according to `stored`, and updates `stored`.
     /// Returns whether all members have the cursor.
-    async fn send_to_all(&self, cursor: Cursor, stored: &mut BTreeMap<NodeId, Cursor>) -> bool {
+    pub(super) async fn send_to_all(
+        &self,
+        cursor: Cursor,
+        stored: &mut BTreeMap<NodeId, Cursor>,
+    ) -> bool {
         let (members, hash) = (self.other_members(), self.cluster_hash());
         let is_current = |theirs: &Cursor| rank(*theirs, hash) >= rank(cursor, hash);
         stored.retain(|node, theirs| members.contains(node) && is_current(theirs));

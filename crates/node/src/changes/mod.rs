@@ -22,6 +22,7 @@ mod recorder;
 mod serve;
 mod workers;
 
+pub(crate) use delivered::mark_former_cluster;
 pub(crate) use messages::{ChangesCall, ChangesResult};
 pub(crate) use recorder::Recorder;
 
@@ -31,6 +32,7 @@ use sqlrep_changes::{ChangeLog, Cursor, EntryChanges, Item, LogRead};
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
 use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -114,8 +116,7 @@ impl Feed {
 
     /// Returns the hash by which cursors name this cluster.
     fn cluster_hash(&self) -> u32 {
-        let hash = xxhash_rust::xxh3::xxh3_64(&self.member.cluster().0.to_le_bytes());
-        u32::try_from(hash >> 32).expect("half of a 64-bit hash has 32 bits")
+        Cursor::cluster_hash(self.member.cluster().0)
     }
 
     fn other_members(&self) -> Vec<NodeId> {
@@ -202,6 +203,10 @@ impl ChangeFeed for Feed {
 
     async fn record_delivered(&self, cursor: Cursor) {
         self.announce(cursor).await;
+        // A leader that shuts down hands over next, so its successor needs the cursor now.
+        if self.recorder.since().is_some() {
+            self.send_to_all(cursor, &mut BTreeMap::new()).await;
+        }
     }
 
     fn report_webhook(&self, status: WebhookStatus) {

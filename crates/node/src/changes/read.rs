@@ -1,7 +1,7 @@
 //! Reads on behalf of consumers.
 //!
-//! A node that lags can't tell an invalid cursor from one that it hasn't reached, or a feed that is
-//! off from one that has just been turned on. It therefore catches up before it reports either.
+//! To a lagging node, a cursor that it hasn't reached looks invalid, and a feed that has just been
+//! turned on looks off. The node therefore catches up before it reports either error.
 
 use super::{Feed, encoded_bytes};
 use futures_util::future::BoxFuture;

@@ -6,6 +6,7 @@
 //! reads the ID from the log.
 
 use super::{StoppedDirectory, open_log, wait};
+use crate::changes::mark_former_cluster;
 use crate::identity::Identity;
 use crate::machine::last_stamp;
 use crate::{Lineage, Mode, NodeError};
@@ -72,6 +73,7 @@ pub(super) fn recover(
     } = find_last_known(&log, identity, disk)?;
     let own = members.remove(&node).map(|member| member.peer);
     let peer = own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
+    mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
     let cluster = Lineage(identity.cluster).new_survivor(env.entropy.next());
     let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &state);
     wait(|done| log.save_vote(vote, done))?;

@@ -150,3 +150,28 @@ async fn a_cursor_of_a_former_cluster_yields_a_gap() {
         Box::pin(node.stop()).await;
     }
 }
+
+/// The survivor was down while another leader delivered events, or while the feed was turned on.
+#[tokio::test]
+async fn a_survivor_without_a_cursor_starts_the_webhook_with_a_gap() {
+    for had_feed in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let builder = match had_feed {
+            true => with_feed(directory, Mode::Page),
+            false => Node::builder(directory).with(crate::small_segments),
+        };
+        let node = start(builder).await;
+        execute(&node, TABLE).await;
+        Box::pin(node.stop()).await;
+
+        recovery::force_new_cluster(directory).unwrap();
+        let node = start(with_feed(directory, Mode::Page)).await;
+        insert(&node, 1).await;
+        let cursor = feed(&node).wait_for_leadership().await.unwrap();
+        let seen = seen(&read_all(&node, cursor).await);
+        assert_eq!(seen.first(), Some(&Seen::Gap(GapReason::OtherHistory)));
+        assert_eq!(seen.last(), Some(&Seen::Row(1)));
+        Box::pin(node.stop()).await;
+    }
+}
