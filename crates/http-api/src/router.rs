@@ -22,6 +22,7 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
+use sqlrep_changes::Cursor;
 use sqlrep_env::MemoryBudget;
 use sqlrep_hrana::Hrana;
 use sqlrep_service::{Metric, Role};
@@ -33,6 +34,7 @@ const VERSION: HeaderName = HeaderName::from_static("x-rqlite-version");
 const OWN_VERSION: HeaderName = HeaderName::from_static("x-sqlrep-version");
 const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 const INDEX: HeaderName = HeaderName::from_static("x-sqlrep-index");
+const POSITION: HeaderName = HeaderName::from_static("x-sqlrep-position");
 const CLUSTER: HeaderName = HeaderName::from_static("x-sqlrep-cluster");
 
 /// Request headers that cross-origin pages may send.
@@ -244,6 +246,13 @@ pub(crate) fn set_index_header(response: &mut Response, index: u64) {
     response
         .headers_mut()
         .insert(INDEX, HeaderValue::from(index));
+}
+
+/// Sets `X-Sqlrep-Position`. Unlike a log index, a position yields a gap in the change feed of
+/// another cluster.
+pub(crate) fn set_position_header(response: &mut Response, position: Cursor) {
+    let value = HeaderValue::try_from(position.to_string()).expect("a position is printable ASCII");
+    response.headers_mut().insert(POSITION, value);
 }
 
 /// Sets `X-Sqlrep-Cluster`, which identifies the cluster that the log index belongs to.

@@ -3,6 +3,8 @@
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
 use crate::command::{program, sqlrep};
+use crate::mode::mode;
+use crate::process::NodeProcess;
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::Value;
@@ -133,8 +135,8 @@ fn backup_and_feed_join_without_a_gap_or_an_overlap() {
             copy
         };
         for backup in &backups {
-            let index = backup.header("x-sqlrep-index");
-            let path = format!("/v1/changes?after={index}&until=now");
+            let position = backup.header("x-sqlrep-position");
+            let path = format!("/v1/changes?after={position}&until=now");
             let stream = node.request("GET", &path, "").unwrap().text;
             let copy = restore(&backup.text);
             for data in stream
@@ -148,8 +150,37 @@ fn backup_and_feed_join_without_a_gap_or_an_overlap() {
             assert_eq!(
                 rows(&copy),
                 rows(&restore(&expected)),
-                "{mode} after {index}"
+                "{mode} after {position}"
             );
         }
     }
+}
+
+/// The recovered cluster reuses log indexes, which must not select its events silently.
+#[test]
+fn position_of_a_backup_yields_a_gap_after_a_forced_recovery() {
+    let mut cluster = start(3, mode());
+    let backup = cluster.nodes[0]
+        .request("GET", "/db/backup?fmt=sql", "")
+        .unwrap();
+    let position = backup.header("x-sqlrep-position");
+    // The query waits until every node has the table.
+    cluster.query_all("SELECT * FROM t");
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    cluster.nodes.truncate(1);
+    let raft = cluster.nodes[0].directory.join("raft");
+    fs::create_dir(&raft).unwrap();
+    fs::write(raft.join("peers.json"), r#"[{"id":"1","address":"a:1"}]"#).unwrap();
+    cluster.start_all();
+    let node: &Client = &cluster.nodes[0];
+    insert(node, 1);
+    let stream = |query: String| node.get(&format!("/v1/changes?{query}")).unwrap();
+    let (_, text) = stream(format!("after={position}&until=now"));
+    let gap = text.split_once(r#""reason":"other_history""#);
+    assert!(
+        gap.is_some_and(|(_, rest)| rest.contains("INSERT")),
+        "{text}"
+    );
+    let (status, text) = stream(format!("after=beginning&until={position}"));
+    assert!(status == 400 && text.contains("another cluster"), "{text}");
 }

@@ -7,7 +7,7 @@
 use crate::access::auth::Login;
 use crate::response::render::{self, Envelope, Format};
 use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
-use crate::router::{Call, Router, set_cluster_header, set_index_header};
+use crate::router::{Call, Router, set_cluster_header, set_index_header, set_position_header};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
@@ -15,6 +15,7 @@ use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use sqlrep_changes::Cursor;
 use sqlrep_service::{BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions};
 use sqlrep_sql::{Outcome, Reply, SqlError, Written};
 use std::io;
@@ -113,8 +114,10 @@ async fn download(router: &Router, options: BackupOptions) -> Result<Response, A
     if let Some(bytes) = backup.bytes {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
+    let cluster = router.api.admin.cluster();
     set_index_header(&mut response, backup.index.into());
-    set_cluster_header(&mut response, router.api.admin.cluster());
+    set_cluster_header(&mut response, cluster);
+    set_position_header(&mut response, Cursor::end_of(backup.index.0, cluster.0));
     router.served_by(&mut response, None);
     Ok(response)
 }

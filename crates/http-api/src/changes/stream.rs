@@ -84,6 +84,13 @@ impl ChangeStream {
         };
         let batch = feed.read(cursor, BATCH_BYTES, Duration::ZERO).await?;
         cursor.cluster = cursor.cluster.or(batch.next.cluster);
+        let until_cluster = until.and_then(|until| until.cluster);
+        // If both positions belong to a former cluster, the stream begins with a gap instead.
+        if until_cluster.is_some() && ![cursor.cluster, batch.next.cluster].contains(&until_cluster)
+        {
+            let cause = "invalid value for until: the position belongs to another cluster";
+            return Err(ApiError::BadRequest(cause.to_owned()));
+        }
         Ok(Self {
             feed,
             slot,
