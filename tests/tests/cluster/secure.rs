@@ -357,3 +357,32 @@ fn certificates_and_passwords_change_under_load() {
         client.join().unwrap();
     }
 }
+
+#[test]
+fn changes_are_streamed_over_tls_only_with_the_permission() {
+    let secured = SecuredCluster::start();
+    let enable = ["-u", "ann:first", "-d", r#"{"change_feed": true}"#];
+    assert_eq!(secured.curl(0, "/settings", &enable), "200");
+    let created = secured.shell(0, "ann", "first", "CREATE TABLE t AS SELECT 'secret'");
+    assert_eq!(created.code, Some(0), "{created:?}");
+    let changes = |user: &str, password: &str| {
+        let mut command = program();
+        command
+            .args(["changes", "--after=beginning", "--until=now"])
+            .args(["--user", user, "--ca-cert"])
+            .arg(&secured.files[0])
+            .arg(format!("--addr=https://{}", secured.cluster.nodes[1].http))
+            .env("SQLREP_PASSWORD", password);
+        run(command, "")
+    };
+    let allowed = changes("ann", "first");
+    assert!(
+        allowed.code == Some(0) && allowed.out.contains("secret"),
+        "{allowed:?}"
+    );
+    let denied = changes("eve", "other");
+    assert!(
+        denied.code != Some(0) && denied.out.is_empty(),
+        "{denied:?}"
+    );
+}
