@@ -226,7 +226,7 @@ impl Pages for CommitPages<'_> {
     }
 
     fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
-        Ok(self.0.image(page_number(page)?)?.into())
+        Ok(Page::Shared(self.0.image(page_number(page)?)?))
     }
 }
 

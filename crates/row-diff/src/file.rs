@@ -3,7 +3,6 @@
 use crate::error::{ReadError, Result, RowDiffError, corrupt};
 use crate::record::Encoding;
 use bytes::Bytes;
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::Deref;
 
@@ -34,15 +33,6 @@ impl Deref for Page<'_> {
         match self {
             Self::Borrowed(bytes) => bytes,
             Self::Shared(bytes) => bytes,
-        }
-    }
-}
-
-impl<'a> From<Cow<'a, [u8]>> for Page<'a> {
-    fn from(bytes: Cow<'a, [u8]>) -> Self {
-        match bytes {
-            Cow::Borrowed(bytes) => Self::Borrowed(bytes),
-            Cow::Owned(bytes) => Self::Shared(bytes.into()),
         }
     }
 }
@@ -89,7 +79,7 @@ impl Pages for Image<'_> {
     }
 
     fn read(&self, page: u32) -> Result<Page<'_>, ReadError> {
-        let index = page.checked_sub(1).ok_or("there is no page 0")?;
+        let index = page.checked_sub(1).ok_or("page numbers start at 1")?;
         let image = self
             .bytes
             .chunks(self.page_size as usize)

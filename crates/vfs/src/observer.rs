@@ -1,9 +1,8 @@
 //! [`CommitObserver`], which sees the database before and after each commit of a writer.
 
-use crate::images::{Images, StoredImage};
+use crate::images::Images;
 use crate::layer::{Layer, Location};
-use sqlrep_store::{PageCount, PageNumber, Store, StoreError, Version};
-use std::borrow::Cow;
+use sqlrep_store::{Image, PageCount, PageNumber, Store, StoreError, Version};
 
 /// Observes the commits that a writer publishes. Both methods are called inside SQLite's COMMIT,
 /// and must not panic.
@@ -56,14 +55,12 @@ impl Commit<'_> {
     /// # Errors
     ///
     /// Fails if the page is corrupt, or on a disk error.
-    pub fn image(&self, page: PageNumber) -> Result<Cow<'_, [u8]>, StoreError> {
-        let image = match self.layer.locate(page) {
-            Location::Here(StoredImage::Memory(image)) => return Ok(Cow::Borrowed(image)),
-            Location::Zeros | Location::PastEnd => return Ok(Cow::Borrowed(self.zeros)),
-            Location::Here(stored) => self.images.image(page, stored)?,
-            Location::Below => self.store.image_at(page, self.base.0)?,
-        };
-        Ok(Cow::Owned(image.into()))
+    pub fn image(&self, page: PageNumber) -> Result<Image, StoreError> {
+        match self.layer.locate(page) {
+            Location::Zeros | Location::PastEnd => Ok(Image::copy_from_slice(self.zeros)),
+            Location::Here(stored) => self.images.image(page, stored),
+            Location::Below => self.store.image_at(page, self.base.0),
+        }
     }
 }
 
@@ -90,7 +87,7 @@ mod tests {
             file.resize(commit.count().0 as usize, Vec::new());
             for page in commit.written() {
                 let image = commit.image(PageNumber::new(page).unwrap()).unwrap();
-                file[page as usize - 1] = image.into_owned();
+                file[page as usize - 1] = image.to_vec();
             }
             let connection = rusqlite::Connection::open_in_memory().unwrap();
             self.connections.lock().unwrap().push(connection);
