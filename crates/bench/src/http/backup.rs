@@ -2,7 +2,7 @@
 //! of them backs up to a local directory.
 
 use super::client::post;
-use super::load::{connections, load};
+use super::load::{connections, load, load_leader};
 use super::nodes::Nodes;
 use super::{HttpBench, REPLICATED, writes};
 use crate::plain::{CREATE, INSERT, TEXT};
@@ -68,8 +68,6 @@ pub(super) async fn backup(bench: &HttpBench) -> Result<Report, BenchError> {
 const STORED: &str = "loss of all nodes (and fsync in the backup)";
 
 async fn rate(bench: &HttpBench, nodes: &Nodes) -> Result<f64, BenchError> {
-    let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
-    let clock = &*bench.env.clock;
-    let load = load(nodes, clock, &mut clients, bench.slice, &writes::insert).await?;
-    Ok(load.slice.per_second())
+    let slice = load_leader(bench, nodes, CLIENTS, &writes::insert).await?;
+    Ok(slice.per_second())
 }

@@ -5,7 +5,7 @@
 //! which the write is sent. It is therefore an upper bound, which includes the write's own latency.
 
 use super::client::RESPONSE_TIMEOUT;
-use super::load::{RequestBuilder, connections, load};
+use super::load::load_leader;
 use super::nodes::{NODES, Nodes};
 use super::{HttpBench, REPLICATED, runtime, writes};
 use crate::plain::CREATE;
@@ -57,8 +57,8 @@ async fn measure(bench: &HttpBench) -> Result<Report, BenchError> {
     for _ in 0..bench.rounds {
         let leader = on.leader().await?;
         rounds.push(Round {
-            off: write(bench, &off, &writes::insert).await?,
-            on: write(bench, &on, &writes::insert).await?,
+            off: load_leader(bench, &off, CLIENTS, &writes::insert).await?,
+            on: load_leader(bench, &on, CLIENTS, &writes::insert).await?,
             on_leader: follow(bench, &on, leader).await?,
             on_follower: follow(bench, &on, (leader + 1) % NODES).await?,
         });
@@ -104,16 +104,6 @@ fn report(bench: &HttpBench, rounds: &[Round]) -> Report {
     }
 }
 
-async fn write(
-    bench: &HttpBench,
-    nodes: &Nodes,
-    request: RequestBuilder<'_>,
-) -> Result<Slice, BenchError> {
-    let mut clients = connections(nodes.http(nodes.leader().await?), CLIENTS).await?;
-    let load = load(nodes, &*bench.env.clock, &mut clients, bench.slice, request).await?;
-    Ok(load.require_success()?.slice)
-}
-
 /// Runs a slice of load while a consumer follows the feed on `node`.
 async fn follow(bench: &HttpBench, nodes: &Nodes, node: usize) -> Result<Followed, BenchError> {
     let clock = &*bench.env.clock;
@@ -125,7 +115,7 @@ async fn follow(bench: &HttpBench, nodes: &Nodes, node: usize) -> Result<Followe
         writes::insert(number, out);
     };
     let writes = {
-        let writing = pin!(write(bench, nodes, &request));
+        let writing = pin!(load_leader(bench, nodes, CLIENTS, &request));
         match select(writing, pin!(consumer.receive(clock, usize::MAX))).await {
             Either::Left((writes, _)) => writes?,
             Either::Right((received, writing)) => received.and(writing.await)?,

@@ -1,6 +1,7 @@
 //! The closed-loop load generator. All clients run on one thread, so that the load generator takes
 //! little CPU from the nodes.
 
+use super::HttpBench;
 use super::client::{Connection, RESPONSE_TIMEOUT};
 use super::nodes::Nodes;
 use crate::slice::{Latencies, Slice};
@@ -53,6 +54,18 @@ pub(crate) async fn connections(
     try_join_all((0..count).map(|_| Connection::open(address)))
         .await
         .map_err(BenchError::Http)
+}
+
+/// Runs one slice of load on the leader, with new connections. Fails if any request fails.
+pub(super) async fn load_leader(
+    bench: &HttpBench,
+    nodes: &Nodes,
+    clients: usize,
+    request: RequestBuilder<'_>,
+) -> Result<Slice, BenchError> {
+    let mut clients = connections(nodes.http(nodes.leader().await?), clients).await?;
+    let load = load(nodes, &*bench.env.clock, &mut clients, bench.slice, request).await?;
+    Ok(load.require_success()?.slice)
 }
 
 /// Keeps one request in flight on each connection for the duration `slice`.
