@@ -7,7 +7,7 @@ use sqlrep_service::{Role, Task, TaskOutcome, WriteOptions};
 use sqlrep_sql::{Outcome, Request};
 use std::time::Duration;
 
-/// Timeout for `PRAGMA optimize`. No client waits for it, and it may be queued behind a VACUUM.
+/// Timeout for `PRAGMA optimize`. No client waits for it, and it may be queued after a VACUUM.
 const OPTIMIZE_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Lists the configured tasks in the node's status, so that their metrics exist before their first

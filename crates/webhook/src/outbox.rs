@@ -63,7 +63,7 @@ pub(crate) struct Outbox<'a> {
     /// The cursor for the next read.
     next: Cursor,
     elements: VecDeque<Element>,
-    /// Number of elements at the front that stand in for bodies that were given up. They don't
+    /// Number of elements at the front that report dropped bodies. These elements don't
     /// count toward the limits of a body.
     carried: usize,
 }

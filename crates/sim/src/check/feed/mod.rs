@@ -201,7 +201,7 @@ impl Ledger {
         let has_disk_fault = DISK_FAULTS.iter().any(|kind| counts.contains_key(kind));
         world.count(match reason {
             GapReason::Disabled if config.is_switched => DISABLED,
-            // A node can't always tell whether the events that it lacks have expired.
+            // A node can't always determine whether the events that it lacks have expired.
             GapReason::Expired | GapReason::Lost if config.is_tiny => EXPIRED,
             GapReason::Lost if has_disk_fault => {
                 self.lost.push(range);
