@@ -95,10 +95,27 @@ impl ChangeLog {
         if !lock(&self.state).is_on() {
             return Ok(());
         }
+        self.store_delivered(&mut syncer, cursor)
+    }
+
+    /// Stores `cursor` as the delivered cursor if there is none, even while the feed is off.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error.
+    pub fn ensure_delivered(&self, cursor: Cursor) -> Result<(), ChangesError> {
+        let mut syncer = lock(&self.syncer);
+        match self.delivered() {
+            Some(_) => Ok(()),
+            None => self.store_delivered(&mut syncer, cursor),
+        }
+    }
+
+    fn store_delivered(&self, syncer: &mut Syncer, cursor: Cursor) -> Result<(), ChangesError> {
         *lock(&self.delivered) = Some(cursor);
         let bytes = record::encode_delivered(cursor);
         record::replace(&*self.disk, record::DELIVERED_FILE, &bytes)?;
-        Ok(self.sync_names(&mut syncer)?)
+        Ok(self.sync_names(syncer)?)
     }
 
     fn wipe(&self, syncer: &mut Syncer, writer: &mut Writer) -> Result<(), DiskError> {

@@ -32,11 +32,7 @@ pub(crate) fn mark_former_cluster(
     disk: Arc<dyn Disk>,
     cluster: ClusterId,
 ) -> Result<(), ChangesError> {
-    let log = ChangeLog::open(disk, ChangeLog::BYTES_MIN);
-    match log.delivered() {
-        Some(_) => Ok(()),
-        None => log.set_delivered(Cursor::end_of(0, cluster.0)),
-    }
+    ChangeLog::open(disk, ChangeLog::BYTES_MIN).ensure_delivered(Cursor::end_of(0, cluster.0))
 }
 
 impl Feed {
