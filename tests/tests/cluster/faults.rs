@@ -181,8 +181,8 @@ fn kill_during_replay(cluster: &mut Cluster, load: &Load) -> bool {
     replaying.is_some() && !recent_log(&cluster.nodes[first]).contains("log replayed")
 }
 
-/// A slow disk keeps the checkpoint seconds behind the applied state, and each write is expensive
-/// to apply, so a restarted node has a log to replay.
+/// A slow disk delays each checkpoint by seconds, and each write is expensive to apply. A restarted
+/// node therefore has a log to replay.
 fn cluster_survives_kills_during_log_replay() {
     let mut cluster = Cluster::with_flags(
         3,
