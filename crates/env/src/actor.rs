@@ -25,6 +25,9 @@ struct Queue<S> {
     /// Number of live handles. The worker stops when it reaches zero.
     handles: usize,
     closing: Option<Closed>,
+    /// Whether the worker has taken its last jobs. A later job must not be queued, because it would
+    /// keep what it captured alive, and its caller waiting.
+    is_closed: bool,
 }
 
 struct Shared<S> {
@@ -53,6 +56,7 @@ impl<S: Send + 'static> Actor<S> {
             jobs: VecDeque::new(),
             handles: 1,
             closing: None,
+            is_closed: false,
         };
         let shared = Arc::new(Shared {
             queue: Mutex::new(queue),
@@ -77,6 +81,9 @@ impl<S> Actor<S> {
     pub fn send(&self, job: impl FnOnce(&mut S) + Send + 'static) -> Result<(), QueueFull> {
         {
             let mut queue = self.shared.queue();
+            if queue.is_closed {
+                return Ok(());
+            }
             if queue.jobs.len() >= self.shared.jobs_max {
                 return Err(QueueFull);
             }
@@ -133,6 +140,7 @@ impl<S: Send> Worker for Owner<S> {
     fn turn(&mut self) -> Turn {
         let (jobs, closing, orphaned) = {
             let mut queue = self.shared.queue();
+            queue.is_closed |= queue.closing.is_some();
             (
                 std::mem::take(&mut queue.jobs),
                 queue.closing.take(),
@@ -182,6 +190,17 @@ mod tests {
         let (at_close, into) = (mark.clone(), seen.clone());
         actor.close(move || into.store(at_close.load(Ordering::Acquire), Ordering::Release));
         assert_eq!(seen.load(Ordering::Acquire), 7);
+    }
+
+    #[test]
+    fn a_job_that_is_sent_to_a_stopped_worker_is_dropped() {
+        let actor = Actor::start(&*Env::inline(1).executor, "test", 1, ());
+        actor.clone().close(|| ());
+        let captured = Arc::new(());
+        for captured in [captured.clone(), captured.clone()] {
+            assert_eq!(actor.send(move |()| panic!("ran {captured:?}")), Ok(()));
+        }
+        assert_eq!(Arc::strong_count(&captured), 1);
     }
 
     #[test]
