@@ -34,8 +34,20 @@ pub(crate) fn create_private(path: &Path) -> Result<(), MirrorError> {
     })
 }
 
-/// Claims the mirror for `cluster`. The claim lasts until the returned file is dropped.
-pub(crate) fn claim(path: &Path, cluster: &str) -> Result<File, MirrorError> {
+/// A locked marker file.
+#[derive(Debug)]
+pub(crate) struct Claim(File);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // A forked child would otherwise hold the lock until it calls exec, which is also the worst
+        // that can happen if this call fails.
+        self.0.unlock().ok();
+    }
+}
+
+/// Claims the mirror for `cluster`, until the result is dropped.
+pub(crate) fn claim(path: &Path, cluster: &str) -> Result<Claim, MirrorError> {
     let marker_path = with_suffix(path, "-mirror");
     let failed = |at: &Path, source| MirrorError::File {
         path: at.to_owned(),
@@ -62,7 +74,7 @@ pub(crate) fn claim(path: &Path, cluster: &str) -> Result<File, MirrorError> {
         .create(true)
         .truncate(false)
         .open(&marker_path);
-    let mut marker = options.map_err(|error| failed(&marker_path, error))?;
+    let marker = options.map_err(|error| failed(&marker_path, error))?;
     match marker.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -72,12 +84,14 @@ pub(crate) fn claim(path: &Path, cluster: &str) -> Result<File, MirrorError> {
         }
         Err(TryLockError::Error(error)) => return Err(failed(&marker_path, error)),
     }
+    let claim = Claim(marker);
+    let marker = &claim.0;
     let mut text = Vec::new();
-    let read = (&mut marker).take(BYTES_MAX).read_to_end(&mut text);
+    let read = marker.take(BYTES_MAX).read_to_end(&mut text);
     read.map_err(|error| failed(&marker_path, error))?;
     let ours = format!("{TITLE}\n{cluster}\n");
     if text == ours.as_bytes() {
-        return Ok(marker);
+        return Ok(claim);
     }
     if has_content {
         return Err(foreign("is a mirror of another cluster".to_owned()));
@@ -87,5 +101,22 @@ pub(crate) fn claim(path: &Path, cluster: &str) -> Result<File, MirrorError> {
         .set_len(0)
         .and_then(|()| marker.write_all_at(ours.as_bytes(), 0));
     written.map_err(|error| failed(&marker_path, error))?;
-    Ok(marker)
+    Ok(claim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_ends_while_a_child_process_shares_its_descriptor() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("mirror.db");
+        let first = claim(&path, "a").unwrap();
+        // Like the descriptor of a forked child, a duplicate shares the lock.
+        let _inherited = first.0.try_clone().unwrap();
+        assert!(matches!(claim(&path, "a"), Err(MirrorError::Taken { .. })));
+        drop(first);
+        claim(&path, "a").unwrap();
+    }
 }

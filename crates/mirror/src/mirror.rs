@@ -58,7 +58,7 @@ pub struct Mirror {
     /// Number of WAL frames at which the next checkpoint is attempted.
     checkpoint_at: u32,
     /// The marker file, kept open to hold its lock.
-    _marker: File,
+    _marker: marker::Claim,
 }
 
 impl Mirror {
