@@ -46,6 +46,7 @@ mod extensions;
 mod files;
 mod identity;
 mod leave;
+mod locked_disk;
 mod machine;
 mod membership_watcher;
 mod mirror;

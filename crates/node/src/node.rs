@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //!
-//! 1. The lock on the data directory is released last.
+//! 1. The lock on the data directory is released last, and nothing is written afterwards.
 //! 2. A failure that makes written data untrustworthy is reported by [`Node::failed`]. The node
 //!    never tries to continue after it.
 //!
@@ -16,13 +16,14 @@
 //! so that they are compiled only once, in this crate.
 
 use crate::backup::BackupThread;
+use crate::locked_disk::DirectoryLock;
 use crate::machine::Machine;
 use crate::pages::PagesStop;
 use crate::service::NodeService;
 use crate::{Failure, Mode, NodeError, NodeOptions, leave};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use sqlrep_core::{
-    IdempotencyKey, LogStore, MemberError, NodeId, ReadError, StateMachine, WriteError,
+    IdempotencyKey, LogStore, MemberError, NodeId, ReadError, StateMachine, Transport, WriteError,
 };
 use sqlrep_disk::Disk;
 use sqlrep_env::{Actor, Env};
@@ -56,8 +57,8 @@ pub enum JoinState {
 
 /// A running node.
 ///
-/// Dropping it without calling [`stop`](Self::stop) is equivalent to a crash. Its threads exit
-/// shortly afterwards, and until then no other node in this process may use its data directory.
+/// Dropping it without calling [`stop`](Self::stop) is equivalent to a crash: it stops serving,
+/// also through the handles that remain, and another node can open its data directory immediately.
 pub struct Node {
     pub(crate) service: Arc<NodeService>,
     pub(crate) machine: Arc<Machine>,
@@ -72,7 +73,7 @@ pub struct Node {
     pub(crate) pages_stop: PagesStop,
     pub(crate) backup: Option<BackupThread>,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) lock: Box<dyn Send + Sync>,
+    pub(crate) _lock: DirectoryLock,
     /// Whether the node has left its cluster. If so, stopping the node empties the data directory.
     pub(crate) left: AtomicBool,
     /// Whether the node's options would make it form a new cluster on an empty directory.
@@ -341,7 +342,6 @@ impl Node {
         {
             tracing::warn!(%error, "failed to empty the data directory after leaving the cluster");
         }
-        drop(self.lock);
     }
 
     fn empty_directory(&self) -> Result<(), NodeError> {
@@ -352,6 +352,18 @@ impl Node {
             leave::save_members(&*self.disk, &Vec::from_iter(addresses))?;
         }
         leave::empty(&*self.disk)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // The service can't be left to stop with its last reference, because the application's
+        // handles, open sessions and the calls of other members all hold one.
+        self.service.sessions.stop();
+        self.service.member.abort();
+        if let Some(tcp) = &self.service.info.tcp {
+            tcp.close();
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 
 use crate::changes::Recorder;
 use crate::identity::Identity;
+use crate::locked_disk::DirectoryLock;
 use crate::machine::Machine;
 use crate::options::{Net, Platform};
 use crate::settings_change::{SettingOptions, Values};
@@ -41,7 +42,7 @@ pub(crate) struct Opened {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) env: Env,
     /// The directory lock, held until the node stops.
-    pub(crate) lock: Box<dyn Send + Sync>,
+    pub(crate) lock: DirectoryLock,
     pub(crate) identity: Identity,
     /// The current cluster settings, initially those in `identity`.
     pub(crate) shared_settings: SharedSettings,
@@ -78,7 +79,7 @@ fn open_directory(options: &NodeOptions) -> Result<Opened, NodeError> {
     options.check()?;
     let engine = sqlrep_vfs::check_engine().map_err(NodeError::database)?;
     let (disk, env) = platform(options)?;
-    let lock = disk.lock()?;
+    let (disk, lock) = DirectoryLock::acquire(disk)?;
     leave::finish(&*disk)?;
     let (functions, extensions) = extensions::open(options, &*disk)?;
     let (identity, setting_options) = identity(options, &*disk, &env)?;

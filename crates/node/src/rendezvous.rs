@@ -7,6 +7,7 @@ use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_transport_tcp::{Listener, Options, Sockets, TlsSockets, system_sockets};
 pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Precedes [`NodeOptions::origin`] in the release string.
 const ORIGIN: &str = "+origin.";
@@ -71,6 +72,10 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     }
 }
 
+/// Maximum time to wait for an address that is in use. The listener of a node that has just been
+/// stopped or dropped stays open until its task runs again.
+const ADDRESS_RELEASE_MAX: Duration = Duration::from_millis(500);
+
 /// Binds the Raft address on the configured network, with TLS if that is configured.
 pub(crate) async fn bind(
     options: &NodeOptions,
@@ -84,7 +89,18 @@ pub(crate) async fn bind(
         None => sockets,
     };
     let address = &options.raft_address;
-    let listener = sockets.listen(address).await;
+    let deadline = tokio::time::Instant::now() + ADDRESS_RELEASE_MAX;
+    let listener = loop {
+        match sockets.listen(address).await {
+            Err(error)
+                if error.kind() == std::io::ErrorKind::AddrInUse
+                    && tokio::time::Instant::now() < deadline =>
+            {
+                tokio::time::sleep(ADDRESS_RELEASE_MAX / 50).await;
+            }
+            bound => break bound,
+        }
+    };
     let listener = listener.map_err(|source| NodeError::Listen {
         address: address.clone(),
         source,

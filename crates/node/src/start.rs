@@ -426,7 +426,7 @@ fn run(
         pages_stop: PagesStop::new(),
         backup,
         disk,
-        lock,
+        _lock: lock,
         left: AtomicBool::new(false),
         forms_alone: options.forms_alone(),
     }

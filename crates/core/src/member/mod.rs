@@ -11,7 +11,7 @@
 //! | `serve` | handling requests from other members |
 //! | `status`, `leadership` | status for operators and applications |
 //! | `checkpoints` | scheduling checkpoints and log purges |
-//! | `stop` | graceful shutdown |
+//! | `stop` | graceful and immediate shutdown |
 
 mod api;
 mod checkpoints;
@@ -101,6 +101,7 @@ struct Inner<M: StateMachine> {
     checkpoint_requests: mpsc::Sender<checkpoints::CheckpointRequest>,
     tasks: Tasks,
     stopped: Mutex<bool>,
+    runtime: tokio::runtime::Handle,
 }
 
 impl<M: StateMachine> Member<M> {
@@ -188,6 +189,7 @@ impl<M: StateMachine> Member<M> {
             checkpoint_requests,
             tasks: tasks.clone(),
             stopped: Mutex::new(false),
+            runtime: tokio::runtime::Handle::current(),
         });
         tasks.spawn(serve::accept_all(inner.clone()));
         Self {

@@ -27,12 +27,7 @@ impl<M: StateMachine> Member<M> {
         Box::pin(inner.drain_writes()).await;
         inner.writes.queue.close(&WriteError::Stopped);
         inner.raft.stop().await;
-        inner.tasks.abort_all();
-        let cause = "the node stopped before the request was committed".to_owned();
-        inner
-            .state
-            .in_flight
-            .fail_all(&WriteError::Unknown { cause });
+        inner.abandon_work();
         let (sender, closed) = oneshot::channel();
         inner.state.epochs.close(move || {
             sender.send(()).ok();
@@ -40,9 +35,30 @@ impl<M: StateMachine> Member<M> {
         closed.await.ok();
         inner.raft.shared.transport.close();
     }
+
+    /// Stops the member without waiting for anything, even if it has other clones. A clone may
+    /// belong to a call that the member itself is serving, and would then keep it running.
+    #[doc(hidden)]
+    pub fn abort(&self) {
+        let inner = &self.inner;
+        inner.writes.pending.close();
+        inner.writes.queue.close(&WriteError::Stopped);
+        inner.abandon_work();
+        let raft = inner.raft.clone();
+        inner.runtime.spawn(async move { raft.stop().await });
+    }
 }
 
 impl<M: StateMachine> Inner<M> {
+    /// Aborts the background tasks, and fails the writes that were already proposed.
+    fn abandon_work(&self) {
+        self.tasks.abort_all();
+        let cause = "the node stopped before the request was committed".to_owned();
+        self.state
+            .in_flight
+            .fail_all(&WriteError::Unknown { cause });
+    }
+
     /// Transfers leadership and waits for pending writes to finish.
     async fn drain_writes(&self) {
         let settings = &self.state.settings;

@@ -1,8 +1,9 @@
-//! A node that was killed replays its log, and reports the replayed amount in its metrics.
+//! Dropping a node is equivalent to a crash, after which the next node replays the log.
 
 use crate::small_segments;
 use sqlrep_node::{Mode, Node};
-use sqlrep_sql::Request;
+use sqlrep_service::{SessionOptions, WriteOptions};
+use sqlrep_sql::{Begin, Request};
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,4 +38,33 @@ async fn metrics_report_the_replayed_entries_and_bytes() {
     let [entries, bytes] = replayed(&node);
     assert!(entries >= 2.0 && bytes > 10_000.0, "{entries}, {bytes}");
     Box::pin(node.stop()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handles_of_a_dropped_node_write_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Box::pin(start(directory.path())).await;
+    let create = || Request::execute("CREATE TABLE t (x)");
+    let database = node.database();
+    let session = node.begin(SessionOptions::new(Begin::Deferred)).await;
+    let mut session = session.unwrap();
+    session.run(create()).await.unwrap();
+    drop(node);
+    session.commit().await.unwrap_err();
+    let written = database.execute(create(), WriteOptions::default()).await;
+    assert_eq!(written.unwrap_err(), sqlrep_core::WriteError::Stopped);
+    Box::pin(Box::pin(start(directory.path())).await.stop()).await;
+}
+
+/// On a single thread, none of the dropped node's tasks has ended when the next node starts.
+#[tokio::test]
+async fn directory_and_address_of_a_dropped_node_can_be_used_immediately() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Box::pin(start(directory.path())).await;
+    let (address, _handle) = (node.raft_address().to_owned(), node.admin());
+    drop(node);
+    let next = Node::builder(directory.path()).with(small_segments);
+    let next = Box::pin(next.raft_address(address).start()).await.unwrap();
+    Box::pin(next.ready(LIMIT)).await.unwrap();
+    Box::pin(next.stop()).await;
 }

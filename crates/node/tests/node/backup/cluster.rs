@@ -84,7 +84,7 @@ impl Cluster {
     pub(crate) async fn crash(&mut self, at: usize) {
         drop(self.nodes[at].take());
         sleep(Duration::from_millis(200)).await;
-        // The threads of a dropped node may still write to its directory.
+        // The long polls of other members must not keep the node alive.
         let is_released = || self.disks[at].strong_count() == 0;
         super::wait_until("the crashed node should release its disk", is_released).await;
         self.start_node(at).await;
