@@ -7,9 +7,10 @@ use crate::command::sqlrep;
 use serde_json::Value;
 
 /// Each release lists the flags that it added.
-const FLAGS: [&str; 2] = [
+const FLAGS: [&str; 3] = [
     include_str!("../../released/4d6e96b/flags.txt"),
     include_str!("../../released/a834171/flags.txt"),
+    include_str!("../../released/a612d3f/flags.txt"),
 ];
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
@@ -72,6 +73,11 @@ fn routes_of_4d6e96b_are_compatible() {
 #[test]
 fn routes_of_a834171_are_compatible() {
     replay(include_str!("../../released/a834171/answers.json"), 24);
+}
+
+#[test]
+fn routes_of_a612d3f_are_compatible() {
+    replay(include_str!("../../released/a612d3f/answers.json"), 12);
 }
 
 /// Sends the recorded requests to a single node, in their order.

@@ -2,6 +2,7 @@
 //! data directories of a cluster and its query results.
 
 use crate::backups::{restore, write_durably};
+use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::mode::{mode, test_in_both_modes};
 use liblzma::read::XzDecoder;
@@ -17,6 +18,8 @@ struct Stored {
     directory: TempDir,
     /// Queries, each with the rows that the release returned.
     results: Vec<(String, Value)>,
+    /// The lines that the change feed sent for the table `s`, if the release has a feed.
+    feed: Value,
 }
 
 impl Stored {
@@ -31,7 +34,11 @@ impl Stored {
         let list = |name: &str| look[name].as_array().unwrap().clone().into_iter();
         let queries = list("look").map(|sql| sql.as_str().unwrap().to_owned());
         let results = queries.zip(list("rows")).collect();
-        Self { directory, results }
+        Self {
+            directory,
+            results,
+            feed: look["feed"].clone(),
+        }
     }
 
     /// Starts a cluster on the directories n1, n2 and n3, and verifies their contents.
@@ -79,6 +86,32 @@ impl Stored {
         cluster.wait_until_ready();
         self.check(&cluster);
     }
+
+    /// Verifies the stored backup, starts the cluster, and verifies that it continues that backup.
+    fn start_with_backup(&self) -> Cluster {
+        let backup = self.directory.path().join("backup");
+        self.check_backup(&backup, &[]);
+
+        let cluster = self.start(&[&format!("--backup={}", backup.display())]);
+        let settings = &cluster.nodes[0].get("/settings").unwrap().1;
+        assert!(settings.contains("54321"), "{settings}");
+        write_durably(&cluster.nodes[0], "CREATE TABLE durable (a)");
+        self.check_backup(&backup, &["more", "durable"]);
+        cluster
+    }
+}
+
+/// Returns the lines of the transactions that changed `table`, as `node` streams them.
+pub(crate) fn transactions(node: &Client, table: &str) -> Vec<String> {
+    let path = format!("/v1/changes?after=beginning&until=now&tables={table}");
+    let (status, stream) = node.get(&path).unwrap();
+    assert_eq!(status, 200, "{stream}");
+    let is_transaction = |line: &&str| line.starts_with(r#"data: {"type":"transaction""#);
+    stream
+        .lines()
+        .filter(is_transaction)
+        .map(str::to_owned)
+        .collect()
 }
 
 fn data_directories_of_4d6e96b_open_without_loss() {
@@ -86,18 +119,25 @@ fn data_directories_of_4d6e96b_open_without_loss() {
 }
 
 fn data_directories_of_a834171_open_and_their_backup_continues() {
-    let stored = Stored::unpack("a834171");
-    let backup = stored.directory.path().join("backup");
-    stored.check_backup(&backup, &[]);
+    Stored::unpack("a834171").start_with_backup();
+}
 
-    let cluster = stored.start(&[&format!("--backup={}", backup.display())]);
-    let settings = &cluster.nodes[0].get("/settings").unwrap().1;
-    assert!(settings.contains("54321"), "{settings}");
-    write_durably(&cluster.nodes[0], "CREATE TABLE durable (a)");
-    stored.check_backup(&backup, &["more", "durable"]);
+fn data_directories_of_a612d3f_keep_their_backup_and_their_feed() {
+    let stored = Stored::unpack("a612d3f");
+    let cluster = stored.start_with_backup();
+    for node in &cluster.nodes {
+        assert_eq!(json!(transactions(node, "s")), stored.feed);
+    }
+    // The stored index stays usable only while its pattern keeps its meaning.
+    cluster.nodes[0].execute_ok("INSERT INTO words VALUES ('b'), ('x b'), ('bb')");
+    for table in ["words INDEXED BY single_b", "words NOT INDEXED"] {
+        let count = format!(r"SELECT count(*) FROM {table} WHERE w REGEXP '\<b\>'");
+        assert_eq!(cluster.query_all(&count), json!([[3]]));
+    }
 }
 
 test_in_both_modes!(
     data_directories_of_4d6e96b_open_without_loss,
     data_directories_of_a834171_open_and_their_backup_continues,
+    data_directories_of_a612d3f_keep_their_backup_and_their_feed,
 );

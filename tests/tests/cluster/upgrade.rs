@@ -8,6 +8,7 @@ use crate::command::run;
 use crate::invalid_input::assert_fails;
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
+use crate::released::transactions;
 use crate::waiting::until;
 use serde_json::json;
 use sqlrep_core::NodeId;
@@ -15,11 +16,16 @@ use sqlrep_core::NodeId;
 /// Environment variables with the path of each release's binary; `cargo xtask upgrade` sets them.
 const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
 const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
+pub(crate) const THIRD: &str = "SQLREP_TEST_RELEASED_A612D3F";
+
+pub(crate) fn released_program(release: &str) -> std::ffi::OsString {
+    std::env::var_os(release)
+        .expect("the path of the released binary is not set; run cargo xtask upgrade")
+}
 
 /// Starts the given nodes with the binary of an earlier release.
 fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
-    let program = std::env::var_os(release)
-        .expect("the path of the released binary is not set; run cargo xtask upgrade");
+    let program = released_program(release);
     let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes[nodes] {
         let command_line = node.command_line(Some(&node.id.to_string()), &bootstrap_flags);
@@ -163,15 +169,19 @@ fn node_names_work_alongside_a_release_without_names() {
     check_rows(&cluster, rows);
 }
 
+pub(crate) fn make_leader(cluster: &mut Cluster, leader: usize) {
+    let target = json!({"id": cluster.nodes[leader].id.to_string()}).to_string();
+    until("leadership is transferred", || {
+        cluster.nodes[leader].send("/leader?wait", &target).ok()?;
+        (cluster.leader() == leader).then_some(())
+    });
+}
+
 /// Makes each node the leader in turn, and writes through every node with each kind of request.
 fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
     const INSERT: &str = "INSERT INTO t(x) VALUES (random())";
     for leader in 0..cluster.nodes.len() {
-        let target = json!({"id": cluster.nodes[leader].id.to_string()}).to_string();
-        until("leadership is transferred", || {
-            cluster.nodes[leader].send("/leader?wait", &target).ok()?;
-            (cluster.leader() == leader).then_some(())
-        });
+        make_leader(cluster, leader);
         write(cluster, rows);
         for node in &cluster.nodes {
             let queued = node.send("/db/execute?queue&wait", &json!([INSERT]).to_string());
@@ -187,11 +197,11 @@ fn write_under_each_leader(cluster: &mut Cluster, rows: &mut u64) {
     check_rows(cluster, *rows);
 }
 
-fn backup_continues_during_an_upgrade_from_a834171() {
+fn backup_continues_during_an_upgrade(release: &str) {
     let backup = tempfile::tempdir().unwrap();
     let destination = format!("--backup={}", backup.path().display());
     let mut cluster = Cluster::with_flags(3, &[&destination, "--backup-interval=20ms"]);
-    spawn_released(SECOND, &mut cluster, 0..3);
+    spawn_released(release, &mut cluster, 0..3);
     let mut rows = 0;
     cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     write(&mut cluster, &mut rows);
@@ -203,8 +213,42 @@ fn backup_continues_during_an_upgrade_from_a834171() {
         let count = database.query_row("SELECT count(*) FROM t", [], |row| row.get::<_, u32>(0));
         assert_eq!(u64::from(count.unwrap()), rows);
         if at < 2 {
-            downgrade_and_upgrade(SECOND, &mut cluster, at, &mut rows);
+            downgrade_and_upgrade(release, &mut cluster, at, &mut rows);
         }
+    }
+}
+
+fn backup_continues_during_an_upgrade_from_a834171() {
+    backup_continues_during_an_upgrade(SECOND);
+}
+
+fn backup_continues_during_an_upgrade_from_a612d3f() {
+    backup_continues_during_an_upgrade(THIRD);
+}
+
+/// The transaction moves a unique value between rows, so the order of its events matters.
+fn all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f() {
+    let mut cluster = Cluster::with_flags(3, &["--change-feed"]);
+    spawn_released(THIRD, &mut cluster, 0..3);
+    cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
+    cluster.nodes[0].execute_ok("CREATE TABLE u(id INTEGER PRIMARY KEY, x UNIQUE)");
+    cluster.nodes[0].execute_ok("INSERT INTO u VALUES (1, 1), (2, 2)");
+    let shift = json!([2, 1].map(|id| format!("UPDATE u SET x = x + 1 WHERE id = {id}")));
+    let mut before = transactions(&cluster.nodes[0], "u");
+    for at in 0..3 {
+        upgrade(&mut cluster, at, &mut 0);
+        for leader in 0..3 {
+            make_leader(&mut cluster, leader);
+            let outcome = cluster.nodes[at].write("/db/execute?transaction", &shift);
+            assert_eq!(outcome, Outcome::Committed);
+        }
+        cluster.assert_same_checksums();
+        let now = transactions(&cluster.nodes[at], "u");
+        assert_eq!(now[..now.len() - 3], before);
+        for node in &cluster.nodes {
+            assert_eq!(transactions(node, "u"), now);
+        }
+        before = now;
     }
 }
 
@@ -249,4 +293,8 @@ test_in_both_modes!(
     node_names_work_alongside_a_release_without_names,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     backup_continues_during_an_upgrade_from_a834171,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    backup_continues_during_an_upgrade_from_a612d3f,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f,
 );

@@ -81,7 +81,10 @@ fn code(error: rusqlite::Error) -> i32 {
 
 impl Application {
     pub(crate) fn python() -> Self {
-        let library = Library::new();
+        Self::python_with(Library::new())
+    }
+
+    pub(crate) fn python_with(library: Library) -> Self {
         let mut command = library.preloaded("python3");
         command.args(["-c", include_str!("application.py")]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -12,3 +12,4 @@ mod replacement;
 #[path = "../../../../crates/extension/tests/extension/semantics.rs"]
 mod semantics;
 mod stepped;
+mod upgrade;
