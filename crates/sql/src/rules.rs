@@ -36,8 +36,11 @@ pub enum Rules {
     V6,
     /// The REGEXP operator and the functions and tables of sqlite-vec are built in. A cluster whose
     /// members all support this version can turn on the change feed.
-    #[default]
     V7,
+    /// REGEXP also accepts the syntax of Python and PCRE, and its Unicode classes take less memory.
+    /// Once all members support this version, an idempotency key ignores its request's time limit.
+    #[default]
+    V8,
 }
 
 impl Rules {
@@ -52,6 +55,7 @@ impl Rules {
             Self::V5 => 5,
             Self::V6 => 6,
             Self::V7 => 7,
+            Self::V8 => 8,
         }
     }
 
@@ -66,6 +70,7 @@ impl Rules {
             5 => Some(Self::V5),
             6 => Some(Self::V6),
             7 => Some(Self::V7),
+            8 => Some(Self::V8),
             _ => None,
         }
     }

@@ -247,6 +247,8 @@ mod tests {
         assert_eq!(batch.encode()[..], [&[6], &expected[1..]].concat());
         batch.rules = Rules::V7;
         assert_eq!(batch.encode()[..], [&[7], &expected[1..]].concat());
+        batch.rules = Rules::V8;
+        assert_eq!(batch.encode()[..], [&[8], &expected[1..]].concat());
     }
 
     proptest! {

@@ -144,6 +144,7 @@ impl Writer {
 fn built_ins(role: Role, rules: Rules) -> BuiltIns {
     match role {
         _ if rules < Rules::V7 => BuiltIns::None,
+        Role::Writer if rules == Rules::V7 => BuiltIns::DeterministicV7,
         Role::Writer => BuiltIns::Deterministic,
         _ => BuiltIns::All,
     }

@@ -1,7 +1,7 @@
 //! The REGEXP operator. Its results and messages are replicated state, so these tests freeze them.
 
 use crate::fixture::Fixture;
-use sqlrep_sql::{SqlSettings, Value};
+use sqlrep_sql::{Rules, SqlSettings, Value};
 
 #[test]
 fn a_pattern_is_searched_in_the_text_of_any_value() {
@@ -16,6 +16,10 @@ fn a_pattern_is_searched_in_the_text_of_any_value() {
         ("'ÉCOLE' REGEXP '(?i)' || '^éc'", "1"),
         (r"'größe' REGEXP '^\w+$'", "1"),
         ("'a' || char(10) REGEXP 'a$'", "0"),
+        // A pattern that the `regex` crate accepts keeps that meaning, even if Python's differs.
+        (r"'a b c' REGEXP '\<b\>'", "1"),
+        ("'a' REGEXP '[a&&b]'", "0"),
+        ("'aa' REGEXP 'a*+a'", "1"),
         ("NULL REGEXP 'a'", "NULL"),
         ("'a' REGEXP NULL", "NULL"),
         ("-120 REGEXP 12", "1"),
@@ -46,7 +50,7 @@ fn an_invalid_pattern_is_rejected_with_its_reason() {
         ("[b-a]", "a range in [] is invalid"),
         (r"[\d-a]", "a range in [] is invalid"),
         ("*a", "a repetition (*, +, ? or {}) is invalid"),
-        (r"a\Z", "an escape sequence is invalid"),
+        (r"a\y", "an escape sequence is invalid"),
         (r"\p{Nothing}", "a Unicode property is unknown"),
         ("(?Q)", "syntax error"),
         (
@@ -59,10 +63,77 @@ fn an_invalid_pattern_is_rejected_with_its_reason() {
             "it is too large when compiled; use smaller counts, or ASCII classes such as [a-z]",
         ),
     ] {
-        let error = fixture.error(&format!("SELECT NULL REGEXP '{pattern}'"));
-        let expected = format!("invalid REGEXP pattern: {reason}");
-        assert_eq!((error.code, error.message), (1, expected), "{pattern}");
+        for rules in [Rules::V7, Rules::V8] {
+            fixture.writer.begin_entry_under(rules);
+            let error = fixture.error(&format!("SELECT NULL REGEXP '{pattern}'"));
+            let expected = format!("invalid REGEXP pattern: {reason}");
+            assert_eq!((error.code, error.message), (1, expected), "{pattern}");
+        }
     }
+}
+
+#[test]
+fn the_syntax_of_python_needs_version_8() {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE t (matched CHECK (matched), other CHECK (NOT other))");
+    let too_large =
+        "it is too large when compiled; use smaller counts, or ASCII classes such as [a-z]";
+    for (pattern, text, other, reason) in [
+        (
+            r"^[\w.@+-]+\Z",
+            "a@b",
+            "a\n",
+            "an escape sequence is invalid",
+        ),
+        (r"^[^[\]]+$", "plain", "a[", "a [ has no matching ]"),
+        (
+            "^{.*}$",
+            "{}",
+            "a",
+            "a repetition (*, +, ? or {}) is invalid",
+        ),
+        (r"^\w{1,255}$", "größe", "a€", too_large),
+        (
+            r"\<[[:digit:]]\p{Lu}\>\Z",
+            "<1É>",
+            "1É",
+            "an escape sequence is invalid",
+        ),
+        (
+            r"\101(?#comment)",
+            "A",
+            "a",
+            "backreferences aren't supported",
+        ),
+    ] {
+        let sql = format!(
+            "INSERT INTO t SELECT '{text}' REGEXP '{pattern}', '{other}' REGEXP '{pattern}'"
+        );
+        fixture.writer.begin_entry_under(Rules::V8);
+        fixture.run(&sql);
+        fixture.writer.begin_entry_under(Rules::V7);
+        let expected = format!("invalid REGEXP pattern: {reason}");
+        assert_eq!(fixture.error(&sql).message, expected);
+    }
+    for ambiguous in [r"a*+a\Z", r"a{1, 2}\Z", "a{,}"] {
+        let error = fixture.query_error(&format!("SELECT 'a' REGEXP '{ambiguous}'"));
+        assert!(error.message.contains("a repetition"), "{error:?}");
+    }
+}
+
+#[test]
+fn version_7_keeps_its_memory_charge() {
+    let mut fixture = Fixture::new();
+    fixture.writer.set_memory_limit(8 << 20);
+    let sql = r"SELECT 'abc' REGEXP '^\w{3,30}$'";
+    fixture.run(sql);
+    fixture.writer.begin_entry_under(Rules::V7);
+    assert!(
+        fixture
+            .error(sql)
+            .message
+            .contains("write_memory_bytes_max")
+    );
 }
 
 #[test]

@@ -38,6 +38,9 @@ pub enum BuiltIns {
     Deterministic,
     /// Everything.
     All,
+    /// Like `Deterministic`, with REGEXP as in version 7 of the execution rules.
+    #[doc(hidden)]
+    DeterministicV7,
 }
 
 /// Adds the math functions, REGEXP and sqlite-vec to a connection that this crate did not open.
@@ -69,8 +72,12 @@ pub(crate) fn install(
     if built_ins == BuiltIns::None {
         return Ok(());
     }
-    let deterministic = built_ins == BuiltIns::Deterministic;
-    regexp::install(sqlite)?;
+    let deterministic = built_ins != BuiltIns::All;
+    let version = match built_ins {
+        BuiltIns::DeterministicV7 => regexp::Version::V7,
+        _ => regexp::Version::V8,
+    };
+    regexp::install(sqlite, version)?;
     vector_functions::install(sqlite, deterministic)?;
     vector_tables::install(sqlite, deterministic, partial_write)
 }

@@ -5,9 +5,16 @@
 //! compiled patterns to the connection's meter. Both depend only on the arguments and on the pinned
 //! versions of the `regex` crates, so every node reaches the same decision.
 
+mod alphabet;
+mod python;
+#[cfg(test)]
+mod tests;
+
 use super::{library, sql_error};
 use crate::meter::{Charge, read_value};
-use regex::{Regex, RegexBuilder};
+use alphabet::Alphabet;
+use regex_automata::meta::Regex;
+use regex_syntax::hir::Hir;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
@@ -38,13 +45,15 @@ const STATE_BYTES: usize = 32;
 /// in the worst case.
 const WORK_MAX: usize = 1 << 29;
 
-/// Limit on the total [`Pattern::memory_bytes`] in [`RECENT`]. Three patterns of the largest size
-/// fit.
-const RECENT_BYTES_MAX: usize = 64 << 20;
+/// Limit on the memory of the patterns in a [`Cache`]. About 450 patterns of the smallest size fit,
+/// or three of the largest size.
+const CACHE_BYTES_MAX: usize = 64 << 20;
 
-/// The most recently compiled patterns of the process. SQLite keeps a pattern only for one
-/// execution of a statement, so a CHECK constraint would otherwise be compiled for every INSERT.
-static RECENT: Mutex<VecDeque<Arc<Pattern>>> = Mutex::new(VecDeque::new());
+/// The patterns of the process. SQLite keeps a pattern only for one execution of a statement, so a
+/// CHECK constraint would otherwise be compiled for every INSERT.
+static CACHE: Cache = Cache::new();
+
+const INVALID_REPETITION: &str = "a repetition (*, +, ? or {}) is invalid";
 
 /// Fragments of the `regex` crate's messages, and the frozen reasons that replace them.
 const REASONS: [(&str, &str); 11] = [
@@ -55,14 +64,32 @@ const REASONS: [(&str, &str); 11] = [
     ("unclosed character class", "a [ has no matching ]"),
     ("range boundary", "a range in [] is invalid"),
     ("character class range", "a range in [] is invalid"),
-    ("repetition", "a repetition (*, +, ? or {}) is invalid"),
+    ("repetition", INVALID_REPETITION),
     ("escape sequence", "an escape sequence is invalid"),
     ("Unicode property", "a Unicode property is unknown"),
     ("nested", "it is nested too deeply"),
 ];
 
+/// The behavior of the operator, named after the execution rules that introduced it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Version {
+    /// The syntax and the sizes of the `regex` crate.
+    V7,
+    /// Adds the syntax of [`python`], and measures a pattern after its [`alphabet`] is reduced.
+    V8,
+}
+
+/// Compiled patterns, with the most recently used pattern first.
+struct Cache(Mutex<VecDeque<Arc<Pattern>>>);
+
 struct Pattern {
+    source: String,
+    version: Version,
+    /// The pattern in the syntax of the `regex` crate, if `source` is not.
+    translation: Option<String>,
     regex: Regex,
+    /// The alphabet in which `regex` expects its text.
+    alphabet: Option<Alphabet>,
     /// An upper bound of the size of the automaton.
     size: usize,
     /// A closer bound for the states that can be active at once. Only long texts need it.
@@ -75,21 +102,21 @@ struct InUse {
     _charge: Charge,
 }
 
-pub(super) fn install(sqlite: &Connection) -> Result<()> {
+pub(super) fn install(sqlite: &Connection, version: Version) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8
         | FunctionFlags::SQLITE_DETERMINISTIC
         | FunctionFlags::SQLITE_INNOCUOUS;
-    sqlite.create_scalar_function(NAME, 2, flags, |context| regexp(context))
+    sqlite.create_scalar_function(NAME, 2, flags, move |context| regexp(context, version))
 }
 
-fn regexp(context: &Context<'_>) -> Result<Option<bool>> {
+fn regexp(context: &Context<'_>, version: Version) -> Result<Option<bool>> {
     let in_use = match context.get_aux::<InUse>(0)? {
         Some(in_use) => in_use,
         None => {
             let Some(source) = text(context, 0)? else {
                 return Ok(None);
             };
-            let pattern = Pattern::find_or_compile(&source)?;
+            let pattern = CACHE.find_or_compile(&source, version)?;
             let _charge = Charge::new(pattern.memory_bytes())?;
             context.set_aux(0, InUse { pattern, _charge })?
         }
@@ -115,47 +142,77 @@ fn text<'c>(context: &'c Context<'_>, index: usize) -> Result<Option<Cow<'c, [u8
     }))
 }
 
-fn recent() -> MutexGuard<'static, VecDeque<Arc<Pattern>>> {
-    // Poisoning is harmless: the queue is valid after every call.
-    RECENT.lock().unwrap_or_else(PoisonError::into_inner)
-}
+impl Cache {
+    const fn new() -> Self {
+        Self(Mutex::new(VecDeque::new()))
+    }
 
-impl Pattern {
-    fn find_or_compile(source: &[u8]) -> Result<Arc<Self>> {
+    fn patterns(&self) -> MutexGuard<'_, VecDeque<Arc<Pattern>>> {
+        // Poisoning is harmless: the queue is valid after every call.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn find(&self, source: &str, version: Version) -> Option<Arc<Pattern>> {
+        let mut patterns = self.patterns();
+        let is_wanted = |one: &Arc<Pattern>| one.version == version && one.source == source;
+        let index = patterns.iter().position(is_wanted)?;
+        let found = patterns.remove(index)?;
+        patterns.push_front(found.clone());
+        Some(found)
+    }
+
+    fn find_or_compile(&self, source: &[u8], version: Version) -> Result<Arc<Pattern>> {
         if source.len() > PATTERN_BYTES_MAX {
             let reason = format!("it is longer than {PATTERN_BYTES_MAX} bytes");
             return Err(invalid_pattern(&reason));
         }
         let source = String::from_utf8_lossy(source);
-        if let Some(found) = recent().iter().find(|one| one.regex.as_str() == source) {
-            return Ok(found.clone());
+        if let Some(found) = self.find(&source, version) {
+            return Ok(found);
         }
-        let pattern = Arc::new(Self::compile(&source)?);
-        let mut recent = recent();
-        recent.push_front(pattern.clone());
+        let pattern = Arc::new(Pattern::compile(&source, version)?);
+        let mut patterns = self.patterns();
+        patterns.push_front(pattern.clone());
         let mut bytes = 0;
-        recent.retain(|one| {
-            bytes += one.memory_bytes();
-            bytes <= RECENT_BYTES_MAX
+        patterns.retain(|one| {
+            bytes += one.memory_bytes() + one.alphabet.as_ref().map_or(0, Alphabet::memory_bytes);
+            bytes <= CACHE_BYTES_MAX
         });
         Ok(pattern)
     }
+}
 
-    fn compile(source: &str) -> Result<Self> {
-        let mut builder = RegexBuilder::new(source);
-        builder.nest_limit(NESTING_MAX);
+impl Pattern {
+    fn compile(source: &str, version: Version) -> Result<Self> {
+        let (parsed, translation) = match parse(source) {
+            Err(_) if version == Version::V8 => {
+                let translation = python::translate(source).map_err(invalid_pattern)?;
+                (parse(&translation)?, Some(translation))
+            }
+            parsed => (parsed?, None),
+        };
+        let (alphabet, reduced) = match version {
+            Version::V7 => (None, None),
+            Version::V8 => Alphabet::reduce(&parsed).unzip(),
+        };
+        let parsed = reduced.unwrap_or(parsed);
         for size in SIZE_LIMITS {
-            let cache = size.min(SEARCH_CACHE_BYTES_MAX);
-            match builder.size_limit(size).dfa_size_limit(cache).build() {
+            let config = Regex::config()
+                .nfa_size_limit(Some(size))
+                .hybrid_cache_capacity(size.min(SEARCH_CACHE_BYTES_MAX));
+            match Regex::builder().configure(config).build_from_hir(&parsed) {
                 Ok(regex) => {
-                    let active_size = OnceLock::new();
                     return Ok(Self {
+                        source: source.to_owned(),
+                        version,
+                        translation,
                         regex,
+                        alphabet,
                         size,
-                        active_size,
+                        active_size: OnceLock::new(),
                     });
                 }
-                Err(regex::Error::CompiledTooBig(_)) => {}
+                Err(error) if error.size_limit().is_some() => {}
                 Err(error) => return Err(invalid_pattern(reason(&error))),
             }
         }
@@ -179,13 +236,18 @@ impl Pattern {
                 )));
             }
         }
-        Ok(self.regex.is_match(&String::from_utf8_lossy(text)))
+        let text = String::from_utf8_lossy(text);
+        Ok(match &self.alphabet {
+            Some(alphabet) => self.regex.is_match(&*alphabet.translate(&text)),
+            None => self.regex.is_match(&*text),
+        })
     }
 
     /// Bounds the size of the automaton without Unicode. A Unicode class has hundreds of states,
     /// but only one of them is active at a time.
     fn size_as_ascii(&self) -> usize {
-        let mut builder = regex::bytes::RegexBuilder::new(self.regex.as_str());
+        let source = self.translation.as_ref().unwrap_or(&self.source);
+        let mut builder = regex::bytes::RegexBuilder::new(source);
         builder.unicode(false);
         let sizes = std::iter::successors(Some(1 << 10), |size| Some(size * 2));
         for size in sizes.take_while(|size| *size < self.size) {
@@ -199,7 +261,13 @@ impl Pattern {
     }
 }
 
-fn reason(error: &regex::Error) -> &'static str {
+fn parse(source: &str) -> Result<Hir> {
+    let mut builder = regex_syntax::ParserBuilder::new();
+    let parsed = builder.nest_limit(NESTING_MAX).build().parse(source);
+    parsed.map_err(|error| invalid_pattern(reason(&error)))
+}
+
+fn reason(error: &impl ToString) -> &'static str {
     // The earlier lines of the message quote the pattern.
     let message = error.to_string();
     let cause = message.lines().last().unwrap_or_default();
@@ -209,16 +277,4 @@ fn reason(error: &regex::Error) -> &'static str {
 
 fn invalid_pattern(reason: &str) -> rusqlite::Error {
     sql_error(format!("invalid REGEXP pattern: {reason}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pattern_of_the_largest_size_is_compiled_once() {
-        let [first, second] = [(); 2].map(|()| Pattern::find_or_compile(br"^\w{1,30}$").unwrap());
-        assert_eq!(Some(&first.size), SIZE_LIMITS.last());
-        assert!(Arc::ptr_eq(&first, &second));
-    }
 }
