@@ -90,7 +90,7 @@ impl NodeService {
     }
 
     /// Returns the newest rules that `node` supports, or `None` if its release is unknown.
-    async fn rules_of_member(&self, node: NodeId, wait_max: Duration) -> Option<Rules> {
+    pub(crate) async fn rules_of_member(&self, node: NodeId, wait_max: Duration) -> Option<Rules> {
         let Some(tcp) = self.info.tcp.as_ref().filter(|_| node != self.info.node) else {
             return Some(self.info.rules_max);
         };

@@ -94,6 +94,7 @@ pub(crate) struct NodeService {
     /// The state of a database load through this node.
     pub(crate) loading: Loading,
     pub(crate) probes: Probes,
+    pub(crate) digests: crate::writes::DigestHistory,
     pub(crate) pages: PagesState,
     pub(crate) feed: Arc<Feed>,
     /// The sessions that run on this node.

@@ -291,6 +291,7 @@ fn build_service(
         pages: PagesState::new(&opened.store, &opened.env),
         loading: Loading::default(),
         probes: Probes::default(),
+        digests: crate::writes::DigestHistory::new(opened.identity.cluster.0 != 0),
         writes: Latency::default(),
         queries: Latency::default(),
     })

@@ -2,24 +2,17 @@
 //! a request with an idempotency key that was not started because its log entry had run out of
 //! capacity.
 
+mod digest;
+
+pub(crate) use digest::DigestHistory;
+
 use crate::files::is_vacuum;
 use crate::service::{NodeService, WRITE_WAIT_MAX};
+use digest::Digest;
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
 use sqlrep_service::{Database, Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request, Rules};
 use std::time::Duration;
-
-/// Makes `key` match a retry whose connection has other counters, which happens if the retry didn't
-/// get the result of an earlier statement.
-fn ignoring_counters(key: IdempotencyKey, request: &mut Request) -> IdempotencyKey {
-    if request.counters().is_none() {
-        return key;
-    }
-    let counters = request.statements.pop();
-    let key = key.for_content(&sqlrep_replica::codec::encode(&*request));
-    request.statements.extend(counters);
-    key
-}
 
 impl NodeService {
     pub(crate) fn check_size(&self, request: &Request) -> Result<(), WriteError> {
@@ -60,17 +53,14 @@ impl NodeService {
     /// Submits a request to the leader's writer.
     pub(crate) async fn write_sql(
         &self,
-        mut request: Request,
+        request: Request,
         options: WriteOptions,
     ) -> Result<Response, WriteError> {
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         let since = self.env.clock.now();
         let written = match options.key {
-            Some(key) => {
-                let key = ignoring_counters(key, &mut request);
-                self.write_until_started(&request, key, wait_max).await?
-            }
+            Some(key) => self.write_until_started(&request, key, wait_max).await?,
             None => self.member.write(request, Route::Forward, wait_max).await?,
         };
         self.writes.observe(self.env.clock.now().since(since));
@@ -88,12 +78,23 @@ impl NodeService {
     ) -> Result<Written<Reply>, WriteError> {
         let since = self.env.clock.now();
         let mut left = wait_max;
+        let has_timeout = request.timeout().is_some();
+        let digest = match has_timeout {
+            true => Box::pin(self.choose_digest()).await,
+            false => Digest::WithoutTimeout,
+        };
         loop {
-            let attempt = Some(key.clone());
-            let written = self
-                .member
-                .write_keyed(request.clone(), attempt, Route::Forward, left);
-            let written = written.await?;
+            let mut copy = request.clone();
+            let attempt = Some(digest.apply(key.clone(), &mut copy));
+            let written = self.member.write_keyed(copy, attempt, Route::Forward, left);
+            let written = match written.await {
+                Err(WriteError::KeyReused) if has_timeout => {
+                    let again =
+                        self.write_with_other_digest(request.clone(), key.clone(), digest, left);
+                    Box::pin(again).await.ok_or_else(digest::undecidable)??
+                }
+                written => written?,
+            };
             if !written.reply.is_not_started(request) {
                 return Ok(written);
             }
@@ -136,11 +137,7 @@ impl NodeService {
             .map(|(request, _)| request.is_transaction())
             .collect();
         let since = self.env.clock.now();
-        let accepts_batches = |leader| self.supports(leader, Rules::V5);
-        let results = self
-            .member
-            .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
-            .await;
+        let results = self.submit_batch(writes).await;
         let latency = self.env.clock.now().since(since);
         let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
             let response = self.to_response(result?);
@@ -154,6 +151,36 @@ impl NodeService {
             .collect()
     }
 
+    async fn submit_batch(
+        &self,
+        mut writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Written<Reply>, WriteError>> {
+        let (mut timed, mut digest) = (Vec::new(), Digest::WithoutTimeout);
+        for (index, (request, key)) in writes.iter_mut().enumerate() {
+            if request.timeout().is_none() {
+                continue;
+            }
+            if timed.is_empty() {
+                digest = Box::pin(self.choose_digest()).await;
+            }
+            timed.push((index, request.clone(), key.clone()));
+            *key = digest.apply(key.clone(), request);
+        }
+        let accepts_batches = |leader| self.supports(leader, Rules::V5);
+        let mut results = self
+            .member
+            .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
+            .await;
+        for (index, request, key) in timed {
+            if let Some(result @ Err(WriteError::KeyReused)) = results.get_mut(index) {
+                let again = self.write_with_other_digest(request, key, digest, WRITE_WAIT_MAX);
+                // This is the only unknown outcome that the write queue doesn't retry.
+                *result = Box::pin(again).await.unwrap_or(Err(WriteError::KeyExpired));
+            }
+        }
+        results
+    }
+
     fn to_response(&self, written: Written<Reply>) -> Response {
         Response {
             reply: written.reply,
@@ -161,24 +188,5 @@ impl NodeService {
             served_by: self.address(written.by),
             replayed: written.replayed,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use sqlrep_sql::ConnectionCounters;
-
-    #[test]
-    fn key_of_a_retry_does_not_depend_on_the_counters() {
-        let key = |sql: &str, counters| {
-            let mut request = Request::execute(sql).with_counters(counters);
-            let key = ignoring_counters(IdempotencyKey::new("k").unwrap(), &mut request);
-            assert_eq!(request.counters(), Some(counters));
-            key
-        };
-        let first = key("DELETE FROM t", ConnectionCounters::default());
-        assert_eq!(first, key("DELETE FROM t", ConnectionCounters::UNKNOWN));
-        assert_ne!(first, key("DELETE FROM u", ConnectionCounters::default()));
     }
 }

@@ -36,6 +36,16 @@ impl Request {
         self
     }
 
+    /// Reverts [`with_timeout`](Self::with_timeout).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_timeout(mut self) -> Self {
+        if let Some(first) = self.statements.first_mut() {
+            first.sql.drain(..first.sql.len() - strip(&first.sql).len());
+        }
+        self
+    }
+
     /// Returns the limit that [`with_timeout`](Self::with_timeout) set.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {

@@ -53,6 +53,7 @@ mod recover;
 mod released;
 mod replicate_exec;
 mod requests;
+mod retry_timeouts;
 mod rqlite_start;
 mod rqlited;
 mod schemas;

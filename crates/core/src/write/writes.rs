@@ -14,6 +14,7 @@
 use crate::deadline::after;
 use crate::peers::{PeerError, PeerRequest, PeerResponse, Peers};
 use crate::raft::{Raft, Tasks};
+use crate::state::keys::KeyOutcome;
 use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
 use crate::write::pending::PendingWrites;
@@ -178,14 +179,32 @@ impl<M: StateMachine> Writes<M> {
         let bytes = self.state.machine.request_bytes(&request.request);
         let busy_max = self.state.machine.busy_timeout(&request.request);
         self.state.in_flight.commit_delay.record_request();
-        match self.queue.push(request, bytes) {
-            Ok(ticket) => match ticket.response_unless_busy(since, deadline, busy_max).await {
-                QueueResponse::Outcome(Ok(done)) => {
-                    QueueResponse::Outcome(self.withhold_until_confirmed(done, deadline).await)
-                }
-                response => response,
-            },
-            Err(error) => QueueResponse::Outcome(Err(error)),
+        let key = request.key.clone();
+        let ticket = match self.queue.push(request, bytes) {
+            Ok(ticket) => ticket,
+            Err(error) => return QueueResponse::Outcome(Err(error)),
+        };
+        let outcome = match ticket.response_unless_busy(since, deadline, busy_max).await {
+            // A retry that timed out in the queue must not report its write as not executed.
+            QueueResponse::Outcome(Err(error @ WriteError::Expired { .. })) => key
+                .and_then(|key| self.recorded_outcome(&key))
+                .unwrap_or(Err(error)),
+            QueueResponse::Outcome(outcome) => outcome,
+            back => return back,
+        };
+        QueueResponse::Outcome(match outcome {
+            Ok(done) => self.withhold_until_confirmed(done, deadline).await,
+            Err(error) => Err(error),
+        })
+    }
+
+    /// Returns the outcome of a request whose key is already recorded.
+    fn recorded_outcome(&self, key: &Key) -> Option<Result<Done<M::Reply>, WriteError>> {
+        let keys = self.state.keys.borrow();
+        match keys.check(self.state.key_limits, Some(key.known), key)? {
+            KeyOutcome::Replayed { at, reply } => Some(self.state.replayed(at, reply.as_ref())),
+            KeyOutcome::Refused(error @ WriteError::KeyReused) => Some(Err(error)),
+            _ => None,
         }
     }
 

@@ -1,9 +1,10 @@
-//! Cluster settings in a cluster with a node of an earlier release. A node that is limited to
+//! Settings and keys in a cluster with a node of an earlier release. A node that is limited to
 //! earlier rules announces the same in its handshake as such a release.
 
 use crate::small_segments;
+use sqlrep_core::{IdempotencyKey, WriteError};
 use sqlrep_node::{Mode, Node};
-use sqlrep_sql::Rules;
+use sqlrep_sql::{Request, Rules};
 use std::path::Path;
 use std::time::Duration;
 
@@ -83,6 +84,41 @@ async fn switches_wait_for_the_last_upgrade_and_then_exclude_earlier_releases() 
     assert!(error.contains("setting writers_wait is on"), "{error}");
     assert_eq!(upgraded.status().members.len(), 3);
     for node in new.into_iter().chain([upgraded, late]) {
+        Box::pin(node.stop()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_retry_with_a_time_limit_is_not_rejected_during_or_after_an_upgrade() {
+    let data = tempfile::tempdir().unwrap();
+    let path = |name| data.path().join(name);
+    let new = start(&path("1"), Rules::default(), None).await;
+    new.ready(LIMIT).await.unwrap();
+    let old = start(&path("2"), Rules::V7, Some(&new)).await;
+    old.ready(LIMIT).await.unwrap();
+    let is_replayed = async |node: &Node, key: &str, seconds| {
+        let request = Request::execute("PRAGMA user_version = 1");
+        let request = request.with_timeout(Duration::from_secs(seconds));
+        let written = node.execute_once(request, IdempotencyKey::new(key).unwrap());
+        Box::pin(written).await.map(|response| response.replayed)
+    };
+    assert_eq!(is_replayed(&new, "during", 50).await, Ok(false));
+    assert_eq!(is_replayed(&old, "during", 50).await, Ok(true));
+
+    Box::pin(old.stop()).await;
+    let upgraded = start(&path("2"), Rules::default(), Some(&new)).await;
+    upgraded.ready(LIMIT).await.unwrap();
+    for node in [&new, &upgraded] {
+        assert_eq!(is_replayed(node, "during", 50).await, Ok(true));
+        let other = is_replayed(node, "during", 40).await;
+        assert!(
+            matches!(other, Err(WriteError::Unknown { .. })),
+            "{other:?}"
+        );
+    }
+    assert_eq!(is_replayed(&new, "after", 50).await, Ok(false));
+    assert_eq!(is_replayed(&upgraded, "after", 40).await, Ok(true));
+    for node in [upgraded, new] {
         Box::pin(node.stop()).await;
     }
 }
