@@ -138,8 +138,11 @@ impl Connection<'_> {
         };
         let plain = atomic(statements);
         if batch.begin == Begin::Read || self.reads(&batch.kinds, &plain).await {
-            let response = self.query(plain).await?;
-            return Ok((response.reply.outcomes.into_iter(), response.entry));
+            let response = self.query(plain.clone()).await?;
+            let may_write = batch.begin != Begin::Read && self.accepts_writes();
+            if !(response.reply.needs_writer() && may_write) {
+                return Ok((response.reply.outcomes.into_iter(), response.entry));
+            }
         }
         let mut outgoing = Outgoing::new(self.leading_pragmas(!batch.kinds.iter().all(is_pragma)));
         for (kind, statement) in batch.kinds.iter().zip(plain.statements) {

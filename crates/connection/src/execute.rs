@@ -159,8 +159,10 @@ impl Connection<'_> {
         let sets_option = is_connection_pragma(kind, &statement.sql);
         let plain = request(vec![statement]);
         if sets_option || self.reads(std::slice::from_ref(kind), &plain).await {
-            let response = self.query(plain).await?;
-            return take_result(kind, &mut response.reply.outcomes.into_iter());
+            let response = self.query(plain.clone()).await?;
+            if !(response.reply.needs_writer() && self.accepts_writes()) {
+                return take_result(kind, &mut response.reply.outcomes.into_iter());
+            }
         }
         let mut outgoing = Outgoing::new(match kind {
             // VACUUM must be the only statement of its request.
@@ -178,6 +180,11 @@ impl Connection<'_> {
         let at = self.observe_entry(response.entry);
         let output = take_single_result(kind, outgoing.strip(response.reply.outcomes))?;
         Ok(Output { at, ..output })
+    }
+
+    /// Returns whether the user's permissions and the connection's pragmas allow writes.
+    pub(crate) const fn accepts_writes(&self) -> bool {
+        self.may_write && !self.state.pragmas.query_only
     }
 
     /// Returns whether a request, whose statements have these `kinds`, takes the read path. A

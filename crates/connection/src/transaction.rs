@@ -132,7 +132,32 @@ impl Connection<'_> {
             return Box::pin(self.run_within_temp_limits(session, leading, kind, statement)).await;
         }
         let number = self.number().filter(|_| is_numbered);
-        self.send(session, number, leading, kind, statement).await
+        let before = self.state.counters.0.total_changes;
+        let result = self.send(session, number, leading, kind, statement).await;
+        let totals = before.zip(self.state.counters.0.total_changes);
+        if kind.only_reads() && totals.is_some_and(|(before, after)| before != after) {
+            Box::pin(self.admit_function_write(session)).await?;
+        }
+        result
+    }
+
+    /// Makes the checks that precede a transaction's first write, after a function has changed rows
+    /// within a SELECT.
+    async fn admit_function_write(&mut self, session: SessionId) -> Result<(), ConnectionError> {
+        let accepts_writes = self.accepts_writes();
+        // After a write, a SELECT also changes rows if a full-text index flushes its buffer.
+        let Some(open) = self.state.transaction.as_mut().filter(|open| !open.wrote) else {
+            return Ok(());
+        };
+        open.wrote = true;
+        if open.read_only || !accepts_writes {
+            self.connector.database.rollback(session).await?;
+            return Err(ConnectionError::read_only());
+        }
+        match self.find_earlier_commit(false).await? {
+            true => Err(SessionError::Ended(End::Committed(self.committed_earlier())).into()),
+            false => Ok(()),
+        }
     }
 
     /// Sends a statement to the session, after the auxiliary statements `leading`.

@@ -118,7 +118,9 @@ impl LocalReader {
     fn connection(&mut self, generation: u64) -> Result<&mut Reader, ReplicaError> {
         let settings = self.settings.current();
         self.open.take_if(|open| {
-            open.generation != generation || !Arc::ptr_eq(&open.settings, &settings)
+            open.generation != generation
+                || !Arc::ptr_eq(&open.settings, &settings)
+                || !open.reader.is_reusable()
         });
         let open = match self.open.take() {
             Some(open) => open,

@@ -75,6 +75,10 @@ impl Functions {
         self.libraries.push(Arc::new(library));
     }
 
+    pub(crate) fn has_libraries(&self) -> bool {
+        !self.libraries.is_empty()
+    }
+
     /// Returns the name of the first scalar function, or `None` if there is none.
     #[must_use]
     pub fn first(&self) -> Option<&str> {

@@ -9,6 +9,8 @@
 //! The authorizer does not keep readers from writing. A reader's connection is read-only, and
 //! SQLite reports which statements would write.
 
+mod nested;
+
 use crate::modules::{check_module, check_not_vector_storage};
 use crate::pragma::{self, PragmaAction, PragmaContext, Role};
 use crate::procedure::Procedure;
@@ -27,7 +29,7 @@ pub(crate) enum Phase {
     /// Recompiling a denied statement to find out whether it is an EXPLAIN.
     Describe,
     /// Running a client's statement. Anything compiled in this phase is an internal statement of a
-    /// virtual table or of VACUUM.
+    /// virtual table, of a function or of VACUUM.
     Run,
 }
 
@@ -89,6 +91,8 @@ struct State {
     denial: Option<String>,
     /// The time zone scope, held while a client's statement is compiled or run.
     local_time: Option<LocalTimeScope>,
+    /// Set if the connection has loadable extensions.
+    nested: Option<nested::Nested>,
 }
 
 /// Authorizer state, shared between the owner of a connection and the authorizer callback.
@@ -131,6 +135,7 @@ impl Guard {
             facts: Facts::default(),
             denial: None,
             local_time: None,
+            nested: None,
         };
         Self {
             state: Arc::new(Mutex::new(state)),
@@ -198,6 +203,10 @@ impl Guard {
         state.phase = Phase::Run;
         self.enter_local_time(&mut state);
         state.vacuum = vacuum;
+        if state.nested.is_some() {
+            // A denial that didn't stop the compilation must not be taken for a hidden error.
+            state.denial = None;
+        }
     }
 
     fn enter_local_time(&self, state: &mut State) {
@@ -244,6 +253,9 @@ impl Guard {
             if state.rules >= Rules::V6 && state.facts.record_procedure(context) {
                 return Authorization::Ignore;
             }
+        }
+        if let Some(decision) = self.authorize_nested(&mut state, context) {
+            return decision;
         }
         let decision = self.check_temporary(&state, context).and_then(|()| {
             match self.server_action(&state, &context.action) {

@@ -51,6 +51,7 @@ mod compile;
 mod counters;
 mod deprecated;
 mod error;
+mod extensions;
 mod functions;
 mod guard;
 mod memory;

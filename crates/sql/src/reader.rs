@@ -2,13 +2,14 @@
 //!
 //! 1. All statements of a request see the same version of the database.
 //! 2. Nothing is written: the VFS grants no write lock, and a statement that SQLite reports as a
-//!    write is rejected before it runs.
+//!    write is rejected before it runs. If a function tries to write, its statement fails.
 //! 3. A cached statement never outlives its schema. SQLite recompiles a stale statement only if the
 //!    statement opens a table, and never an EXPLAIN, whose listing points into the freed schema. So
 //!    the cache is flushed when the schema cookie changes, and an EXPLAIN is never cached.
 
 use crate::classify_error::{self, Halt, reject};
 use crate::compile;
+use crate::extensions::{self, Extensions};
 use crate::guard::{Facts, Guard};
 use crate::memory;
 use crate::panics::catch_panic;
@@ -160,6 +161,7 @@ pub struct Reader {
     /// The schema cookie when the statement cache was last flushed.
     schema_cookie: Option<i32>,
     guard: Guard,
+    extensions: Option<Extensions>,
     deadline: Arc<Deadline>,
     statements_max: u32,
     /// Whether the cluster enforces foreign keys.
@@ -195,9 +197,18 @@ impl Reader {
     /// # Errors
     ///
     /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
-    pub fn with_functions(self, functions: &Functions) -> Result<Self, SqlFailure> {
-        functions.install(self.connection.sqlite())?;
+    pub fn with_functions(mut self, functions: &Functions) -> Result<Self, SqlFailure> {
+        self.extensions = Extensions::install(functions, &mut self.connection, &self.guard)?;
         Ok(self)
+    }
+
+    /// Returns false if an extension has changed the connection, so that it must not serve another
+    /// client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reusable(&self) -> bool {
+        let extensions = self.extensions.as_ref();
+        extensions.is_none_or(|all| all.is_reusable(&self.connection, &self.guard))
     }
 
     /// Reserves SQLite's memory from `pool`. A statement that doesn't fit fails with an SQL error.
@@ -243,6 +254,7 @@ impl Reader {
             schema_of: None,
             schema_cookie: None,
             guard,
+            extensions: None,
             deadline,
             statements_max: settings.statements_max,
             foreign_keys: settings.foreign_keys,
@@ -571,6 +583,7 @@ impl Reader {
             return Err(self.deadline.to_error());
         }
         self.guard.run(false);
+        let nested_writes = self.connection.nested_writes();
         let began = self.deadline.clock.now();
         let returns_rows = request.shape != Shape::Execute && statement.column_count() > 0;
         let ran = if returns_rows || request.shape == Shape::Query {
@@ -579,6 +592,12 @@ impl Reader {
             step::run(statement).map(|()| Outcome::Written(Written::default()))
         };
         self.guard.enter_internal();
+        if self.connection.nested_writes() != nested_writes {
+            return Err(extensions::write_in_query_error());
+        }
+        if self.extensions.is_some() && ran.is_ok() {
+            extensions::check_hidden_errors(&self.connection, &self.guard)?;
+        }
         let outcome = ran.map_err(|error| match error {
             StepError::Sqlite(error) => self.classify(error),
             StepError::Exceeded(Exceeded::Rows) => result_too_large("rows", limits.rows_max),

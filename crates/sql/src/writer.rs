@@ -17,6 +17,7 @@ mod counters;
 mod determinism;
 mod draft;
 mod effect;
+mod extensions;
 mod foreign_keys;
 mod ignored_pragma;
 mod internal_error;
@@ -41,6 +42,7 @@ pub use shared::SharedOutcome;
 use crate::budget::Budget;
 use crate::classify_error::{self, Halt, reject};
 use crate::compile;
+use crate::extensions::Extensions;
 use crate::guard::{Facts, Guard, vacuum_not_alone_message};
 use crate::nondeterminism::RowidMonitor;
 use crate::step::{self, Arguments, ResultBudget};
@@ -116,6 +118,7 @@ struct WriterState {
     replayed: bool,
     rules: Rules,
     guard: Guard,
+    extensions: Option<Extensions>,
     budget: Budget,
     rowid_monitor: Arc<RowidMonitor>,
     clock: Arc<dyn Clock>,
@@ -190,6 +193,7 @@ impl Writer {
         context: ExecutionContext,
         counters: &mut Counters,
     ) -> Result<Reply, SqlFailure> {
+        self.discard_extension_state()?;
         let before = *counters;
         let mut outcomes = Vec::new();
         let result = self.catch_panic(|state, connection| {
@@ -423,6 +427,7 @@ impl WriterState {
                 break;
             };
             count += 1;
+            self.check_dependencies(connection, &one, &facts, &statement.sql)?;
             let vacuum = is_vacuum(&one, &facts);
             if vacuum
                 && !(count == 1

@@ -12,13 +12,13 @@ use crate::observer::CommitObserver;
 use crate::reader::Reader;
 use crate::register::{MAIN_FILE, Registration};
 use crate::writer::Writer;
-use crate::{allocator, local_time, locale, math, pages, random, settings};
+use crate::{allocator, local_time, locale, math, nested_writes, pages, random, settings};
 use rusqlite::{InterruptHandle, OpenFlags};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_store::{Pin, Store, StoreError, Version};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Memory that a request on a long-lived reader may allocate even if the pool is full. It covers
 /// the page cache and a small statement.
@@ -99,6 +99,7 @@ pub struct Connection {
     host_math: Arc<AtomicBool>,
     /// See [`take_partial_write`](Self::take_partial_write).
     partial_write: Arc<AtomicBool>,
+    nested_writes: Arc<AtomicU64>,
 }
 
 impl Connection {
@@ -173,6 +174,7 @@ impl Connection {
             allowance,
             host_math,
             partial_write,
+            nested_writes: Arc::default(),
         })
     }
 
@@ -413,6 +415,23 @@ impl Connection {
     #[must_use]
     pub fn take_partial_write(&self) -> bool {
         self.partial_write.swap(false, Ordering::Relaxed)
+    }
+
+    /// Starts to count [`nested_writes`](Self::nested_writes), with SQLite's trace hook.
+    ///
+    /// # Errors
+    ///
+    /// Fails if SQLite is out of memory.
+    #[doc(hidden)]
+    pub fn count_nested_writes(&self) -> rusqlite::Result<()> {
+        nested_writes::install(&self.sqlite, &self.nested_writes)
+    }
+
+    /// Returns a number that grows whenever a write statement starts within another statement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nested_writes(&self) -> u64 {
+        self.nested_writes.load(Ordering::Relaxed)
     }
 
     /// Takes the first store error since the last call. SQLite reported it as `SQLITE_IOERR`.

@@ -105,6 +105,7 @@ mod main_file;
 mod math;
 mod memory_pool;
 mod meter;
+mod nested_writes;
 mod observer;
 mod pages;
 mod pragma;

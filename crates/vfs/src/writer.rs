@@ -265,12 +265,12 @@ impl Writer {
                 let published = publish(context, *locked, count, pages);
                 transaction.release(&mut self.images);
                 *locked = Some((published?, count));
-                context.record_committed(pages_changed);
                 if let Some(observer) = observer {
                     observer.confirm();
                 }
             }
         }
+        context.record_committed(pages_changed);
         Ok(())
     }
 }

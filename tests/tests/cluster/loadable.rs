@@ -1,5 +1,6 @@
 //! `--extensions-path` on real processes.
 
+mod nested;
 #[path = "../../../crates/node/tests/node/loadable/sample.rs"]
 mod sample;
 

@@ -1,7 +1,8 @@
 //! `cargo xtask apps`: tests applications that open the replicated database through `libsqlrep`.
 //!
 //! ```text
-//!   build sqlrep ─► lint tests/apps ─► seven clients on one counter ─► Django during a failover
+//!   build sqlrep ─► lint tests/apps ─► seven clients on one counter ─► SpatiaLite on the nodes
+//!                ─► Django during a failover
 //! ```
 //!
 //! `--django-suite` runs Django's own tests instead, and `--measure` measures a Django page. The
@@ -11,6 +12,7 @@ mod django;
 mod django_suite;
 mod languages;
 mod lint;
+mod spatialite;
 
 use crate::clients::nodes::Nodes;
 use crate::task::{TaskResult, build_sqlrep, exit_code, output_of, temporary_directory};
@@ -47,6 +49,7 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
 fn test_applications(setup: &Setup) -> TaskResult<()> {
     lint::check(setup)?;
     languages::test(setup)?;
+    spatialite::test(setup)?;
     django::test_failover(setup)
 }
 

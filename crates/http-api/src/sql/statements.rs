@@ -196,8 +196,13 @@ async fn read(
         router.redirect(call).await?;
     }
     let empty_statements = EmptyStatements::of(&request);
+    // Only running a statement shows whether one of its functions writes.
+    let as_write = (request.shape == Shape::Request).then(|| request.clone());
     match router.api.database.query(request, options).await {
         Ok(mut result) => {
+            if let Some(request) = as_write.filter(|_| result.reply.needs_writer()) {
+                return Box::pin(write(router, call, request, started)).await;
+            }
             empty_statements.insert_results(&mut result.reply);
             let format = format(call, true);
             render_response(router, call, result, started, format, None).await

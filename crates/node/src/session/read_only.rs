@@ -69,11 +69,12 @@ fn read(
     if needs_writer(reader, request)? {
         return Ok(None);
     }
-    reader.run(request, limits).map(Some)
+    let reply = reader.run(request, limits)?;
+    Ok((!reply.needs_writer()).then_some(reply))
 }
 
 impl ReadTransaction {
-    /// Runs a request. If it needs the writer, runs none of it and returns `None`.
+    /// Runs a request. If it needs the writer, it has no effect and the result is `None`.
     pub(super) async fn attempt(
         &mut self,
         request: Request,

@@ -179,8 +179,8 @@ impl Draft {
         Ok(reply)
     }
 
-    /// Commits privately and returns the request to replicate, or `None` if no statement could have
-    /// written anything but TEMP objects.
+    /// Commits privately and returns the request to replicate, or `None` if no page has changed
+    /// and no statement could have written anything but TEMP objects.
     ///
     /// After an SQL error, such as a deferred constraint violation, the transaction stays open if
     /// it would in SQLite. See [`is_open`](Self::is_open).
@@ -194,7 +194,12 @@ impl Draft {
         if let Err(error) = self.transaction.commit(&mut self.writer, &mut ignored)? {
             return Ok(Err(error));
         }
-        if !self.record.wrote {
+        // BEGIN IMMEDIATE itself creates the first page of an empty database.
+        let kind = &self.writer.parameters.kind;
+        let was_empty = matches!(kind, Kind::Private(pin) if pin.end().pages.0 == 0);
+        let changed = self.writer.connection.take_pages_committed() > u64::from(was_empty);
+        // A write that changed nothing on the pinned version must still be validated.
+        if !changed && !self.record.wrote {
             return Ok(Ok(None));
         }
         let Record {

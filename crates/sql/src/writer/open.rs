@@ -3,6 +3,7 @@
 use super::foreign_keys::ForeignKeys;
 use super::{RowidMonitor, STATEMENT_CACHE_CAPACITY, Savepoints, TextFlags, Writer, WriterState};
 use crate::budget::{Budget, Stop};
+use crate::extensions::Extensions;
 use crate::guard::{Guard, VERSION_FUNCTIONS, version_function};
 use crate::pragma::Role;
 use crate::step::ResultBudget;
@@ -68,7 +69,8 @@ impl Writer {
     ///
     /// [`SqlFailure::Sqlite`] if SQLite rejects a function.
     pub fn with_functions(mut self, functions: &Functions) -> Result<Self, SqlFailure> {
-        functions.install(self.connection.sqlite())?;
+        self.state.extensions =
+            Extensions::install(functions, &mut self.connection, &self.state.guard)?;
         self.parameters.functions = functions.clone();
         Ok(self)
     }
@@ -166,11 +168,11 @@ impl OpenParameters {
         let guard = Guard::new(self.role, settings, page_bytes);
         let installed =
             WriterState::install(sqlite, env, settings, (self.role, guard), self.stop.clone());
-        let state = installed.map_err(|error| {
+        let mut state = installed.map_err(|error| {
             let (code, message) = classify_error::code_and_message(error);
             SqlFailure::Sqlite { code, message }
         })?;
-        self.functions.install(connection.sqlite())?;
+        state.extensions = Extensions::install(&self.functions, &mut connection, &state.guard)?;
         Ok((connection, state))
     }
 }
@@ -208,6 +210,7 @@ impl WriterState {
             replayed,
             rules: Rules::default(),
             guard,
+            extensions: None,
             budget,
             rowid_monitor,
             clock: env.clock.clone(),

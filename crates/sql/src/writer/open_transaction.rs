@@ -45,6 +45,7 @@ impl OpenTransaction {
     ///
     /// Returns node-local failures.
     pub fn begin(writer: &mut Writer, stop: Stop) -> Result<Self, SqlFailure> {
+        writer.discard_extension_state()?;
         let context = ExecutionContext {
             now: UnixMillis(0),
             seed: 0,

@@ -56,7 +56,18 @@ impl WriterState {
                 .map_err(|error| self.local_failure(connection, error))?;
         }
         let total = connection.total_changes();
+        let nested_writes = connection.nested_writes();
         let result = self.step_statement(statement, call, total);
+        let function_wrote = reads && connection.nested_writes() != nested_writes;
+        self.flags.may_write |= function_wrote;
+        self.flags.may_write_main |= function_wrote;
+        let result = result.and_then(|result| {
+            if is_within || own_transaction {
+                self.check_nested(call, function_wrote)
+                    .inspect_err(|_| self.flags.rejected_by_server = true)?;
+            }
+            Ok(result)
+        });
         let changes = self.counted_changes(call, total);
         if changes.is_some() {
             connection.end_change();
@@ -71,7 +82,7 @@ impl WriterState {
         let (result, committed) = match result {
             Ok((outcome, after)) => {
                 *call.counters = after;
-                self.note_commit(call, reads, total);
+                self.note_commit(call, reads && !function_wrote, total);
                 (Ok(outcome), true)
             }
             Err(halt @ Halt::Failed(_)) => return Err(halt),
@@ -143,6 +154,9 @@ impl WriterState {
             let within_budget = state.budget.end(statement);
             state.guard.enter_internal();
             state.flags.rejected_by_server |= connection.take_partial_write();
+            // SQLite doesn't undo what a function wrote before one of its statements was denied.
+            state.flags.rejected_by_server |=
+                state.extensions.is_some() && state.guard.has_denied();
             state.classify_result(connection, result, within_budget)
         })?;
         let checked = self.check_changes(call);

@@ -169,6 +169,43 @@ int sqlite3_sample_init(sqlite3 *db, char **error, const sqlite3_api_routines *a
         || sqlite3_create_module(db, "notes", &notes_module, 0);
 }
 
+/* run(SQL) returns whether the statements succeeded. Like SpatiaLite, it raises no error. */
+static void run(sqlite3_context *call, int count, sqlite3_value **values) {
+    const char *sql = (const char *)sqlite3_value_text(values[0]);
+    sqlite3_result_int(call, !sqlite3_exec(sqlite3_context_db_handle(call), sql, 0, 0, 0));
+}
+
+/* poke() overwrites the first byte of t.v in row 1, without a statement. */
+static void poke(sqlite3_context *call, int count, sqlite3_value **values) {
+    sqlite3_blob *blob;
+    int failed = sqlite3_blob_open(sqlite3_context_db_handle(call), "main", "t", "v", 1, 1, &blob)
+        || sqlite3_blob_write(blob, "X", 1, 0);
+    sqlite3_result_int(call, !sqlite3_blob_close(blob) && !failed);
+}
+
+/* define(NAME) registers a collation, a function and a module. */
+static void define(sqlite3_context *call, int count, sqlite3_value **values) {
+    sqlite3 *db = sqlite3_context_db_handle(call);
+    const char *name = (const char *)sqlite3_value_text(values[0]);
+    int failed = sqlite3_create_collation(db, name, SQLITE_UTF8, 0, backwards)
+        || sqlite3_create_function(db, name, 1, PURE, 0, flip, 0, 0)
+        || sqlite3_create_module(db, name, &notes_module, 0);
+    if (failed) sqlite3_result_error(call, sqlite3_errmsg(db), -1);
+}
+
+static void provide(void *unused, sqlite3 *db, int encoding, const char *name) {
+    if (!strcmp(name, "on_demand")) sqlite3_create_collation(db, name, SQLITE_UTF8, 0, backwards);
+}
+
+/* Functions that use their connection. */
+int sqlite3_nested_init(sqlite3 *db, char **error, const sqlite3_api_routines *api) {
+    SQLITE_EXTENSION_INIT2(api);
+    return sqlite3_create_function(db, "run", 1, SQLITE_UTF8, 0, run, 0, 0)
+        || sqlite3_create_function(db, "poke", 0, SQLITE_UTF8, 0, poke, 0, 0)
+        || sqlite3_create_function(db, "define", 1, SQLITE_UTF8, 0, define, 0, 0)
+        || sqlite3_collation_needed(db, 0, provide);
+}
+
 /* Replaces the built-in extensions, and a function of SQLite itself. */
 int sqlite3_override_init(sqlite3 *db, char **error, const sqlite3_api_routines *api) {
     SQLITE_EXTENSION_INIT2(api);
