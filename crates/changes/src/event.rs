@@ -58,7 +58,8 @@ pub struct RowChange {
 pub struct TableChanges {
     /// The table.
     pub table: Table,
-    /// The deletes, then the updates, then the inserts. A row appears at most once.
+    /// The deletes, then the updates and the inserts. A row appears at most once. Where possible, a
+    /// row gives up a UNIQUE key before another row takes it.
     pub rows: Vec<RowChange>,
 }
 
@@ -112,7 +113,8 @@ pub struct SchemaChange {
 /// The net effect of one committed transaction.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Transaction {
-    /// The schema changes, which take effect together and before the row changes.
+    /// The schema changes, which take effect together and before the row changes. A new UNIQUE
+    /// constraint may hold only after the row changes.
     pub schema: Vec<SchemaChange>,
     /// The row changes, ordered by table name.
     pub tables: Vec<TableChanges>,

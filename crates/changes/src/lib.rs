@@ -13,6 +13,8 @@ mod error;
 mod event;
 pub mod json;
 mod log;
+#[doc(hidden)]
+pub mod order;
 mod position;
 
 pub use error::ChangesError;
