@@ -7,6 +7,7 @@ use crate::locate::Dirty;
 use crate::node::{Cell, has_row};
 use crate::record::decode;
 use sqlrep_changes::{SchemaObject, Value};
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 /// The root page of `sqlite_schema`.
@@ -57,6 +58,11 @@ impl Entry {
     /// Returns whether changes to the object are reported.
     pub(crate) fn is_reported(&self) -> bool {
         !is_internal(&self.object.name)
+    }
+
+    /// Returns whether the object is an index or a trigger.
+    pub(crate) fn belongs_to_table(&self) -> bool {
+        self.object.kind == "index" || self.object.kind == "trigger"
     }
 
     /// Returns whether the object is a table with a b-tree, as opposed to a virtual table.
@@ -172,5 +178,28 @@ impl Catalog {
             Some(entry) => has_row(file, SCHEMA_ROOT, entry.rowid, &entry.record),
             None => Ok(page == SCHEMA_ROOT),
         }
+    }
+}
+
+/// All schema rows of the earlier and the later version. Few commits need them.
+pub(crate) struct WholeSchemas<'a> {
+    pub(crate) files: [&'a File<'a>; 2],
+    catalogs: OnceCell<[Catalog; 2]>,
+}
+
+impl<'a> WholeSchemas<'a> {
+    pub(crate) fn new(before: &'a File<'a>, after: &'a File<'a>) -> Self {
+        Self {
+            files: [before, after],
+            catalogs: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn get(&self) -> Result<&[Catalog; 2]> {
+        if let Some(catalogs) = self.catalogs.get() {
+            return Ok(catalogs);
+        }
+        let catalogs = [Catalog::read(self.files[0])?, Catalog::read(self.files[1])?];
+        Ok(self.catalogs.get_or_init(|| catalogs))
     }
 }

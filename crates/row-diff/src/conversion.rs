@@ -67,6 +67,34 @@ impl Conversion {
         })
     }
 
+    /// Returns the columns that continue a column of another name. A column that stays in the
+    /// primary key isn't among them, because consumers need its earlier values to find their rows.
+    pub(crate) fn renamed_columns(&self) -> Vec<usize> {
+        let (old, new) = (&self.old.table, &self.new.table);
+        let renamed = |(column, source): (usize, &Option<usize>)| {
+            let source = (*source)?;
+            let is_key = old.primary_key.contains(&source) && new.primary_key.contains(&column);
+            let has_same_name = old.columns[source].eq_ignore_ascii_case(&new.columns[column]);
+            (!is_key && !has_same_name).then_some(column)
+        };
+        let sources = self.sources.iter().flatten();
+        sources.enumerate().filter_map(renamed).collect()
+    }
+
+    /// Matches `columns` by their names after all.
+    pub(crate) fn reject_renames(&mut self, columns: &[usize]) {
+        let Some(sources) = self.sources.as_mut().filter(|_| !columns.is_empty()) else {
+            return;
+        };
+        columns.iter().for_each(|column| sources[*column] = None);
+        for (column, namesake) in match_names(&self.old, &self.new).into_iter().enumerate() {
+            if sources[column].is_none() && !sources.contains(&namesake) {
+                sources[column] = namesake;
+            }
+        }
+        self.preserves_records = preserves_records(&self.old, &self.new, sources);
+    }
+
     /// Returns whether rows have the same identity and order in both versions.
     pub(crate) fn preserves_keys(&self) -> bool {
         let (old, new) = (&self.old, &self.new);

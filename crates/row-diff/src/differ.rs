@@ -1,17 +1,20 @@
 //! The comparison of two versions, and the caches that make it cheap.
 
-use crate::catalog::{Catalog, Entry, SCHEMA_ROOT};
+use crate::catalog::{Catalog, Entry, SCHEMA_ROOT, WholeSchemas};
 use crate::conversion::Conversion;
 use crate::encoded::{Changes, EncodedChanges};
 use crate::error::{Result, RowDiffError, corrupt};
+use crate::evidence::Evidence;
 use crate::file::{File, HEADER_BYTES, Pages};
 use crate::layout::Layouts;
 use crate::locate::locate;
 use crate::pairing::{Schema, pair};
-use crate::parents::Parents;
+use crate::parents::{Parents, Role};
 use crate::rows::{Versions, diff_table};
 use crate::size::{Budget, schema_change_bytes};
 use crate::sweep::Bookmark;
+use crate::unique::UniqueIndexes;
+use crate::{row_order, schema_order};
 use sqlrep_changes::{SchemaChange, Transaction};
 use std::fmt;
 
@@ -22,6 +25,8 @@ use std::fmt;
 /// commit, a skipped commit or a replaced database.
 #[derive(Default)]
 pub struct RowDiffer {
+    is_legacy: bool,
+    indexes: UniqueIndexes,
     parents: Parents,
     bookmark: Bookmark,
     catalog: Catalog,
@@ -73,6 +78,21 @@ impl RowDiffer {
         Ok(changes.encode(budget.used()))
     }
 
+    /// Selects the results of the first release with a change feed, which log entries from before
+    /// version 8 of the execution rules must keep. That release sorts all updates by key, and
+    /// reports renames without evidence.
+    #[doc(hidden)]
+    pub fn set_legacy(&mut self, is_legacy: bool) {
+        self.is_legacy = is_legacy;
+    }
+
+    /// Discards the caches, which a panic may have left inconsistent.
+    #[doc(hidden)]
+    pub fn clear_caches(&mut self) {
+        (self.parents, self.bookmark) = Default::default();
+        (self.catalog, self.layouts, self.indexes) = Default::default();
+    }
+
     /// Returns the decoded result of [`diff_encoded`](Self::diff_encoded).
     ///
     /// # Errors
@@ -105,7 +125,39 @@ impl RowDiffer {
         };
         self.catalog = Catalog::read(after)?;
         let earlier = Catalog::read(before)?;
-        diff_objects(versions, &earlier, &self.catalog, &mut self.layouts, budget)
+        let schemas = WholeSchemas::new(before, after);
+        let evidence = (!self.is_legacy).then(|| Evidence::new(&schemas));
+        let layouts = &mut self.layouts;
+        let changes = diff_objects(versions, &earlier, &self.catalog, evidence, layouts, budget)?;
+        self.arrange(changes, versions, &schemas, false, budget)
+    }
+
+    /// Puts the changes in an order in which a copy can apply them.
+    fn arrange(
+        &mut self,
+        mut changes: Changes,
+        versions: Versions<'_>,
+        schemas: &WholeSchemas<'_>,
+        keeps_schema_rows: bool,
+        budget: &mut Budget,
+    ) -> Result<Changes> {
+        if self.is_legacy {
+            return Ok(changes);
+        }
+        let size = |changes: &Changes| {
+            changes
+                .schema
+                .iter()
+                .map(schema_change_bytes)
+                .sum::<usize>()
+        };
+        let charged = size(&changes);
+        schema_order::arrange(&mut changes, schemas, &mut self.layouts)?;
+        budget.charge(size(&changes) - charged)?;
+        self.indexes.trim(&self.catalog);
+        let cached = keeps_schema_rows.then_some(&self.catalog);
+        row_order::arrange(&mut changes, versions, cached, schemas, &mut self.indexes)?;
+        Ok(changes)
     }
 
     fn diff_written(
@@ -116,13 +168,14 @@ impl RowDiffer {
         budget: &mut Budget,
     ) -> Result<Changes> {
         let written = normalize(before, after, written)?;
-        let dirty = locate(
+        let mut dirty = locate(
             before,
             &written,
             &mut self.parents,
             &mut self.bookmark,
             &mut self.catalog,
         )?;
+        dirty.find_overwritten(before, after, &written)?;
         let (removed, added) = Catalog::read_changed(before, after, &dirty)?;
         // The subtrees of the b-trees whose schema rows are unchanged.
         let mut subtrees = dirty.subtrees.clone();
@@ -138,14 +191,21 @@ impl RowDiffer {
         let roots = (added.entries.values()).map(|entry| entry.root);
         let tops = subtrees.iter().map(|(_, top)| *top);
         let starts = roots.filter(|root| is_changed(*root)).chain(tops);
-        (self.parents).scan(after, starts, |target| is_changed(target.page))?;
+        (self.parents).scan(after, starts, |target| {
+            let keeps_pointers =
+                target.role == Role::Overflow && dirty.overwritten.contains_key(&target.page);
+            is_changed(target.page) && !keeps_pointers
+        })?;
 
         let versions = Versions {
             before,
             after,
             dirty: Some(&dirty),
         };
-        let mut changes = diff_objects(versions, &removed, &added, &mut self.layouts, budget)?;
+        let schemas = WholeSchemas::new(before, after);
+        let evidence = (!self.is_legacy).then(|| Evidence::new(&schemas));
+        let layouts = &mut self.layouts;
+        let mut changes = diff_objects(versions, &removed, &added, evidence, layouts, budget)?;
         for subtrees in subtrees.chunk_by(|left, right| left.0 == right.0) {
             if let Some(table) = self.catalog.by_root(subtrees[0].0)
                 && table.has_rows()
@@ -157,7 +217,13 @@ impl RowDiffer {
                 changes.tables.extend(rows);
             }
         }
-        Ok(changes)
+        self.arrange(
+            changes,
+            versions,
+            &schemas,
+            removed.entries.is_empty(),
+            budget,
+        )
     }
 }
 
@@ -166,6 +232,7 @@ fn diff_objects(
     versions: Versions<'_>,
     earlier: &Catalog,
     later: &Catalog,
+    evidence: Option<Evidence<'_>>,
     layouts: &mut Layouts,
     budget: &mut Budget,
 ) -> Result<Changes> {
@@ -177,7 +244,7 @@ fn diff_objects(
         file: versions.after,
         catalog: later,
     };
-    let pairs = pair(before, after, layouts)?;
+    let pairs = pair(before, after, layouts, evidence)?;
 
     let object = |entry: Option<&Entry>| entry.map(|entry| entry.object.clone());
     let change = |old, new, conversion: Option<&Conversion>| SchemaChange {

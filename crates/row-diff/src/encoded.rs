@@ -29,11 +29,20 @@ impl Changes {
             return None;
         }
         (self.tables).sort_by(|left, right| left.0.table.name.cmp(&right.0.table.name));
-        let tables = self.tables.iter_mut();
-        let tables = tables.map(|(layout, rows)| (&layout.table, rows.sorted()));
+        let tables = self.tables.iter();
+        let tables = tables.map(|(layout, rows)| (&layout.table, rows.encoded()));
         let bytes = Transaction::assemble(&self.schema, tables);
         Some(EncodedChanges { bytes, size })
     }
+}
+
+const SIGN: u64 = 1 << 63;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Delete,
+    Update,
+    Insert,
 }
 
 /// The changed rows of one table.
@@ -62,12 +71,49 @@ impl Rows {
         self.offsets.push([start, middle, self.bytes.len()]);
     }
 
-    /// Returns deletes before updates before inserts, and each kind by key. The order in which rows
-    /// are found depends on which pages were written.
-    fn sorted(&mut self) -> impl ExactSizeIterator<Item = &[u8]> {
+    /// Puts deletes before updates before inserts, and sorts each kind by key. The order in which
+    /// rows are found depends on which pages were written.
+    pub(crate) fn sort(&mut self) {
         let bytes = &self.bytes;
         (self.offsets).sort_by_key(|[start, middle, _]| &bytes[*start..*middle]);
-        (self.offsets.iter()).map(move |[_, middle, end]| &bytes[*middle..*end])
+    }
+
+    /// Moves some updates and inserts of the sorted rows in front of the others.
+    pub(crate) fn put_after_deletes(&mut self, rows: impl Iterator<Item = usize>) {
+        let deletes = (0..self.len()).take_while(|row| self.kind(*row) == Kind::Delete);
+        let mut is_placed = vec![false; self.len()];
+        let mut offsets = Vec::with_capacity(self.len());
+        for row in deletes.chain(rows).chain(0..self.len()) {
+            if !std::mem::replace(&mut is_placed[row], true) {
+                offsets.push(self.offsets[row]);
+            }
+        }
+        self.offsets = offsets;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.offsets.len()
+    }
+
+    pub(crate) fn kind(&self, row: usize) -> Kind {
+        let rank = self.bytes[self.offsets[row][0]];
+        [Kind::Delete, Kind::Update, Kind::Insert][usize::from(rank)]
+    }
+
+    /// Returns a row's rowid. The table must have rowids.
+    pub(crate) fn rowid(&self, row: usize) -> i64 {
+        let key = self.bytes[..self.offsets[row][1]].last_chunk();
+        (u64::from_be_bytes(*key.expect("the key ends with the rowid")) ^ SIGN).cast_signed()
+    }
+
+    pub(crate) fn decode(&self, row: usize, layout: &Layout) -> RowChange {
+        let [_, middle, end] = self.offsets[row];
+        let row = RowChange::decode(&self.bytes[middle..end], layout.fields.len());
+        row.expect("`push` encoded the row")
+    }
+
+    fn encoded(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        (self.offsets.iter()).map(|[_, middle, end]| &self.bytes[*middle..*end])
     }
 }
 
@@ -84,7 +130,6 @@ pub(crate) fn append_key(row: &RowChange, primary_key: &[usize], out: &mut Vec<u
 }
 
 fn append_value(value: &Value, out: &mut Vec<u8>) {
-    const SIGN: u64 = 1 << 63;
     out.push(class(value));
     match value {
         // A partial blob is never part of a key.

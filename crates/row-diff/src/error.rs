@@ -46,3 +46,11 @@ pub(crate) type Result<T, E = RowDiffError> = std::result::Result<T, E>;
 pub(crate) fn corrupt(what: impl Into<String>) -> RowDiffError {
     RowDiffError::Corrupt { what: what.into() }
 }
+
+/// Turns corruption into `None`, for reads on which the rows of the result don't depend.
+pub(crate) fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(RowDiffError::Corrupt { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -207,6 +207,10 @@ impl<'a> File<'a> {
         u32_at(&self.first_page, 32)
     }
 
+    pub(crate) fn schema_cookie(&self) -> u32 {
+        u32_at(&self.first_page, 40)
+    }
+
     /// Accounts for following `pointers` pointers, which bounds the work on a cyclic file.
     pub(crate) fn visit(&self, pointers: usize) -> Result<()> {
         let left = self.visits_left.get().checked_sub(pointers as u64);

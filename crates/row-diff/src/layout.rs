@@ -92,7 +92,7 @@ impl Layouts {
 }
 
 /// Separates the failures of this process from the defects of a definition.
-fn classify(table: &SchemaObject, error: rusqlite::Error) -> RowDiffError {
+pub(crate) fn classify(table: &SchemaObject, error: rusqlite::Error) -> RowDiffError {
     match error.sqlite_error_code() {
         None | Some(ErrorCode::DatabaseCorrupt | ErrorCode::Unknown | ErrorCode::TooBig) => {
             corrupt(format!(
@@ -106,7 +106,7 @@ fn classify(table: &SchemaObject, error: rusqlite::Error) -> RowDiffError {
 
 /// A row of `PRAGMA table_xinfo`.
 pub(crate) struct Declared {
-    id: i64,
+    pub(crate) id: i64,
     pub(crate) name: String,
     declared_type: String,
     default: Option<String>,
@@ -172,7 +172,7 @@ impl Declaration {
     }
 }
 
-fn pragma<T>(
+pub(crate) fn pragma<T>(
     sqlite: &Connection,
     name: &str,
     argument: &str,

@@ -16,23 +16,27 @@
 //!    are decoded.
 //! 4. If the commit wrote to `sqlite_schema`, the objects whose rows differ are paired first, and
 //!    the earlier rows of an altered table are converted to its new columns.
+//! 5. The changes are ordered so that a copy with the same UNIQUE constraints can apply them.
 //!
 //! # Cost
 //!
-//! A commit costs a few page reads for each written page. There are three exceptions:
+//! A commit costs a few page reads for each written page. There are these exceptions:
 //!
+//! - A written overflow page is located by reading the pages that precede it in its chain.
 //! - If the hints are missing or stale, the differ reads the schema and all interior pages.
 //! - If an overflow page without a valid hint changed, and the page that holds its cell did not,
 //!   the differ reads one b-tree after another until it finds the page. The next such search
 //!   continues from there.
 //! - If a schema change alters the meaning of a table's stored records, as `DROP COLUMN` or a new
-//!   default does, the differ reads that table.
+//!   default does, the differ reads that table. It may also read the whole schema, and a table
+//!   whose rename is in doubt.
 //!
 //! # Interpretation
 //!
 //! Two versions don't show which statements led from one to the other. Where several explanations
-//! fit, such as a renamed column or a dropped and an added column, the differ picks one. The row
-//! changes always match that choice, so [`replay`] arrives at the later version in every case.
+//! fit, such as a renamed column or a dropped and an added column, the differ reports a rename only
+//! if it has evidence. The row changes always match that choice, so [`replay`] arrives at the later
+//! version in every case.
 //!
 //! A primary key is compared by exact value. Changing `'a'` to `'A'` in a `NOCASE` key is therefore
 //! a delete and an insert. Tables whose names start with `sqlite_` and automatic indexes are
@@ -47,7 +51,9 @@ mod cursor;
 mod differ;
 mod encoded;
 mod error;
+mod evidence;
 mod file;
+mod handover;
 mod layout;
 mod locate;
 mod node;
@@ -55,10 +61,13 @@ mod pairing;
 mod parents;
 mod record;
 pub mod replay;
+mod row_order;
 mod rows;
+mod schema_order;
 mod size;
 mod sweep;
 mod tuple;
+mod unique;
 mod vectors;
 
 pub use differ::{RowDiffer, is_logically_equal};

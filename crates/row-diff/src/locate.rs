@@ -1,7 +1,7 @@
 //! Finds the b-trees that the written pages belonged to before the commit.
 
 use crate::catalog::Catalog;
-use crate::error::{Result, RowDiffError, corrupt};
+use crate::error::{Result, corrupt, unless_corrupt};
 use crate::file::{File, u32_at};
 use crate::node::{DEPTH_MAX, Node, height};
 use crate::parents::{Parents, Role, Target, verify};
@@ -18,6 +18,8 @@ struct Place {
     /// The parent of `owner`, or 0, and the distance of `owner` from the root.
     parent: u32,
     depth: u8,
+    /// For an overflow page, the first page of its chain and the number of pages before it.
+    link: (u32, u32),
 }
 
 /// The part of the earlier version that a commit may have changed.
@@ -30,9 +32,46 @@ pub(crate) struct Dirty {
     pub(crate) subtrees: Vec<(u32, u32)>,
     /// Whether the commit wrote to an overflow page that was in use.
     pub(crate) has_overflow_pages: bool,
+    /// The overflow chains that were written but consist of the same pages, by their first page.
+    /// Each has the positions and numbers of its written pages, in the order of the chain.
+    pub(crate) overwritten: BTreeMap<u32, Vec<(u32, u32)>>,
 }
 
 impl Dirty {
+    /// Fills in [`overwritten`](Self::overwritten).
+    pub(crate) fn find_overwritten(
+        &mut self,
+        before: &File<'_>,
+        after: &File<'_>,
+        written: &[u32],
+    ) -> Result<()> {
+        for page in written {
+            if let Some(Place {
+                role: Role::Overflow,
+                link: (first, position),
+                ..
+            }) = self.places.get(page)
+            {
+                self.overwritten
+                    .entry(*first)
+                    .or_default()
+                    .push((*position, *page));
+            }
+        }
+        let next =
+            |file: &File<'_>, page| unless_corrupt(file.read(page).map(|bytes| u32_at(&bytes, 0)));
+        'chains: for (first, mut pages) in std::mem::take(&mut self.overwritten) {
+            for (_, page) in &pages {
+                if next(before, *page)? != next(after, *page)? {
+                    continue 'chains;
+                }
+            }
+            pages.sort_unstable();
+            self.overwritten.insert(first, pages);
+        }
+        Ok(())
+    }
+
     /// Returns whether `page`, which was in use, or any page below it may have changed.
     pub(crate) fn contains(&self, page: u32) -> bool {
         self.places.contains_key(&page)
@@ -79,6 +118,7 @@ pub(crate) fn locate(
     subtrees.sort_unstable();
     Ok(Dirty {
         has_overflow_pages: located().any(|place| place.role == Role::Overflow),
+        overwritten: BTreeMap::new(),
         places,
         subtrees,
     })
@@ -147,6 +187,7 @@ impl Search<'_> {
                         owner: page,
                         parent: 0,
                         depth: 0,
+                        link: (0, 0),
                     };
                     self.places.insert(page, place);
                 } else {
@@ -174,7 +215,17 @@ impl Search<'_> {
         let role = unless_corrupt(verify(self.file, parent, above.role, page))?;
         Ok(match role.flatten() {
             None => None,
-            Some(role @ Role::Overflow) => Some(Place { role, ..above }),
+            Some(role @ Role::Overflow) => {
+                let link = match above.role {
+                    Role::Tree => (page, 0),
+                    Role::Overflow => (above.link.0, above.link.1 + 1),
+                };
+                Some(Place {
+                    role,
+                    link,
+                    ..above
+                })
+            }
             Some(Role::Tree) if above.depth == DEPTH_MAX => {
                 return Err(corrupt(format!("page {page} is too deep in its b-tree")));
             }
@@ -245,13 +296,5 @@ impl Search<'_> {
             }
         }
         self.follow_hints()
-    }
-}
-
-/// Turns corruption into `None`, for pages that are read only because of the state of the hints.
-fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(RowDiffError::Corrupt { .. }) => Ok(None),
-        other => other.map(Some),
     }
 }

@@ -31,8 +31,9 @@ pub(crate) struct Cell<'a> {
     pub(crate) bytes: &'a [u8],
     /// The first overflow page.
     pub(crate) overflow: Option<u32>,
-    payload_bytes: usize,
-    local: &'a [u8],
+    pub(crate) payload_bytes: usize,
+    /// The part of the payload that precedes the overflow pages.
+    pub(crate) local: &'a [u8],
 }
 
 impl<'a> Node<'a> {

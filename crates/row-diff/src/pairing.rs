@@ -4,6 +4,7 @@ use crate::catalog::{Catalog, Entry};
 use crate::conversion::{Conversion, Sample, match_names};
 use crate::cursor::Cursor;
 use crate::error::{Result, corrupt};
+use crate::evidence::Evidence;
 use crate::file::File;
 use crate::layout::Layouts;
 use crate::node::Node;
@@ -65,16 +66,19 @@ fn name(entry: &Entry) -> (&str, &str) {
     (&entry.object.kind, &entry.object.name)
 }
 
+/// Without `evidence`, everything that looks like a rename is taken for one.
 pub(crate) fn pair<'a>(
     before: Schema<'a>,
     after: Schema<'a>,
     layouts: &mut Layouts,
+    evidence: Option<Evidence<'_>>,
 ) -> Result<Pairs<'a>> {
     let (mut old_names, new_names) = (before.by_name()?, after.by_name()?);
     let mut matcher = Matcher {
         before,
         after,
         layouts,
+        evidence,
     };
 
     // A renamed table keeps its row in `sqlite_schema`, even if auto-vacuum moves its root.
@@ -83,6 +87,7 @@ pub(crate) fn pair<'a>(
         if !old_names.contains_key(&name(new))
             && let Some(old) = before.catalog.entries.get(&new.rowid)
             && matcher.is_rename(old, new, new_names.contains_key(&name(old)))?
+            && matcher.confirms_rename(old, new)?
         {
             renamed.insert(new.rowid, old);
         }
@@ -105,13 +110,14 @@ pub(crate) fn pair<'a>(
     })
 }
 
-struct Matcher<'a, 'l> {
+struct Matcher<'a, 'l, 'e> {
     before: Schema<'a>,
     after: Schema<'a>,
     layouts: &'l mut Layouts,
+    evidence: Option<Evidence<'e>>,
 }
 
-impl<'a> Matcher<'a, '_> {
+impl<'a> Matcher<'a, '_, '_> {
     fn sample(&self, old: &Entry, new: &Entry) -> Result<Option<Sample>> {
         let rows = self.before.first_row(old)?.zip(self.after.first_row(new)?);
         Ok(rows.map(|(before, after)| Sample { before, after }))
@@ -145,6 +151,25 @@ impl<'a> Matcher<'a, '_> {
         Ok(common == old.fields.len().min(new.fields.len()))
     }
 
+    fn confirms_rename(&mut self, old: &Entry, new: &Entry) -> Result<bool> {
+        let Some(evidence) = &mut self.evidence else {
+            return Ok(true);
+        };
+        // Renames have no order among themselves, so none may need a name that another releases.
+        let holds_name = |other: &Entry| {
+            other.rowid != old.rowid
+                && other.object.kind == "table"
+                && other.object.name.eq_ignore_ascii_case(&new.object.name)
+        };
+        if self.before.entries().any(holds_name) {
+            return Ok(false);
+        }
+        // If the table had no rows, both explanations have the same row changes.
+        Ok(!old.has_rows()
+            || self.before.first_row(old)?.is_none()
+            || evidence.is_same_table(old, new, self.layouts)?)
+    }
+
     fn successor(&mut self, old: Option<&'a Entry>, new: &'a Entry) -> Result<Successor<'a>> {
         let mut successor = Successor {
             old: old.filter(|old| old.has_rows() == new.has_rows()),
@@ -158,11 +183,15 @@ impl<'a> Matcher<'a, '_> {
         {
             let earlier = self.layouts.get(&old.object, encodings.0)?;
             let later = self.layouts.get(&new.object, encodings.1)?;
-            let conversion = if old.object == new.object {
+            let mut conversion = if old.object == new.object {
                 Conversion::identity(earlier, later)
             } else {
                 Conversion::infer(earlier, later, self.sample(old, new)?.as_ref())?
             };
+            if let Some(evidence) = &mut self.evidence {
+                let doubtful = evidence.doubtful_columns((old, new), &conversion, self.layouts)?;
+                conversion.reject_renames(&doubtful);
+            }
             if conversion.preserves_keys() {
                 successor.conversion = Some(conversion);
             } else {

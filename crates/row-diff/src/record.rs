@@ -42,6 +42,20 @@ fn try_decode(record: &[u8], fields_max: usize, encoding: Encoding) -> Option<Ve
     Some(values)
 }
 
+/// Decodes the start of a record that consists of a value and a blob. Returns the value, and the
+/// offset and length of the blob.
+pub(crate) fn decode_until_blob(start: &[u8], encoding: Encoding) -> Option<(Value, usize, usize)> {
+    let mut rest = start;
+    let header_bytes = usize::try_from(take_varint(&mut rest)?).ok()?;
+    let (first, second) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+    if start.len() - rest.len() != header_bytes || second % 2 != 0 {
+        return None;
+    }
+    let length = usize::try_from(second.checked_sub(12)? / 2).ok()?;
+    let value = take_value(first, &mut rest, encoding)?;
+    Some((value, start.len() - rest.len(), length))
+}
+
 fn take_value(serial_type: u64, body: &mut &[u8], encoding: Encoding) -> Option<Value> {
     let mut take = |length: u64| body.split_off(..usize::try_from(length).ok()?);
     Some(match serial_type {

@@ -48,11 +48,12 @@ pub(crate) fn diff_table(
         }
         _ => merge.subtrees(old_root, new_root)?,
     }
-    let rows = merge.rows;
+    let mut rows = merge.rows;
     if rows.is_empty() {
         return Ok(None);
     }
     budget.charge(table_bytes(&conversion.new.table))?;
+    rows.sort();
     Ok(Some((conversion.new.clone(), rows)))
 }
 
@@ -123,6 +124,13 @@ impl Merge<'_> {
             let Some(cell) = old.as_ref().or(new.as_ref()) else {
                 return Ok(());
             };
+            if self.conversion.new.holds_vectors
+                && let (Some(old), Some(new)) = (&old, &new)
+                && let Some(row) = vectors::overwrite(self.versions, old, new)?
+            {
+                self.emit(row)?;
+                continue;
+            }
             let mut row = RowChange {
                 rowid: Some(cell.rowid),
                 before: self.decode(Side::Before, old)?,

@@ -3,6 +3,10 @@
 //! A `vec0` table stores 1,024 vectors in one blob, which starts as zeros. With whole values, the
 //! insert of one vector would be a change of many megabytes.
 
+use crate::error::Result;
+use crate::node::Cell;
+use crate::record::decode_until_blob;
+use crate::rows::Versions;
 use sqlrep_changes::{RowChange, SchemaObject, Value};
 use std::ops::Range;
 
@@ -42,6 +46,72 @@ pub(crate) fn reduce(row: &mut RowChange) {
             **value = Value::PartialBlob { length, ranges };
         }
     }
+}
+
+/// Returns the reduced update of a blob that was overwritten in place, from its written pages
+/// alone. Returns `None` if the row changed in another way.
+pub(crate) fn overwrite(
+    versions: Versions<'_>,
+    old: &Cell<'_>,
+    new: &Cell<'_>,
+) -> Result<Option<RowChange>> {
+    let (Some(dirty), Some(first)) = (versions.dirty, old.overflow) else {
+        return Ok(None);
+    };
+    let pages = match dirty.overwritten.get(&first) {
+        Some(pages) => &pages[..],
+        None if dirty.contains(first) => return Ok(None),
+        None => &[],
+    };
+    let Some((key, start, length)) = decode_until_blob(old.local, versions.before.encoding) else {
+        return Ok(None);
+    };
+    if (old.overflow, old.payload_bytes) != (new.overflow, new.payload_bytes)
+        || old.payload_bytes - start != length
+        || old.local[..start] != new.local[..start]
+    {
+        return Ok(None);
+    }
+
+    // Both versions of each run of adjacent written bytes, with its offset in the blob. A page is
+    // longer than two blocks, so no range extends from one run to the next.
+    let mut runs = vec![(0, [old, new].map(|cell| cell.local[start..].to_vec()))];
+    let (files, page_bytes) = (
+        [versions.before, versions.after],
+        versions.before.usable - 4,
+    );
+    let mut end = old.local.len() - start;
+    for &(position, page) in pages {
+        let offset = old.local.len() - start + position as usize * page_bytes;
+        if offset >= length {
+            return Ok(None);
+        }
+        if offset != end {
+            // Equal padding aligns the run with the blocks of the whole blob.
+            let padding = vec![0; offset % BLOCK_BYTES];
+            runs.push((offset - padding.len(), [padding.clone(), padding]));
+        }
+        end = length.min(offset + page_bytes);
+        let (_, run) = runs.last_mut().expect("the cell is the first run");
+        for (bytes, file) in run.iter_mut().zip(files) {
+            bytes.extend_from_slice(&file.read(page)?[4..4 + end - offset]);
+        }
+    }
+    let mut images = [Vec::new(), Vec::new()];
+    for (offset, run) in runs {
+        for range in differences(&run[0], &run[1]) {
+            for (ranges, bytes) in images.iter_mut().zip(&run) {
+                ranges.push((offset + range.start, bytes[range.clone()].to_vec()));
+            }
+        }
+    }
+    let image = |ranges| Some(vec![key.clone(), Value::PartialBlob { length, ranges }]);
+    let [before, after] = images.map(image);
+    Ok(Some(RowChange {
+        rowid: Some(old.rowid),
+        before,
+        after,
+    }))
 }
 
 /// Returns ranges that cover all differences. Each begins and ends with a differing byte.

@@ -1,5 +1,6 @@
 //! Random transactions on databases with random formats.
 
+use crate::copy;
 use crate::database::{Database, diff, fill};
 use sqlrep_changes::Transaction;
 use sqlrep_env::{Entropy, SimulatedEntropy};
@@ -23,14 +24,14 @@ const DEFINITIONS: [&str; 11] = [
     "(k INTEGER, v AS (a), a, PRIMARY KEY(k DESC)) WITHOUT ROWID",
 ];
 
-struct Generator(SimulatedEntropy);
+pub(crate) struct Generator(pub(crate) SimulatedEntropy);
 
 impl Generator {
-    fn below(&self, bound: usize) -> usize {
+    pub(crate) fn below(&self, bound: usize) -> usize {
         usize::try_from(self.0.next() % bound as u64).unwrap()
     }
 
-    fn pick<T: Copy>(&self, choices: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&self, choices: &[T]) -> T {
         choices[self.below(choices.len())]
     }
 
@@ -110,7 +111,7 @@ impl Generator {
             "AS (k)",
         ]);
         let alter = format!("ALTER TABLE {table}");
-        match self.below(17) {
+        match self.below(19) {
             0..=2 => format!("CREATE TABLE {table}{definition}"),
             3 => format!("DROP TABLE {table}"),
             4 => format!("DROP TABLE {table}; CREATE TABLE \"{other}\"{definition}"),
@@ -138,6 +139,11 @@ impl Generator {
             15 => format!(
                 "{alter} ALTER {column} {} NOT NULL",
                 self.pick(&["SET", "DROP"])
+            ),
+            16 | 17 => format!(
+                "DELETE FROM {table} WHERE k NOT IN (SELECT min(k) FROM {table} GROUP BY a);
+                 DROP INDEX IF EXISTS i_{other}; CREATE UNIQUE INDEX i_{other} ON {table}{}",
+                self.pick(&["(a)", "(k + 0, a)", "(a) WHERE k % 2"])
             ),
             _ => "ANALYZE".into(),
         }
@@ -256,6 +262,10 @@ fn run(seeds: Range<u64>) {
             let (before, model) = (database.image.clone(), database.model.clone());
             let changes = database.commit("");
             check_form(&changes);
+            if !changes.is_empty() {
+                let [stream, _] = copy::check(&before, &changes, &database.model);
+                assert_eq!(stream.misordered, 0);
+            }
             rows += changes
                 .tables
                 .iter()
@@ -291,7 +301,7 @@ fn run(seeds: Range<u64>) {
 }
 
 /// Prints the seed, the step and its statements if the step fails.
-struct Context<'a>(u64, usize, &'a [String]);
+pub(crate) struct Context<'a>(pub(crate) u64, pub(crate) usize, pub(crate) &'a [String]);
 
 impl Drop for Context<'_> {
     fn drop(&mut self) {
@@ -301,10 +311,14 @@ impl Drop for Context<'_> {
     }
 }
 
-#[test]
-fn applying_the_changes_reproduces_the_database() {
+pub(crate) fn seeds() -> Range<u64> {
     let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
     let default = if is_full { 60 } else { 6 };
     let seeds = std::env::var("SQLREP_TEST_SEEDS");
-    run(0..seeds.map_or(default, |seeds| seeds.parse().unwrap()));
+    0..seeds.map_or(default, |seeds| seeds.parse().unwrap())
+}
+
+#[test]
+fn applying_the_changes_reproduces_the_database() {
+    run(seeds());
 }

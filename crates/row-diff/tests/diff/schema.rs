@@ -40,7 +40,6 @@ fn altering_a_table_changes_no_rows() {
         ("DROP c; ALTER TABLE t ADD d", "t(a, b, d = NULL)"),
         ("DROP b; ALTER TABLE t ADD d", "t(a, c, d = NULL)"),
         ("DROP b; ALTER TABLE t RENAME c TO d", "t(a, c as d)"),
-        ("DROP b; ALTER TABLE t RENAME TO u", "u(a, c)"),
         (
             "RENAME c TO x; ALTER TABLE t ADD c",
             "t(a, b, c as x, c = NULL)",
@@ -54,6 +53,16 @@ fn altering_a_table_changes_no_rows() {
         let expected = format!("alter t to {result}");
         database().expect(&format!("ALTER TABLE t {alter}"), &[&expected]);
     }
+}
+
+#[test]
+fn a_table_is_altered_and_renamed_if_it_cannot_be_a_new_table() {
+    let sql = "ALTER TABLE t DROP b; ALTER TABLE t RENAME TO u";
+    // Dropping the newest table and creating another one has the same result.
+    database().expect(sql, &["drop table t", "create table u", "u#1 () -> (1, 3)"]);
+    let mut database = database();
+    database.commit("CREATE TABLE newer(a)");
+    database.expect(sql, &["alter t to u(a, c)"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The blobs in which sqlite-vec stores vectors.
 
+use crate::cost::Counted;
 use crate::database::{Database, describe, diff, written};
 use sqlrep_changes::Value;
 use sqlrep_row_diff::{Image, RowDiffer};
@@ -109,6 +110,52 @@ fn writes_at_every_alignment_replay_exactly() {
         assert_eq!(database.commit("").tables.len(), 1);
     }
     database.commit(&format!("DELETE FROM {TABLE}"));
+}
+
+#[test]
+fn an_overwritten_vector_does_not_assemble_its_blob() {
+    let mut database = Database::new(CREATE);
+    insert(&database, 1000 * 4096);
+    database.commit("");
+    for page in [0, 10, 990] {
+        write(&database, page * 4096, &[7; 6144]);
+        let after = database.run("");
+        let pages = written(&database.image, &after);
+        let (old, new) = (Counted::new(&database.image), Counted::new(&after));
+        let memory = allocation_counter::measure(|| {
+            database
+                .differ
+                .diff(&old, &new, &pages, usize::MAX)
+                .unwrap();
+        });
+        // Only the chain's earlier pages show which row a written page belongs to.
+        let reads = old.reads() + new.reads();
+        assert!(
+            reads < page + 40 && memory.bytes_max < 300_000,
+            "{reads}, {memory:?}"
+        );
+        database.commit("");
+    }
+}
+
+#[test]
+fn written_pages_and_whole_blobs_yield_the_same_ranges() {
+    let mut database = Database::new(&format!("PRAGMA page_size = 512; {CREATE}"));
+    insert(&database, 5000);
+    database.commit("");
+    for step in 0..200_u8 {
+        let number = usize::from(step);
+        write(&database, number * 211 % 4400, &vec![step % 3; number * 3]);
+        write(&database, number * 97 % 4800, &[step + 1]);
+        write(&database, number * 97 % 4800 + number, &[step + 1]);
+        write(&database, 4999 - number, &[step]);
+        // Files with different page sizes are compared value by value.
+        let other = Database::from_image(database.image.clone());
+        let before = other.run("PRAGMA page_size = 1024; VACUUM");
+        let changes = database.commit("");
+        let whole = diff(&mut RowDiffer::new(), &before, &database.image, usize::MAX);
+        assert_eq!(changes, whole.unwrap());
+    }
 }
 
 #[test]
