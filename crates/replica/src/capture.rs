@@ -83,7 +83,7 @@ impl Collector {
         let diff = || differ.diff_encoded(before, after, written, bytes_max);
         let outcome = catch_unwind(AssertUnwindSafe(diff));
         if outcome.is_err() {
-            *differ = RowDiffer::new();
+            differ.clear_caches();
         }
         drop(differ);
         let (reason, why) = match outcome {
@@ -140,6 +140,15 @@ impl ChangeCapture {
 
     fn collector(&self) -> MutexGuard<'_, Collector> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Selects the events that later commits have under `rules`. In statement mode, nodes of
+    /// different releases capture the same entry, and must agree on its events.
+    #[doc(hidden)]
+    pub fn set_rules(&self, rules: sqlrep_sql::Rules) {
+        let collector = self.collector();
+        let mut differ = (collector.cache.0.lock()).unwrap_or_else(PoisonError::into_inner);
+        differ.set_legacy(rules <= sqlrep_sql::Rules::V7);
     }
 
     /// Captures a transaction that was published without SQLite as the newest version of `store`.

@@ -209,6 +209,9 @@ impl Apply {
         };
         let is_feed_on = self.replica.is_change_feed_on();
         self.capture = is_feed_on.then(|| self.capture.take().unwrap_or_default());
+        if let Some(capture) = &self.capture {
+            capture.set_rules(batch.rules);
+        }
         writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
         writer.set_memory_limit(batch.memory_bytes_max.unwrap_or(u64::MAX));
         writer.begin_entry_under(batch.rules);

@@ -6,7 +6,7 @@ use sqlrep_core::{AppliedState, SnapshotSink, StateMachine};
 use sqlrep_disk::{Fault, Loss, Operation};
 use sqlrep_env::UnixMillis;
 use sqlrep_replica::{DatabaseChunks, Sink};
-use sqlrep_sql::{Request, Statement, Value};
+use sqlrep_sql::{Request, Rules, Statement, Value};
 
 const SCHEMA: &str = "
     CREATE TABLE t (id INTEGER PRIMARY KEY, x);
@@ -222,4 +222,22 @@ fn a_load_replaces_the_database_unless_it_is_a_compaction() {
     fixture.write("DELETE FROM t");
     assert_eq!(fixture.last_events(), ["DDDD"]);
     assert_eq!(fixture.value("SELECT count(*) FROM t"), Value::Integer(0));
+}
+
+/// Rule 47: an earlier release may capture the same entry.
+#[test]
+fn the_version_of_a_batch_selects_its_events() {
+    for (known, expected) in [(Rules::V7, "SU"), (Rules::default(), "SSI")] {
+        let fixture = Fixture::new(1);
+        fixture.machine.set_rules_provider(move || Some(known));
+        fixture.set_feed(true);
+        assert_no_errors(&fixture.write("CREATE TABLE t(a); INSERT INTO t VALUES (1)"));
+        let replace = [
+            "DROP TABLE t",
+            r#"CREATE TABLE "u"(a)"#,
+            "INSERT INTO u VALUES (2)",
+        ];
+        fixture.apply(fixture.next(), &body(&fixture, &[request(true, &replace)]));
+        assert_eq!(fixture.last_events(), [expected]);
+    }
 }
