@@ -3,6 +3,7 @@
 
 mod bodies;
 mod feed;
+mod migrations;
 mod position;
 mod receiver;
 mod requests;
