@@ -3,6 +3,7 @@
 //! Every length is checked against the remaining input before anything is allocated, so decoding
 //! takes memory in proportion to its input.
 
+use crate::encoded::EventKind;
 use crate::{
     ChangesError, Column, GapReason, Item, RowChange, SchemaChange, SchemaObject, Table,
     TableChanges, Transaction, Value,
@@ -10,6 +11,11 @@ use crate::{
 use bytes::Bytes;
 
 const FORMAT: u8 = 1;
+
+// The tags of the values that can be large.
+pub(crate) const TEXT: u8 = 3;
+pub(crate) const BLOB: u8 = 4;
+pub(crate) const PARTIAL_BLOB: u8 = 5;
 
 /// SQLite's BLOBs are shorter than this in every configuration.
 const BLOB_BYTES_END: usize = 1 << 31;
@@ -25,7 +31,7 @@ const GAP_REASONS: [GapReason; 7] = [
     GapReason::Undelivered,
 ];
 
-type Decoded<T> = Result<T, ChangesError>;
+pub(crate) type Decoded<T> = Result<T, ChangesError>;
 
 impl Transaction {
     /// Returns the transaction's binary form.
@@ -148,15 +154,15 @@ impl Encoder {
                 self.0.extend_from_slice(&number.to_le_bytes());
             }
             Value::Text(text) => {
-                self.0.push(3);
+                self.0.push(TEXT);
                 self.bytes(text);
             }
             Value::Blob(blob) => {
-                self.0.push(4);
+                self.0.push(BLOB);
                 self.bytes(blob);
             }
             Value::PartialBlob { length, ranges } => {
-                self.0.push(5);
+                self.0.push(PARTIAL_BLOB);
                 self.unsigned(*length as u64);
                 self.list(ranges, |out, (offset, bytes)| {
                     out.unsigned(*offset as u64);
@@ -230,17 +236,22 @@ impl Encoder {
     }
 }
 
-struct Decoder<'a>(&'a [u8]);
+pub(crate) struct Decoder<'a>(pub(crate) &'a [u8]);
 
-fn malformed(what: impl Into<String>) -> ChangesError {
+pub(crate) fn malformed(what: impl Into<String>) -> ChangesError {
     ChangesError::Malformed { what: what.into() }
 }
 
 impl<'a> Decoder<'a> {
     fn open(bytes: &'a [u8]) -> Decoded<Self> {
         let mut input = Self(bytes);
-        match input.byte()? {
-            FORMAT => Ok(input),
+        input.format()?;
+        Ok(input)
+    }
+
+    pub(crate) fn format(&mut self) -> Decoded<()> {
+        match self.byte()? {
+            FORMAT => Ok(()),
             other => Err(malformed(format!("unknown format {other}"))),
         }
     }
@@ -259,11 +270,11 @@ impl<'a> Decoder<'a> {
         Ok(*first)
     }
 
-    fn byte(&mut self) -> Decoded<u8> {
+    pub(crate) fn byte(&mut self) -> Decoded<u8> {
         Ok(self.array::<1>()?[0])
     }
 
-    fn unsigned(&mut self) -> Decoded<u64> {
+    pub(crate) fn unsigned(&mut self) -> Decoded<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -275,7 +286,7 @@ impl<'a> Decoder<'a> {
         Err(malformed("a number is longer than 64 bits"))
     }
 
-    fn signed(&mut self) -> Decoded<i64> {
+    pub(crate) fn signed(&mut self) -> Decoded<i64> {
         let number = self.unsigned()?;
         Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
     }
@@ -308,10 +319,21 @@ impl<'a> Decoder<'a> {
         (0..self.length()?).map(|_| decode(self)).collect()
     }
 
-    fn option<T>(&mut self, decode: impl Fn(&mut Self) -> Decoded<T>) -> Decoded<Option<T>> {
+    pub(crate) fn option<T>(
+        &mut self,
+        decode: impl Fn(&mut Self) -> Decoded<T>,
+    ) -> Decoded<Option<T>> {
         match self.below(2, "a flag")? {
             0 => Ok(None),
             _ => decode(self).map(Some),
+        }
+    }
+
+    /// Reads a value if it is NULL or a number.
+    pub(crate) fn scalar(&mut self) -> Decoded<Option<Value>> {
+        match self.0.first() {
+            Some(TEXT..) => Ok(None),
+            _ => self.value().map(Some),
         }
     }
 
@@ -320,9 +342,9 @@ impl<'a> Decoder<'a> {
             0 => Value::Null,
             1 => Value::Integer(self.signed()?),
             2 => Value::Real(f64::from_le_bytes(self.array()?)),
-            3 => Value::Text(self.bytes()?.to_vec()),
-            4 => Value::Blob(self.bytes()?.to_vec()),
-            5 => self.partial_blob()?,
+            TEXT => Value::Text(self.bytes()?.to_vec()),
+            BLOB => Value::Blob(self.bytes()?.to_vec()),
+            PARTIAL_BLOB => self.partial_blob()?,
             other => return Err(malformed(format!("unknown storage class {other}"))),
         })
     }
@@ -345,7 +367,7 @@ impl<'a> Decoder<'a> {
         Ok(Value::PartialBlob { length, ranges })
     }
 
-    fn row(&mut self, columns: usize) -> Decoded<RowChange> {
+    pub(crate) fn row(&mut self, columns: usize) -> Decoded<RowChange> {
         let image = |input: &mut Self| {
             if input.length()? != columns {
                 return Err(malformed("a row doesn't have its table's columns"));
@@ -368,15 +390,19 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn table_changes(&mut self) -> Decoded<TableChanges> {
+    pub(crate) fn table(&mut self) -> Decoded<Table> {
         let (name, columns) = (self.text()?, self.list(Self::text)?);
         let primary_key = self.list(|input| input.below(columns.len(), "a key column"))?;
-        let rows = self.list(|input| input.row(columns.len()))?;
-        let table = Table {
+        Ok(Table {
             name,
             columns,
             primary_key,
-        };
+        })
+    }
+
+    fn table_changes(&mut self) -> Decoded<TableChanges> {
+        let table = self.table()?;
+        let rows = self.list(|input| input.row(table.columns.len()))?;
         Ok(TableChanges { table, rows })
     }
 
@@ -403,7 +429,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    fn schema_change(&mut self) -> Decoded<SchemaChange> {
+    pub(crate) fn schema_change(&mut self) -> Decoded<SchemaChange> {
         let before = self.option(Self::schema_object)?;
         let after = self.option(Self::schema_object)?;
         if before.is_none() && after.is_none() {
@@ -418,10 +444,21 @@ impl<'a> Decoder<'a> {
 
     /// Reads an item. `whole` is the buffer that this decoder reads from.
     fn item(&mut self, whole: &Bytes) -> Decoded<Item> {
+        Ok(match self.event_kind()? {
+            EventKind::Transaction => Item::Transaction(whole.slice_ref(self.bytes()?)),
+            EventKind::Replaced => Item::Replaced,
+            EventKind::Gap(reason) => Item::Gap(reason),
+        })
+    }
+
+    /// Reads an item, except for the length and the bytes of a transaction.
+    pub(crate) fn event_kind(&mut self) -> Decoded<EventKind> {
         Ok(match self.byte()? {
-            0 => Item::Transaction(whole.slice_ref(self.bytes()?)),
-            1 => Item::Replaced,
-            2 => Item::Gap(GAP_REASONS[self.below(GAP_REASONS.len(), "the reason for a gap")?]),
+            0 => EventKind::Transaction,
+            1 => EventKind::Replaced,
+            2 => {
+                EventKind::Gap(GAP_REASONS[self.below(GAP_REASONS.len(), "the reason for a gap")?])
+            }
             other => return Err(malformed(format!("unknown kind of item {other}"))),
         })
     }

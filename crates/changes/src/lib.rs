@@ -9,6 +9,8 @@
 #![forbid(unsafe_code)]
 
 mod codec;
+#[doc(hidden)]
+pub mod encoded;
 mod error;
 mod event;
 pub mod json;

@@ -1,6 +1,7 @@
 //! The [`ChangeFeed`] trait, through which consumers read the committed changes in commit order.
 
 use async_trait::async_trait;
+use sqlrep_changes::encoded::EncodedBatch;
 use sqlrep_changes::{Cursor, Record};
 use sqlrep_core::Retry;
 use std::time::Duration;
@@ -122,6 +123,19 @@ pub trait ChangeFeed: Send + Sync {
         bytes_max: usize,
         wait_max: Duration,
     ) -> Result<ChangeBatch, FeedError>;
+
+    /// Like [`read`](Self::read), but doesn't decode the events, and leaves large ones on the disk.
+    #[doc(hidden)]
+    async fn read_encoded(
+        &self,
+        after: Cursor,
+        bytes_max: usize,
+        wait_max: Duration,
+    ) -> Result<EncodedBatch, FeedError> {
+        let batch = self.read(after, bytes_max, wait_max).await?;
+        let entries = batch.records.iter().map(Into::into).collect();
+        Ok(EncodedBatch::new(entries, batch.next))
+    }
 
     /// Waits until this node is the leader. Returns the newest cursor that a reachable member knows
     /// to be delivered to the webhook, if any. The call may also wait until the feed is on.

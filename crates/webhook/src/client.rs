@@ -1,8 +1,8 @@
 //! The HTTP client, which posts one body at a time and keeps its connection open in between.
 
+use crate::body::{Body, Upload};
 use crate::endpoint::HttpEndpoint;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION, USER_AGENT};
@@ -35,7 +35,7 @@ pub(crate) struct Client {
 
 struct Connection {
     origin: Origin,
-    sender: SendRequest<Full<Bytes>>,
+    sender: SendRequest<Upload>,
     /// The task that does the I/O. Dropping it closes the connection.
     _task: JoinSet<hyper::Result<()>>,
 }
@@ -51,9 +51,11 @@ impl Client {
     }
 
     /// Makes one attempt to deliver `body`. The error describes the failure for the operator.
-    pub(crate) async fn post(&mut self, body: &Bytes) -> Result<(), String> {
+    pub(crate) async fn post(&mut self, body: &Body) -> Result<(), String> {
         let limit = self.timeout;
-        let responded = timeout(limit, self.follow_redirects(body)).await;
+        // The time that this node needs for a large body doesn't count against the endpoint.
+        let extended = limit.saturating_add(body.render_time());
+        let responded = timeout(extended, self.follow_redirects(body)).await;
         let (response, connection) =
             responded.map_err(|_| format!("the endpoint did not respond within {limit:?}"))??;
         let status = response.status();
@@ -70,7 +72,7 @@ impl Client {
 
     async fn follow_redirects(
         &mut self,
-        body: &Bytes,
+        body: &Body,
     ) -> Result<(Response<Incoming>, Connection), String> {
         let mut url = self.endpoint.url().clone();
         for _ in 0..=REDIRECTS_MAX {
@@ -90,7 +92,7 @@ impl Client {
     async fn exchange(
         &mut self,
         url: &Url,
-        body: &Bytes,
+        body: &Body,
     ) -> Result<(Response<Incoming>, Connection), String> {
         let mut request = self.request(url, body)?;
         // The server may have closed the idle connection. That is a failure only if it happens
@@ -111,7 +113,7 @@ impl Client {
         Ok((response.map_err(|error| describe(&error))?, connection))
     }
 
-    fn request(&self, url: &Url, body: &Bytes) -> Result<Request<Full<Bytes>>, String> {
+    fn request(&self, url: &Url, body: &Body) -> Result<Request<Upload>, String> {
         let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
             .header(HOST, authority(url))
             .header(USER_AGENT, concat!("sqlrep/", env!("CARGO_PKG_VERSION")))
@@ -119,7 +121,7 @@ impl Client {
         if let Some(authorization) = self.endpoint.authorization(url) {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let request = request.body(Full::new(body.clone()));
+        let request = request.body(body.upload());
         request.map_err(|error| describe(&error))
     }
 

@@ -1,12 +1,15 @@
 //! The task that reads the feed and sends its events while this node is the leader.
 
 use crate::Webhook;
+use crate::body::Body;
 use crate::client::Client;
+use crate::element::Element;
 use crate::endpoint::Endpoint;
-use crate::outbox::{BODY_BYTES_MAX, Body, Outbox};
+use crate::events::Selection;
+use crate::outbox::{BODY_BYTES_MAX, Outbox};
 use crate::progress::{Progress, set_failure};
 use crate::stdout::Stdout;
-use sqlrep_changes::{Cursor, Event};
+use sqlrep_changes::Cursor;
 use sqlrep_env::Clock;
 use sqlrep_service::{ChangeFeed, FeedError, FeedStart};
 use std::convert::Infallible;
@@ -14,12 +17,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Maximum duration of a read while there is nothing to send. The cursor advances over entries
 /// without events whenever a read returns.
 const IDLE_READ_MAX: Duration = Duration::from_secs(1);
+
+/// Maximum stored size of the events that are rendered on the task's own thread.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Interval at which the lag in the status is updated.
 const LAG_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,6 +70,7 @@ impl Delivery {
         let progress = Arc::new(Progress::new(&webhook, feed, clock));
         let (stop, stopped) = watch::channel(());
         let sender = Sender {
+            selection: Arc::new(Selection::new(&webhook)),
             webhook,
             node_id,
             progress: progress.clone(),
@@ -101,6 +108,7 @@ enum Sink {
 }
 
 struct Sender {
+    selection: Arc<Selection>,
     webhook: Webhook,
     node_id: String,
     progress: Arc<Progress>,
@@ -205,6 +213,11 @@ impl Sender {
                 if is_delivered {
                     break;
                 }
+                if body.is_unreadable() {
+                    outbox.rewind();
+                    sleep(retries.pause(attempt)).await;
+                    break;
+                }
                 let is_last = retries.attempts_max == Some(attempt);
                 if is_last {
                     self.give_up(&mut outbox, &body);
@@ -257,18 +270,18 @@ impl Sender {
 
     async fn read(&self, outbox: &mut Outbox<'_>, wait_max: Duration) -> Result<(), FeedError> {
         let feed = &self.progress.feed;
-        let batch = feed.read(outbox.next(), BODY_BYTES_MAX, wait_max).await?;
-        for record in &batch.records {
-            if let Event::Gap(reason) = record.event {
-                let (index, reason) = (record.position.index, reason.message());
-                tracing::warn!(
-                    index,
-                    reason,
-                    "the webhook has missed changes; sending a gap"
-                );
-            }
-        }
-        outbox.push(&batch, || feed.status().newest_index.unwrap_or(0));
+        let from = outbox.next();
+        let batch = feed.read_encoded(from, BODY_BYTES_MAX, wait_max).await?;
+        let is_small = batch.is_in_memory() && batch.memory_bytes() <= INLINE_BYTES_MAX;
+        let (next, selection) = (batch.next, self.selection.clone());
+        let newest_index = feed.status().newest_index.unwrap_or(0);
+        let render = move || Element::of_batch(&batch, from, &selection, newest_index);
+        let failed = |why: &dyn fmt::Display| FeedError::Unavailable(why.to_string());
+        let elements = match is_small {
+            true => render(),
+            false => spawn_blocking(render).await.map_err(|why| failed(&why))?,
+        };
+        outbox.push(elements.map_err(|why| failed(&why))?, next);
         self.progress.update(|state| {
             set_failure(&mut state.term.feed_failure, None);
             state.term.oldest = outbox.oldest();
@@ -296,14 +309,14 @@ impl Sender {
             state.status.retries += u64::from(attempt > 1);
         });
         let sent = match sink {
-            Sink::Stdout(stdout) => stdout.write_line(&body.bytes).await,
-            Sink::Http(client) => client.post(&body.bytes).await,
+            Sink::Stdout(stdout) => stdout.write_line(body).await,
+            Sink::Http(client) => client.post(body).await,
         };
         let is_delivered = sent.is_ok();
         self.progress.update(|state| {
             if is_delivered {
                 state.status.requests_succeeded += 1;
-                state.status.bytes_sent += body.bytes.len() as u64;
+                state.status.bytes_sent += body.size();
             } else {
                 state.status.requests_failed += 1;
             }

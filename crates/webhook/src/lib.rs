@@ -14,11 +14,14 @@
 //!    only to the endpoint's origin.
 #![forbid(unsafe_code)]
 
+mod body;
 mod client;
 mod config;
 mod delivery;
+mod element;
 mod endpoint;
 mod error;
+mod events;
 mod filter;
 mod outbox;
 mod progress;

@@ -1,77 +1,29 @@
-//! Turns the feed's records into the elements of `payload`, and groups the elements into bodies.
+//! Groups the elements of `payload` into bodies.
 
 use crate::Webhook;
+use crate::body::Body;
+use crate::element::{Element, Text};
 use bytes::Bytes;
-use sqlrep_changes::json::{self, Selection};
-use sqlrep_changes::{Cursor, Event, GapReason, Position, Record};
+use sqlrep_changes::{Cursor, GapReason, json};
 use sqlrep_env::UnixMillis;
-use sqlrep_service::ChangeBatch;
 use std::collections::VecDeque;
 
 /// Size limit for the elements of a body. A larger element is sent alone, because a receiver that
 /// drops duplicates by index would drop the second part of a split element.
 pub(crate) const BODY_BYTES_MAX: usize = 1_000_000;
 
-/// One element of `payload`, normally with the events of one log entry.
-struct Element {
-    /// The cursor after the element's events.
-    cursor: Cursor,
-    time: UnixMillis,
-    json: Vec<u8>,
-    /// Whether the element announces that the log indexes belong to a new history.
-    restarts_indexes: bool,
-}
-
-impl Element {
-    /// Renders an element, or returns `None` if `write_events` writes nothing.
-    fn new(
-        index: u64,
-        cursor: Cursor,
-        time: UnixMillis,
-        write_events: impl FnOnce(&mut Vec<u8>),
-    ) -> Option<Self> {
-        let millis = time.0;
-        let head = format!(r#"{{"index":{index},"commit_timestamp":{millis},"events":["#);
-        let (empty, mut json) = (head.len(), head.into_bytes());
-        write_events(&mut json);
-        (json.len() > empty).then(|| {
-            json.extend_from_slice(b"]}");
-            Self {
-                cursor,
-                time,
-                json,
-                restarts_indexes: false,
-            }
-        })
-    }
-
-    fn gap(index: u64, cursor: Cursor, time: UnixMillis, reason: GapReason) -> Self {
-        let element = Self::new(index, cursor, time, |out| json::gap_event(out, reason));
-        Self {
-            restarts_indexes: reason == GapReason::OtherHistory,
-            ..element.expect("a gap is an event")
-        }
-    }
-}
-
 /// The events that have been read from the feed but not delivered. The caller reads only while the
 /// next body isn't full, which bounds the size.
 pub(crate) struct Outbox<'a> {
     webhook: &'a Webhook,
     /// The start of every body, up to the first element.
-    head: Vec<u8>,
+    head: Bytes,
     /// The cursor for the next read.
     next: Cursor,
     elements: VecDeque<Element>,
     /// Number of elements at the front that report dropped bodies. These elements don't
     /// count toward the limits of a body.
     carried: usize,
-}
-
-/// The body of a request, which contains the oldest elements of the outbox.
-pub(crate) struct Body {
-    pub(crate) bytes: Bytes,
-    elements: usize,
 }
 
 impl<'a> Outbox<'a> {
@@ -87,7 +39,7 @@ impl<'a> Outbox<'a> {
         head.extend_from_slice(b",\"payload\":[");
         Self {
             webhook,
-            head,
+            head: head.into(),
             next,
             elements: VecDeque::new(),
             carried: 0,
@@ -109,39 +61,21 @@ impl<'a> Outbox<'a> {
         self.carried > 0
     }
 
-    /// Adds the events that the configuration selects. `newest_index` returns the log index of the
-    /// feed's newest event.
-    pub(crate) fn push(&mut self, batch: &ChangeBatch, newest_index: impl Fn() -> u64) {
-        let restarts = |record: &Record| record.event == Event::Gap(GapReason::OtherHistory);
-        let is_same_element =
-            |a: &Record, b: &Record| a.position.index == b.position.index && !restarts(a);
-        let cursor = |position| Cursor {
-            position,
-            ..batch.next
-        };
-        for records in batch.records.chunk_by(is_same_element) {
-            let first = &records[0];
-            let time = UnixMillis(first.timestamp_millis);
-            let element = if restarts(first) {
-                // The gap's own position may precede what the receiver has seen. A much higher
-                // index would make a receiver that doesn't know gaps drop everything from now on.
-                let index = self
-                    .next
-                    .position
-                    .index
-                    .saturating_add(1)
-                    .max(newest_index());
-                let reason = GapReason::OtherHistory;
-                Some(Element::gap(index, cursor(first.position), time, reason))
-            } else {
-                let index = first.position.index;
-                Element::new(index, cursor(Position::end_of(index)), time, |out| {
-                    write_events(out, records, self.webhook);
-                })
-            };
-            self.elements.extend(element);
+    /// Adds the elements of a read that ended at `next`.
+    pub(crate) fn push(&mut self, elements: Vec<Element>, next: Cursor) {
+        self.elements.extend(elements);
+        self.next = next;
+    }
+
+    /// Removes the first element whose text isn't kept and all later ones, so that the next read
+    /// returns their events again, or a gap.
+    pub(crate) fn rewind(&mut self) {
+        let mut elements = self.elements.iter().enumerate();
+        let first = elements.find_map(|(at, element)| Some((at, element.text.deferred()?.from)));
+        if let Some((at, from)) = first {
+            self.elements.truncate(at);
+            self.next = from;
         }
-        self.next = batch.next;
     }
 
     /// Returns the number of elements in the next body.
@@ -152,7 +86,7 @@ impl<'a> Outbox<'a> {
             .take(self.webhook.batch_elements_max)
             .take_while(|element| {
                 let is_first = bytes == 0;
-                bytes += element.json.len() + 1;
+                bytes += element.text.size() + 1;
                 is_first || bytes <= BODY_BYTES_MAX
             });
         self.carried + fitting.count()
@@ -167,17 +101,13 @@ impl<'a> Outbox<'a> {
     /// Returns the next body. The outbox must not be empty.
     pub(crate) fn body(&self) -> Body {
         let elements = self.body_elements();
-        let mut bytes = self.head.clone();
+        let mut parts = vec![Text::Kept(self.head.clone())];
         for element in self.elements.iter().take(elements) {
-            bytes.extend_from_slice(&element.json);
-            bytes.push(b',');
+            parts.extend([element.text.clone(), Text::Kept(",".into())]);
         }
-        bytes.pop();
-        bytes.extend_from_slice(b"]}");
-        Body {
-            bytes: bytes.into(),
-            elements,
-        }
+        parts.pop();
+        parts.push(Text::Kept("]}".into()));
+        Body::new(parts, elements)
     }
 
     /// Removes the elements of an accepted body, and returns the cursor up to which everything has
@@ -212,32 +142,5 @@ impl<'a> Outbox<'a> {
         }
         self.carried = self.elements.len() - remaining;
         drops_elements
-    }
-}
-
-/// Writes the selected events of `records`, separated by commas.
-fn write_events(out: &mut Vec<u8>, records: &[Record], webhook: &Webhook) {
-    let filter = webhook.table_filter.as_ref();
-    let selection = Selection {
-        includes_table: &|table| filter.is_none_or(|filter| filter.is_match(table)),
-        schema: webhook.schema_events,
-        values: !webhook.row_ids_only,
-        exact: false,
-    };
-    let start = out.len();
-    for record in records {
-        let end = out.len();
-        if end > start {
-            out.push(b',');
-        }
-        match &record.event {
-            Event::Transaction(transaction) => {
-                if json::events(out, transaction, selection) == 0 {
-                    out.truncate(end);
-                }
-            }
-            Event::Replaced => json::replaced_event(out),
-            Event::Gap(reason) => json::gap_event(out, *reason),
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Writes bodies to standard output, one per line.
 
+use crate::body::Body;
 use std::io::{self, Write};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -15,15 +16,21 @@ pub(crate) struct Stdout {
 impl Stdout {
     /// Writes one line. There is no timeout, because a write can't be canceled, and abandoning a
     /// partial line would corrupt the output.
-    pub(crate) async fn write_line(&self, body: &[u8]) -> Result<(), String> {
+    pub(crate) async fn write_line(&self, body: &Body) -> Result<(), String> {
         let mut is_torn = self.is_torn.clone().lock_owned().await;
-        let separator: &[u8] = if *is_torn { b"\n" } else { b"" };
-        let line = [separator, body, b"\n"].concat();
+        let mut blocks = body.blocks();
         let written = tokio::task::spawn_blocking(move || {
             let mut out = io::stdout().lock();
-            let written = out.write_all(&line).and_then(|()| out.flush());
-            *is_torn = written.is_err();
-            written
+            if std::mem::replace(&mut *is_torn, true) {
+                out.write_all(b"\n")?;
+            }
+            while let Some(block) = blocks.read()? {
+                out.write_all(&block)?;
+            }
+            out.write_all(b"\n")?;
+            out.flush()?;
+            *is_torn = false;
+            Ok(())
         });
         let written = written.await.map_err(io::Error::other).flatten();
         written.map_err(|error| format!("failed to write to standard output: {error}"))

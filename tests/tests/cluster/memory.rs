@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use crate::load::Load;
 use crate::mode::test_in_both_modes;
+use crate::waiting::until;
 use serde_json::json;
 use sqlrep_env::memory::most_resident_of;
 use std::fmt::Write as _;
@@ -94,6 +95,38 @@ fn large_statement_fails_at_the_limit_of_the_smallest_member() {
     assert!(run.out.contains(raised), "{run:?}");
     assert_eq!(error(0, "/db/execute", &insert), None);
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[1]]));
+}
+
+/// Returns an INSERT into `t` of `rows` rows with the given values.
+fn insert_rows(rows: usize, values: &str) -> String {
+    format!(
+        "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT {rows}) \
+         INSERT INTO t SELECT {values} FROM c"
+    )
+}
+
+#[test]
+fn consumers_of_a_large_event_need_little_memory() {
+    let mut cluster = Cluster::with_flags(1, &["--memory=128MiB", "--cdc-config=stdout"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    // Every row repeats the column's name, so the JSON is a hundred times the stored size.
+    node.execute_ok(&format!("CREATE TABLE t ({})", "x".repeat(1000)));
+    let idle = most_resident_of(node.pid()).unwrap();
+    node.execute_ok(&insert_rows(60_000, "i"));
+    let path = "/v1/changes?after=beginning&until=now";
+    let mut fast = Vec::new();
+    let slow = node.download_around(path, || fast = node.download(path).unwrap());
+    assert!(fast.len() > 60_000_000);
+    assert_eq!(slow.unwrap().len() / 1000, fast.len() / 1000);
+    until("the webhook has sent the event", || {
+        let (_, metrics) = node.get("/metrics")?;
+        let mut lines = metrics.lines();
+        let sent = lines.find_map(|line| line.strip_prefix("sqlrep_webhook_sent_bytes_total "))?;
+        (sent.parse::<f64>().unwrap() > 60e6).then_some(())
+    });
+    let added = most_resident_of(node.pid()).unwrap() - idle;
+    assert!(added < 40 * MIB, "{} MiB", added / MIB);
 }
 
 test_in_both_modes!(

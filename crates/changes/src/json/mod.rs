@@ -6,6 +6,7 @@
 mod scalar;
 
 pub use scalar::{base64, bytes_as_text, float, integer, string};
+pub(crate) use scalar::{unquoted_base64, unquoted_text};
 
 use crate::{Column, GapReason, RowChange, SchemaChange, Table, Transaction, Value};
 
@@ -36,8 +37,7 @@ pub fn events(out: &mut Vec<u8>, transaction: &Transaction, selection: Selection
         count += 1;
     };
     for change in transaction.schema.iter().filter(|_| selection.schema) {
-        let mut objects = change.before.iter().chain(&change.after);
-        if objects.any(|object| (selection.includes_table)(&object.table)) {
+        if is_selected(change, selection.includes_table) {
             separate(out);
             schema_event(out, change, selection.exact);
         }
@@ -52,6 +52,11 @@ pub fn events(out: &mut Vec<u8>, transaction: &Transaction, selection: Selection
         }
     }
     count
+}
+
+pub(crate) fn is_selected(change: &SchemaChange, includes_table: impl Fn(&str) -> bool) -> bool {
+    let mut objects = change.before.iter().chain(&change.after);
+    objects.any(|object| includes_table(&object.table))
 }
 
 /// Writes the event that reports missing changes.
@@ -128,14 +133,12 @@ fn tagged(out: &mut Vec<u8>, tag: &str, bytes: &[u8]) {
 struct RowLayout<'a> {
     table: &'a Table,
     selection: Selection<'a>,
-    /// The indexes of the columns, ordered by the bytes of their names as Go orders a map's keys.
     order: Vec<usize>,
 }
 
 impl<'a> RowLayout<'a> {
     fn new(table: &'a Table, selection: Selection<'a>) -> Self {
-        let mut order: Vec<usize> = (0..table.columns.len()).collect();
-        order.sort_by_key(|&column| &table.columns[column]);
+        let order = column_order(table);
         Self {
             table,
             selection,
@@ -144,23 +147,8 @@ impl<'a> RowLayout<'a> {
     }
 
     fn event(&self, out: &mut Vec<u8>, row: &RowChange) {
-        let operation = match (&row.before, &row.after) {
-            (None, _) => "INSERT",
-            (_, None) => "DELETE",
-            _ => "UPDATE",
-        };
-        begin_event(out, operation);
-        text_member(out, "table", &self.table.name);
-        // rqlite omits a rowid of 0.
-        let rowid = row
-            .rowid
-            .filter(|&rowid| rowid != 0 || self.selection.exact);
-        for (name, image) in [("new_row_id", &row.after), ("old_row_id", &row.before)] {
-            if let Some(rowid) = rowid.filter(|_| image.is_some()) {
-                key(out, name);
-                integer(out, rowid);
-            }
-        }
+        let [old, new] = [&row.before, &row.after].map(|image| image.as_ref().map(|_| row.rowid));
+        begin_row_event(out, &self.table.name, old, new, self.selection.exact);
         for (name, image) in [("before", &row.before), ("after", &row.after)] {
             if let Some(values) = image.as_ref().filter(|_| self.selection.values) {
                 key(out, name);
@@ -184,7 +172,41 @@ impl<'a> RowLayout<'a> {
     }
 }
 
-fn schema_event(out: &mut Vec<u8>, change: &SchemaChange, exact: bool) {
+/// Returns the indexes of the columns by the bytes of their names, as Go orders a map's keys.
+pub(crate) fn column_order(table: &Table) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..table.columns.len()).collect();
+    order.sort_by_key(|&column| &table.columns[column]);
+    order
+}
+
+/// A rowid, or `None` in a WITHOUT ROWID table.
+type Rowid = Option<i64>;
+
+/// Writes a row event up to its images. `old` and `new` are present if their image is.
+pub(crate) fn begin_row_event(
+    out: &mut Vec<u8>,
+    table: &str,
+    old: Option<Rowid>,
+    new: Option<Rowid>,
+    exact: bool,
+) {
+    let operation = match (old, new) {
+        (None, _) => "INSERT",
+        (_, None) => "DELETE",
+        _ => "UPDATE",
+    };
+    begin_event(out, operation);
+    text_member(out, "table", table);
+    for (name, rowid) in [("new_row_id", new), ("old_row_id", old)] {
+        // rqlite omits a rowid of 0.
+        if let Some(rowid) = rowid.flatten().filter(|&rowid| rowid != 0 || exact) {
+            key(out, name);
+            integer(out, rowid);
+        }
+    }
+}
+
+pub(crate) fn schema_event(out: &mut Vec<u8>, change: &SchemaChange, exact: bool) {
     let (before, after) = (change.before.as_ref(), change.after.as_ref());
     let operation = match (before, after) {
         (None, _) => "CREATE",
@@ -236,7 +258,7 @@ fn begin_event(out: &mut Vec<u8>, operation: &str) {
 }
 
 /// Writes the key of a member other than the first of its object.
-fn key(out: &mut Vec<u8>, name: &str) {
+pub(crate) fn key(out: &mut Vec<u8>, name: &str) {
     out.push(b',');
     string(out, name);
     out.push(b':');

@@ -15,13 +15,17 @@ pub fn string(out: &mut Vec<u8>, text: &str) {
 /// Writes bytes as a string, replacing each byte of invalid UTF-8 with U+FFFD.
 pub fn bytes_as_text(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
+    unquoted_text(out, bytes);
+    out.push(b'"');
+}
+
+pub(crate) fn unquoted_text(out: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         escaped(out, chunk.valid());
         for _ in chunk.invalid() {
             out.extend_from_slice(b"\\ufffd");
         }
     }
-    out.push(b'"');
 }
 
 fn escaped(out: &mut Vec<u8>, text: &str) {
@@ -102,8 +106,13 @@ pub fn float(out: &mut Vec<u8>, number: f64) {
 
 /// Writes bytes as a quoted string in standard base64 with padding.
 pub fn base64(out: &mut Vec<u8>, bytes: &[u8]) {
-    write!(out, "\"{}\"", Base64Display::new(bytes, &STANDARD))
-        .expect("writing to a Vec can't fail");
+    out.push(b'"');
+    unquoted_base64(out, bytes);
+    out.push(b'"');
+}
+
+pub(crate) fn unquoted_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+    write!(out, "{}", Base64Display::new(bytes, &STANDARD)).expect("writing to a Vec can't fail");
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ mod tests;
 
 use crate::{ChangesError, Cursor, EntryChanges};
 use durable::Syncer;
-use segment::Frame;
+use segment::{Frame, LARGE_BYTES};
 use sqlrep_disk::{Disk, DiskError};
 use state::{State, Tail};
 use std::fmt;
@@ -106,7 +106,7 @@ impl Sizes {
         Self {
             files: bytes_max - segment,
             segment,
-            write: segment.min(256 << 10),
+            write: segment.min(LARGE_BYTES),
             tail: (bytes_max / 4).min(4 << 20),
         }
     }
@@ -184,12 +184,17 @@ impl ChangeLog {
             state = lock(&self.state);
             state.tail = Tail::at(previous.min(index.saturating_sub(1)));
         }
+        let is_large = frame.as_ref().map(Frame::size) > Some(LARGE_BYTES);
         state.tail.push(index, frame);
         state.head = state.head.max(index);
         if state.tail.unwritten >= self.sizes.write {
             drop(state);
             self.write_tail();
             state = lock(&self.state);
+        }
+        // A slow consumer would keep a large frame in memory, so it must find the frame on disk.
+        if is_large && state.first_unwritten(state.tail.after, index).is_none() {
+            state.tail = Tail::at(index);
         }
         state.tail.evict(self.sizes.tail);
     }

@@ -1,14 +1,16 @@
 //! Reads entries from the tail in memory and from the segments.
 
-use super::segment::{self, BLOCK_BYTES, Frame, Frames, Place};
+use super::segment::{self, BLOCK_BYTES, Frame, Frames, Place, StoredFrame};
 use super::state::{Location, Tail};
 use super::{ChangeLog, LogRead, lock};
-use crate::{ChangesError, EntryChanges};
-use sqlrep_disk::{DiskError, OpenMode};
+use crate::ChangesError;
+use crate::encoded::{EncodedEntry, EncodedRead};
+use sqlrep_disk::{Disk, DiskError, OpenMode};
+use std::sync::Arc;
 
 /// The entries that a read has collected.
 struct Batch {
-    entries: Vec<EntryChanges>,
+    entries: Vec<EncodedEntry>,
     through: u64,
     bytes_left: u64,
 }
@@ -24,11 +26,21 @@ impl Batch {
 
     fn push(&mut self, frame: &Frame) -> Result<(), ChangesError> {
         if frame.has_events() {
-            self.entries.push(frame.decode()?);
+            self.entries.push(frame.entry()?);
             self.bytes_left = self.bytes_left.saturating_sub(frame.size());
         }
         self.through = frame.index;
         Ok(())
+    }
+
+    /// Returns `None` if the frame is malformed.
+    fn push_stored(&mut self, frame: &StoredFrame, disk: &Arc<dyn Disk>) -> Option<()> {
+        if frame.has_events() {
+            self.entries.push(frame.entry(disk)?);
+            self.bytes_left = self.bytes_left.saturating_sub(frame.size);
+        }
+        self.through = frame.index;
+        Some(())
     }
 
     /// Returns the frames of `tail` that fit, so that they can be decoded without the lock.
@@ -45,9 +57,12 @@ impl Batch {
         frames
     }
 
-    fn finish(self) -> LogRead {
-        let (entries, through) = (self.entries, self.through);
-        LogRead::Entries { entries, through }
+    fn finish(self) -> EncodedRead {
+        let (entries, through) = (Vec::new(), self.through);
+        EncodedRead {
+            outcome: LogRead::Entries { entries, through },
+            entries: self.entries,
+        }
     }
 }
 
@@ -61,11 +76,19 @@ impl ChangeLog {
     ///
     /// Fails if a file can't be opened. The coverage doesn't change in that case.
     pub fn read(&self, after: u64, bytes_max: usize) -> Result<LogRead, ChangesError> {
+        // A large entry may expire before it is loaded, which the second attempt then reports.
+        let loaded = self.read_encoded(after, bytes_max)?.load();
+        loaded.or_else(|_| self.read_encoded(after, bytes_max)?.load())
+    }
+
+    /// Like [`read`](Self::read), but leaves large entries on the disk.
+    #[doc(hidden)]
+    pub fn read_encoded(&self, after: u64, bytes_max: usize) -> Result<EncodedRead, ChangesError> {
         let mut batch = Batch::new(after, bytes_max);
         while batch.bytes_left > 0 {
             let state = lock(&self.state);
             match state.locate(batch.through) {
-                Location::Absent(reason) if batch.through == after => return Ok(reason),
+                Location::Absent(reason) if batch.through == after => return Ok(reason.into()),
                 Location::Absent(_) => break,
                 Location::Tail => {
                     let frames = batch.select(&state.tail);
@@ -87,10 +110,17 @@ impl ChangeLog {
     /// Like [`read`](Self::read), but returns `None` instead of accessing the disk.
     #[must_use]
     pub fn read_buffered(&self, after: u64, bytes_max: usize) -> Option<LogRead> {
+        self.read_encoded_buffered(after, bytes_max)?.load().ok()
+    }
+
+    /// Like [`read_encoded`](Self::read_encoded), but returns `None` instead of accessing the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_encoded_buffered(&self, after: u64, bytes_max: usize) -> Option<EncodedRead> {
         let mut batch = Batch::new(after, bytes_max);
         let state = lock(&self.state);
         let frames = match state.locate(after) {
-            Location::Absent(reason) => return Some(reason),
+            Location::Absent(reason) => return Some(reason.into()),
             Location::Segment(_) => return None,
             Location::Tail => batch.select(&state.tail),
         };
@@ -121,7 +151,8 @@ impl ChangeLog {
             let valid = frames.place;
             let is_valid = frames.next_frame().is_some_and(|frame| {
                 frame.index <= end.index
-                    && (frame.index <= batch.through || batch.push(&frame).is_ok())
+                    && (frame.index <= batch.through
+                        || batch.push_stored(&frame, &self.disk).is_some())
             });
             if !is_valid {
                 self.give_up(number, Some(valid));

@@ -4,9 +4,11 @@
 //! body only extends the coverage. Every valid prefix of a segment is therefore a valid segment.
 
 use super::{DIRECTORY, record};
+use crate::encoded::{EncodedEntry, Extent};
 use crate::{ChangesError, EntryChanges, Item};
 use bytes::{Buf, BufMut, Bytes};
-use sqlrep_disk::{DiskError, File};
+use sqlrep_disk::{Disk, DiskError, File};
+use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"SQLRCSEG";
 pub(super) const HEADER_BYTES: u64 = 40;
@@ -14,6 +16,12 @@ const FRAME_HEADER_BYTES: u64 = 20;
 
 /// Minimum size of a read, and the distance between the places at which a read can begin.
 pub(super) const BLOCK_BYTES: u64 = 64 << 10;
+
+/// Size above which a frame is *large*. A large frame is neither copied nor kept in memory.
+pub(super) const LARGE_BYTES: u64 = 256 << 10;
+
+/// Size of the timestamp with which a frame's body begins.
+const TIMESTAMP_BYTES: u64 = 8;
 
 pub(super) fn path(number: u64) -> String {
     format!("{DIRECTORY}/{number:016x}.seg")
@@ -64,7 +72,7 @@ pub(super) struct Place {
 #[derive(Clone)]
 pub(super) struct Frame {
     pub(super) index: u64,
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
 impl Frame {
@@ -102,34 +110,64 @@ impl Frame {
         FRAME_HEADER_BYTES + self.body.len() as u64
     }
 
-    pub(super) fn decode(&self) -> Result<EntryChanges, ChangesError> {
+    pub(super) fn entry(&self) -> Result<EncodedEntry, ChangesError> {
         let mut body = self.body.clone();
         let timestamp = body.try_get_u64_le();
         let timestamp_millis = timestamp.map_err(|error| ChangesError::Malformed {
             what: error.to_string(),
         })?;
-        Ok(EntryChanges {
-            index: self.index,
-            timestamp_millis,
-            items: Item::decode_all(&body)?,
-        })
+        let items = Extent::in_memory(body);
+        Ok(EncodedEntry::new(self.index, timestamp_millis, items))
     }
 
-    /// The checksum includes the segment's number, so that a frame is valid only in its own file.
-    fn checksum(&self, number: u64) -> u32 {
-        let mut hasher = crc32fast::Hasher::new();
-        for field in [number, self.body.len() as u64, self.index] {
-            hasher.update(&field.to_le_bytes());
-        }
-        hasher.update(&self.body);
-        hasher.finalize()
-    }
-
-    pub(super) fn write(&self, number: u64, out: &mut Vec<u8>) {
-        out.put_u64_le(self.body.len() as u64);
+    /// Appends the bytes that precede the body in the segment `number`.
+    pub(super) fn write_header(&self, number: u64, out: &mut Vec<u8>) {
+        let length = self.body.len() as u64;
+        let mut checksum = begin_checksum(number, length, self.index);
+        checksum.update(&self.body);
+        out.put_u64_le(length);
         out.put_u64_le(self.index);
-        out.put_u32_le(self.checksum(number));
-        out.put_slice(&self.body);
+        out.put_u32_le(checksum.finalize());
+    }
+}
+
+/// The checksum includes the segment's number, so that a frame is valid only in its own file.
+fn begin_checksum(number: u64, length: u64, index: u64) -> crc32fast::Hasher {
+    let mut hasher = crc32fast::Hasher::new();
+    for field in [number, length, index] {
+        hasher.update(&field.to_le_bytes());
+    }
+    hasher
+}
+
+/// A frame in a file, whose checksum has been verified.
+pub(super) struct StoredFrame {
+    pub(super) index: u64,
+    pub(super) size: u64,
+    number: u64,
+    offset: u64,
+    /// The body, or only its start if the frame is large.
+    body: Bytes,
+}
+
+impl StoredFrame {
+    pub(super) const fn has_events(&self) -> bool {
+        !self.body.is_empty()
+    }
+
+    /// Returns the frame's entry, or `None` if it is malformed. A large entry stays on `disk`.
+    pub(super) fn entry(&self, disk: &Arc<dyn Disk>) -> Option<EncodedEntry> {
+        let mut body = self.body.clone();
+        let timestamp_millis = body.try_get_u64_le().ok()?;
+        let items = if self.size > LARGE_BYTES {
+            let skipped = FRAME_HEADER_BYTES + TIMESTAMP_BYTES;
+            let size = usize::try_from(self.size - skipped).ok()?;
+            Extent::in_file(disk, path(self.number), self.offset + skipped, size)
+        } else {
+            Item::decode_all(&body).ok()?;
+            Extent::in_memory(body)
+        };
+        Some(EncodedEntry::new(self.index, timestamp_millis, items))
     }
 }
 
@@ -173,20 +211,46 @@ impl<'a> Frames<'a> {
         (count <= self.buffer.len()).then(|| self.buffer.slice(..count))
     }
 
-    pub(super) fn next_frame(&mut self) -> Option<Frame> {
+    /// Adds the bytes from `offset` to `end` to a checksum, one block at a time.
+    fn hash(&self, mut offset: u64, end: u64, checksum: &mut crc32fast::Hasher) -> Option<()> {
+        let mut block = Vec::new();
+        while offset < end {
+            block.resize(usize::try_from(BLOCK_BYTES.min(end - offset)).ok()?, 0);
+            let read = self.file.read_exact_at(offset, &mut block);
+            let read = read.inspect_err(|error| tracing::warn!(%error, "failed to read changes"));
+            read.ok()?;
+            checksum.update(&block);
+            offset += block.len() as u64;
+        }
+        Some(())
+    }
+
+    pub(super) fn next_frame(&mut self) -> Option<StoredFrame> {
         let mut header = self.peek(FRAME_HEADER_BYTES)?;
-        let header_bytes = header.len();
-        let size = header.get_u64_le().checked_add(FRAME_HEADER_BYTES)?;
-        let (index, checksum) = (header.get_u64_le(), header.get_u32_le());
-        let whole = self.peek(size)?;
-        let body = whole.slice(header_bytes..);
-        let frame = Frame { index, body };
-        if index <= self.place.index || frame.checksum(self.number) != checksum {
+        let (header_bytes, length) = (header.len(), header.get_u64_le());
+        let (index, expected) = (header.get_u64_le(), header.get_u32_le());
+        let (offset, size) = (self.place.offset, length.checked_add(FRAME_HEADER_BYTES)?);
+        let end = offset.checked_add(size).filter(|end| *end <= self.length)?;
+        let kept = match size > LARGE_BYTES {
+            true => FRAME_HEADER_BYTES + TIMESTAMP_BYTES,
+            false => size,
+        };
+        let body = self.peek(kept)?.slice(header_bytes..);
+        let mut checksum = begin_checksum(self.number, length, index);
+        checksum.update(&body);
+        self.hash(offset + kept, end, &mut checksum)?;
+        if index <= self.place.index || checksum.finalize() != expected {
             return None;
         }
-        self.buffer.advance(whole.len());
-        let offset = self.place.offset + size;
-        self.place = Place { offset, index };
-        Some(frame)
+        let passed = self.buffer.len().min(usize::try_from(size).ok()?);
+        self.buffer.advance(passed);
+        self.place = Place { offset: end, index };
+        Some(StoredFrame {
+            index,
+            size,
+            number: self.number,
+            offset,
+            body,
+        })
     }
 }

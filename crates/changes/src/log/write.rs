@@ -1,7 +1,7 @@
 //! Writes frames to segments, and deletes the oldest segments. Nothing here syncs a segment.
 
 use super::record::Manifest;
-use super::segment::{self, Frame, HEADER_BYTES, Header, Place};
+use super::segment::{self, Frame, HEADER_BYTES, Header, LARGE_BYTES, Place};
 use super::state::{Segment, State};
 use super::{ChangeLog, DIRECTORY, lock, recovery};
 use sqlrep_disk::{DiskError, File, OpenMode};
@@ -137,7 +137,7 @@ impl ChangeLog {
         None
     }
 
-    /// Writes the frames that fit in `target`, and returns the index of the last one.
+    /// Writes the frames that fit in `target`, up to the first large one. Returns the last index.
     fn extend<'a>(
         &self,
         target: Target,
@@ -146,18 +146,28 @@ impl ChangeLog {
     ) -> Result<u64, DiskError> {
         let (number, mut bytes) = (target.number, target.header);
         let (mut index, mut newest) = (after, 0);
+        let mut large_body: &[u8] = &[];
         for frame in frames {
             if target.offset + bytes.len() as u64 + frame.size() > target.capacity {
                 break;
             }
-            frame.write(number, &mut bytes);
+            frame.write_header(number, &mut bytes);
             index = frame.index;
             if frame.has_events() {
                 newest = index;
             }
+            if frame.size() > LARGE_BYTES {
+                large_body = &frame.body;
+                break;
+            }
+            bytes.extend_from_slice(&frame.body);
         }
-        let offset = target.offset + bytes.len() as u64;
-        let written = target.file.write_at(target.offset, &bytes);
+        let middle = target.offset + bytes.len() as u64;
+        let offset = middle + large_body.len() as u64;
+        let mut written = target.file.write_at(target.offset, &bytes);
+        if written.is_ok() && !large_body.is_empty() {
+            written = target.file.write_at(middle, large_body);
+        }
         if written.is_ok() {
             target.file.write_back(target.offset..offset);
         }

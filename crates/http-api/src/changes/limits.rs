@@ -4,7 +4,6 @@
 
 use crate::Options;
 use crate::response::ApiError;
-use crate::response::budget::SMALL_BYTES_MAX;
 use sqlrep_service::FeedError;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -13,21 +12,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 /// of its budget for responses.
 const SERVER_SHARES: usize = 4;
 
-/// A chunk is charged at most one of this many shares of the budget. A message of any size can
-/// therefore be sent, and a stalled consumer leaves room for the others.
+/// A stream is charged at most one of this many shares, so that even a tiny budget serves several
+/// streams. With the smallest `--memory`, a share exceeds what a stream holds.
 const BUDGET_SHARES: usize = 4;
 
-/// Maximum number of large batches that are rendered at a time.
+/// Memory for the buffers of a stream that is in the middle of a batch.
+const BUFFER_BYTES: usize = 192 << 10;
+
+/// Maximum number of chunks that are rendered from the disk at a time.
 const RENDERERS_MAX: usize = 2;
 
 /// The state that the streams of a server share.
 pub(crate) struct Streams {
     slots: Arc<Semaphore>,
     slots_max: usize,
-    /// One permit for each byte of the large chunks that consumers haven't read yet.
+    /// One permit for each byte that streams hold between the chunks of a batch.
     memory: Arc<Semaphore>,
     charge_max: u32,
-    /// One permit for each large batch that may be rendered.
+    /// One permit for each chunk that may be rendered from the disk.
     pub(super) renderers: Arc<Semaphore>,
     is_closed: watch::Sender<bool>,
 }
@@ -83,13 +85,10 @@ impl Streams {
     }
 
     fn charge(&self, bytes: usize) -> u32 {
-        match bytes {
-            ..=SMALL_BYTES_MAX => 0,
-            _ => u32::try_from(bytes).map_or(self.charge_max, |all| all.min(self.charge_max)),
-        }
+        u32::try_from(bytes + BUFFER_BYTES).map_or(self.charge_max, |all| all.min(self.charge_max))
     }
 
-    /// Reserves the memory for a chunk without waiting. `earlier` is used if it is large enough.
+    /// Reserves the memory for a batch without waiting. `earlier` is used if it is large enough.
     pub(super) fn try_reserve(
         &self,
         bytes: usize,
@@ -100,7 +99,7 @@ impl Streams {
         enough.or_else(|| self.memory.clone().try_acquire_many_owned(charge).ok())
     }
 
-    /// Waits until the memory for a chunk is free, and reserves it.
+    /// Waits until the memory for a batch is free, and reserves it.
     pub(super) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
         let permit = self.memory.clone().acquire_many_owned(self.charge(bytes));
         permit.await.expect("the semaphore is never closed")

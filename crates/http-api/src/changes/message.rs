@@ -7,8 +7,8 @@ use super::request::TableFilter;
 use crate::response::ApiError;
 use crate::response::render::list;
 use bytes::Bytes;
-use sqlrep_changes::json::{self, Selection};
-use sqlrep_changes::{Cursor, Event, Record, Transaction};
+use sqlrep_changes::encoded::{EventKind, EventReader, EventWriter, Output, RowFormat};
+use sqlrep_changes::{ChangesError, Cursor, json};
 use sqlrep_core::Retry;
 use std::io::Write;
 
@@ -51,57 +51,63 @@ pub(super) fn position(out: &mut Vec<u8>, kind: &str, cursor: Cursor) {
     finish(out);
 }
 
-/// Writes the message for an event, unless it is a transaction that changed none of `tables`.
-pub(super) fn record(out: &mut Vec<u8>, record: &Record, cursor: Cursor, tables: &TableFilter) {
-    let length = out.len();
-    let kind = match record.event {
-        Event::Transaction(_) => "transaction",
-        Event::Replaced => "replaced",
-        Event::Gap(_) => "gap",
+/// Returns the start of the message for an event, up to the changes of a transaction.
+pub(super) fn event_head(kind: EventKind, cursor: Cursor, timestamp_millis: u64) -> Vec<u8> {
+    let name = match kind {
+        EventKind::Transaction => "transaction",
+        EventKind::Replaced => "replaced",
+        EventKind::Gap(_) => "gap",
     };
-    begin(out, kind, Some(cursor));
-    key(out, "index");
-    json::integer(out, record.position.index);
-    if let Event::Gap(reason) = record.event {
-        text_field(out, "reason", reason.name());
-        text_field(out, "message", reason.message());
+    let mut out = Vec::with_capacity(256);
+    begin(&mut out, name, Some(cursor));
+    key(&mut out, "index");
+    json::integer(&mut out, cursor.position.index);
+    if let EventKind::Gap(reason) = kind {
+        text_field(&mut out, "reason", reason.name());
+        text_field(&mut out, "message", reason.message());
     } else {
-        key(out, "commit_timestamp");
-        json::integer(out, record.timestamp_millis);
+        key(&mut out, "commit_timestamp");
+        json::integer(&mut out, timestamp_millis);
     }
-    if let Event::Transaction(transaction) = &record.event {
-        if events(out, transaction, tables) == 0 {
-            return out.truncate(length);
+    out
+}
+
+/// Writes the message for the reader's current event. Returns false, and writes nothing, for a
+/// transaction that changed none of `tables`.
+pub(super) async fn event(
+    out: &mut Output,
+    mut head: Vec<u8>,
+    kind: EventKind,
+    reader: &mut EventReader,
+    tables: &TableFilter,
+) -> Result<bool, ChangesError> {
+    if kind != EventKind::Transaction {
+        finish(&mut head);
+        out.text.extend(head);
+        return Ok(true);
+    }
+    head.extend_from_slice(br#","events":["#);
+    let mut writer = EventWriter::new(out, head, true);
+    while let Some(change) = reader.next_schema_change()? {
+        let includes = |name: &str| tables.includes(name);
+        writer.schema_change(&change, includes).await;
+    }
+    let mut tail = br#"],"primary_keys":{"#.to_vec();
+    while let Some(table) = reader.next_table()? {
+        if tables.includes(&table.name) {
+            writer.rows(reader, &RowFormat::new(&table, true)).await?;
+            key(&mut tail, &table.name);
+            let names = table.primary_key.iter().map(|at| &table.columns[*at]);
+            strings(&mut tail, names);
         }
-        primary_keys(out, transaction, tables);
     }
-    finish(out);
-}
-
-/// Writes the field `events`, and returns the number of its elements.
-fn events(out: &mut Vec<u8>, transaction: &Transaction, tables: &TableFilter) -> usize {
-    let selection = Selection {
-        includes_table: &|name| tables.includes(name),
-        schema: true,
-        values: true,
-        exact: true,
-    };
-    key(out, "events");
-    out.push(b'[');
-    let count = json::events(out, transaction, selection);
-    out.push(b']');
-    count
-}
-
-fn primary_keys(out: &mut Vec<u8>, transaction: &Transaction, tables: &TableFilter) {
-    key(out, "primary_keys");
-    out.push(b'{');
-    let changed = transaction.tables.iter().map(|changes| &changes.table);
-    for table in changed.filter(|table| tables.includes(&table.name)) {
-        key(out, &table.name);
-        strings(out, table.primary_key.iter().map(|at| &table.columns[*at]));
+    if !writer.has_events() {
+        return Ok(false);
     }
-    out.push(b'}');
+    tail.push(b'}');
+    finish(&mut tail);
+    out.text.extend(tail);
+    Ok(true)
 }
 
 fn begin(out: &mut Vec<u8>, kind: &str, cursor: Option<Cursor>) {

@@ -1,8 +1,8 @@
 //! `GET /v1/changes`: the change feed as a stream of [server-sent
 //! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 //!
-//! A stream has no task and no queue. It reads the next batch from the feed when its connection can
-//! take more data, so a slow consumer only falls behind in the node's change log.
+//! A stream has no task and no queue. It renders the next chunk when its connection can take more
+//! data, so a slow consumer only falls behind in the node's change log.
 //!
 //! Invariant: the ID of a message is a cursor after which every event is still to come, so a
 //! consumer can resume from any ID on any node.
@@ -59,7 +59,7 @@ pub(crate) async fn handle(
         Ok(stream) => {
             let chunks = unfold(stream, |mut stream| async move {
                 let chunk = stream.next().await?;
-                Some((Ok(Frame::data(chunk)), stream))
+                Some((chunk.map(Frame::data), stream))
             });
             *response.body_mut() = Either::Right(StreamBody::new(chunks).boxed_unsync());
         }

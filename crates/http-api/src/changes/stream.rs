@@ -2,7 +2,7 @@
 
 use super::limits::Slot;
 use super::message;
-use super::render::{Chunk, Renderer, is_large};
+use super::render::Renderer;
 use super::request::{StreamRequest, TableFilter};
 use crate::access::auth::{Authorizer, header};
 use crate::response::ApiError;
@@ -10,14 +10,20 @@ use crate::response::budget::ReservedBody;
 use crate::router::Call;
 use bytes::Bytes;
 use sqlrep_access::AuthCache;
+use sqlrep_changes::encoded::{CHUNK_BYTES, Chunk, Chunks, EncodedBatch};
 use sqlrep_changes::{Cursor, Position};
-use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError};
+use sqlrep_service::{ChangeFeed, FeedError};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// Stored size at which a batch ends.
 const BATCH_BYTES: usize = 32 << 10;
+
+/// Size of a connection's unsent chunks at which its stream stops rendering.
+const UNSENT_BYTES_MAX: usize = CHUNK_BYTES / 2;
 
 /// Time without a message after which a heartbeat is sent. It is well below the idle timeouts of
 /// common proxies.
@@ -52,6 +58,16 @@ impl Consumer {
     }
 }
 
+/// A batch whose messages are being sent.
+struct Sending {
+    chunks: Chunks,
+    next: Cursor,
+    is_in_memory: bool,
+    memory_bytes: usize,
+    /// A batch needs a reservation to be kept from one chunk to the next.
+    reservation: Option<Arc<OwnedSemaphorePermit>>,
+}
+
 pub(super) struct ChangeStream {
     feed: Arc<dyn ChangeFeed>,
     slot: Slot,
@@ -62,7 +78,12 @@ pub(super) struct ChangeStream {
     until: Option<Position>,
     /// The first message and the first batch, until they are sent.
     start: Option<Bytes>,
-    first_batch: Option<ChangeBatch>,
+    first_batch: Option<EncodedBatch>,
+    sending: Option<Sending>,
+    /// Whether the last chunk ended in the middle of a message.
+    is_inside_message: bool,
+    /// One permit for each byte that the connection may still buffer.
+    unsent: Arc<Semaphore>,
     heartbeat_at: Instant,
     has_ended: bool,
 }
@@ -82,7 +103,9 @@ impl ChangeStream {
             Some(until) => Some(until.resolve(&*feed).await?),
             None => None,
         };
-        let batch = feed.read(cursor, BATCH_BYTES, Duration::ZERO).await?;
+        let batch = feed
+            .read_encoded(cursor, BATCH_BYTES, Duration::ZERO)
+            .await?;
         cursor.cluster = cursor.cluster.or(batch.next.cluster);
         let until_cluster = until.and_then(|until| until.cluster);
         // If both positions belong to a former cluster, the stream begins with a gap instead.
@@ -100,15 +123,21 @@ impl ChangeStream {
             until: until.map(|until| until.position),
             start: Some(message::start(cursor, until, warnings)),
             first_batch: Some(batch),
+            sending: None,
+            is_inside_message: false,
+            unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)),
             heartbeat_at: Instant::now() + HEARTBEAT_INTERVAL,
             has_ended: false,
         })
     }
 
     /// Waits for the next chunk of the response body. Returns `None` at the end of the stream.
-    pub(super) async fn next(&mut self) -> Option<Bytes> {
+    ///
+    /// A failure in the middle of a message aborts the response. The consumer then discards that
+    /// message, and learns the cause when it resumes.
+    pub(super) async fn next(&mut self) -> Option<io::Result<Bytes>> {
         if self.start.is_some() || self.has_ended {
-            return self.start.take();
+            return self.start.take().map(Ok);
         }
         let streams = self.slot.streams.clone();
         let chunk = tokio::select! {
@@ -116,68 +145,97 @@ impl ChangeStream {
             error = streams.closed() => Err(error),
             chunk = self.next_messages() => chunk,
         };
-        Some(chunk.unwrap_or_else(|error| {
+        Some(chunk.or_else(|error| {
             self.has_ended = true;
-            message::error(Some(self.cursor), &error)
+            match self.is_inside_message {
+                true => Err(io::Error::other(error.to_string())),
+                false => Ok(message::error(Some(self.cursor), &error)),
+            }
         }))
     }
 
     /// Reads until there is something to send. Cancel safe: the cursor passes a message only when
     /// that message is returned.
     async fn next_messages(&mut self) -> Result<Bytes, ApiError> {
+        drop(self.unsent.acquire().await);
         let mut reserved = None;
         loop {
-            let chunk = self.next_chunk().await?;
+            let sending = match self.sending.take() {
+                Some(sending) => sending,
+                None => self.begin_batch().await?,
+            };
+            let (chunk, mut sending) = self.render(sending).await?;
+            let (streams, bytes, next) = (&self.slot.streams, sending.memory_bytes, sending.next);
+            if !chunk.is_last && sending.reservation.is_none() {
+                sending.reservation = streams.try_reserve(bytes, reserved.take()).map(Arc::new);
+                // Whole messages can be sent anyway, if the rest is cheap to read again.
+                let can_resume = chunk.mark.is_some() && sending.is_in_memory;
+                if sending.reservation.is_none() && !can_resume {
+                    // The batch is read again, so that a waiting stream holds no memory.
+                    drop((chunk, sending));
+                    reserved = Some(streams.reserve(bytes).await);
+                    continue;
+                }
+            }
+            reserved = None;
+            let reservation = sending.reservation.clone();
+            self.sending = (!chunk.is_last && reservation.is_some()).then_some(sending);
             if chunk.text.is_empty() {
-                (self.cursor, reserved) = (chunk.cursor, None);
+                self.cursor = next;
                 // Skipping a long backlog may never have to wait for the feed.
                 tokio::task::yield_now().await;
                 continue;
             }
-            let (streams, bytes) = (&self.slot.streams, chunk.text.len());
-            let Some(reservation) = streams.try_reserve(bytes, reserved.take()) else {
-                // The batch is read again, so that a waiting stream holds no memory.
-                drop(chunk);
-                reserved = Some(streams.reserve(bytes).await);
-                continue;
-            };
+            let count = u32::try_from(chunk.text.len().min(UNSENT_BYTES_MAX)).expect("it is small");
+            let unsent = self.unsent.clone().acquire_many_owned(count).await;
             self.consumer.authorize().await?;
-            (self.cursor, self.has_ended) = (chunk.cursor, chunk.is_last);
+            if let Some(position) = chunk.mark {
+                self.cursor = Cursor { position, ..next };
+            }
+            self.is_inside_message = chunk.mark.is_none();
+            self.has_ended = chunk.is_last && self.until.is_some_and(|end| end <= next.position);
             self.heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-            return Ok(ReservedBody::bytes(chunk.text, reservation));
+            return Ok(ReservedBody::bytes(chunk.text, (reservation, unsent)));
         }
     }
 
-    /// Reads and renders the next batch. Only a few streams hold a large batch at a time, and they
-    /// render it on the blocking pool. The other streams drop the batch, and read it again in turn.
-    async fn next_chunk(&mut self) -> Result<Chunk, ApiError> {
-        let mut batch = self.read().await?;
+    async fn begin_batch(&mut self) -> Result<Sending, ApiError> {
+        let batch = self.read().await?;
         let renderer = Renderer {
             tables: self.tables.clone(),
             cursor: self.cursor,
             until: self.until,
             is_heartbeat_due: Instant::now() >= self.heartbeat_at,
         };
-        if !is_large(&batch) {
-            return Ok(renderer.render(batch));
-        }
-        let renderers = self.slot.streams.renderers.clone();
-        let permit = match renderers.clone().try_acquire_owned() {
-            Ok(permit) => permit,
-            Err(_) => {
-                drop(batch);
-                let permit = renderers.acquire_owned().await;
-                batch = self.read().await?;
-                permit.expect("the semaphore is never closed")
-            }
-        };
-        // The job holds the permit, because it continues if the consumer disconnects.
-        let rendered = tokio::task::spawn_blocking(move || (renderer.render(batch), permit)).await;
-        let failed = |error| FeedError::Unavailable(format!("failed to render events: {error}"));
-        Ok(rendered.map_err(failed)?.0)
+        Ok(Sending {
+            next: batch.next,
+            is_in_memory: batch.is_in_memory(),
+            memory_bytes: batch.memory_bytes(),
+            reservation: None,
+            chunks: Chunks::new(|out| renderer.render(batch, out)),
+        })
     }
 
-    async fn read(&mut self) -> Result<ChangeBatch, ApiError> {
+    /// Renders the next chunk, on the blocking pool if that reads from the disk.
+    async fn render(&mut self, mut sending: Sending) -> Result<(Chunk, Sending), FeedError> {
+        let failed = |why| FeedError::Unavailable(format!("failed to render events: {why}"));
+        let chunk;
+        if sending.is_in_memory {
+            chunk = sending.chunks.next();
+        } else {
+            // The job holds the permit, because it continues if the consumer disconnects.
+            let permit = self.slot.streams.renderers.clone().acquire_owned().await;
+            let job = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                (sending.chunks.next(), sending)
+            });
+            (chunk, sending) = job.await.map_err(|error| failed(error.to_string()))?;
+        }
+        let chunk = chunk.expect("a batch is dropped after its last chunk");
+        Ok((chunk.map_err(|error| failed(error.to_string()))?, sending))
+    }
+
+    async fn read(&mut self) -> Result<EncodedBatch, ApiError> {
         if let Some(batch) = self.first_batch.take() {
             return Ok(batch);
         }
@@ -185,6 +243,7 @@ impl ChangeStream {
         if self.until.is_some() {
             wait_max = wait_max.min(END_CHECK_INTERVAL);
         }
-        Ok(self.feed.read(self.cursor, BATCH_BYTES, wait_max).await?)
+        let batch = self.feed.read_encoded(self.cursor, BATCH_BYTES, wait_max);
+        Ok(batch.await?)
     }
 }

@@ -34,7 +34,7 @@ impl Serve for Mock {
 /// The HTTP API over a mock, called without a socket.
 pub(super) struct TestApi {
     pub(super) mock: Arc<Mock>,
-    router: Router,
+    pub(super) router: Router,
 }
 
 pub(super) struct TestResponse {

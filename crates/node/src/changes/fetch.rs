@@ -173,6 +173,8 @@ impl Pass<'_> {
                     if !is_valid {
                         return Err(unexpected(node));
                     }
+                    let left = length.saturating_sub(fetch.offset);
+                    bytes.reserve_exact(usize::try_from(left).unwrap_or(0));
                     bytes.extend_from_slice(&chunk);
                     fetch.offset = bytes.len() as u64;
                     if fetch.offset < length {
@@ -194,7 +196,10 @@ impl Pass<'_> {
     async fn store(&self, after: u64, through: u64, bytes: Vec<u8>) -> Result<(), String> {
         let recorder = self.feed.recorder.clone();
         let stored = self.feed.workers.write(move || {
-            let filled = recorder.log.fill(after, through, &decode_entries(&bytes)?);
+            let entries = decode_entries(&bytes)?;
+            // The log makes another copy of what may be a large entry.
+            drop(bytes);
+            let filled = recorder.log.fill(after, through, &entries);
             filled.map_err(|error| error.to_string())
         });
         let stored = stored.await.flatten();

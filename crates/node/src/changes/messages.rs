@@ -5,8 +5,10 @@ use super::Feed;
 use crate::peer::{self, PeerRequest, PeerResponse};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sqlrep_changes::encoded::{EncodedEntry, Extent};
 use sqlrep_changes::{Cursor, EntryChanges, Item, Position};
 use sqlrep_core::NodeId;
+use sqlrep_disk::DiskError;
 use std::time::Duration;
 
 /// A request to another member's feed.
@@ -67,13 +69,46 @@ impl From<WireCursor> for Cursor {
     }
 }
 
-pub(super) fn encode_entries(entries: &[EntryChanges]) -> Bytes {
-    let encode = |entry: &EntryChanges| {
-        let mut items = Vec::new();
-        Item::encode_all(&entry.items, &mut items);
-        (entry.index, entry.timestamp_millis, Bytes::from(items))
-    };
-    peer::encode(&entries.iter().map(encode).collect::<Vec<_>>())
+/// The encoded list of entries that [`ChangesResponse::Events`] carries in chunks.
+#[derive(Clone)]
+pub(super) struct EntryList {
+    head: Bytes,
+    /// The items of the only entry, which follow `head`. They may be too large to keep in memory.
+    items: Option<Extent>,
+}
+
+impl EntryList {
+    pub(super) fn new(entries: &[EncodedEntry]) -> Result<Self, DiskError> {
+        if let [entry] = entries {
+            // A byte string is encoded as its length, followed by its bytes.
+            let length = entry.items().size() as u64;
+            let head = peer::encode(&vec![(entry.index(), entry.timestamp_millis(), length)]);
+            let items = Some(entry.items().clone());
+            return Ok(Self { head, items });
+        }
+        let mut list = Vec::new();
+        for entry in entries {
+            let items = entry.items().read(0, usize::MAX)?;
+            list.push((entry.index(), entry.timestamp_millis(), items));
+        }
+        let head = peer::encode(&list);
+        Ok(Self { head, items: None })
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.head.len() + self.items.as_ref().map_or(0, Extent::size)
+    }
+
+    /// Returns the `count` bytes at `at`, or fewer at the end.
+    pub(super) fn read(&self, at: usize, count: usize) -> Result<Bytes, DiskError> {
+        let length = self.head.len();
+        let head = self.head.slice(at.min(length)..(at + count).min(length));
+        let Some(items) = &self.items else {
+            return Ok(head);
+        };
+        let rest = items.read(at.saturating_sub(length), count - head.len())?;
+        Ok([head, rest].concat().into())
+    }
 }
 
 pub(super) fn decode_entries(bytes: &[u8]) -> Result<Vec<EntryChanges>, String> {
@@ -115,6 +150,7 @@ pub(super) fn unexpected(node: NodeId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sqlrep_changes::{Event, Record};
 
     /// Checks the encoding specified in `docs/formats.md`.
     #[test]
@@ -153,7 +189,16 @@ mod tests {
             timestamp_millis: 5,
             items: vec![Item::Replaced],
         }];
-        let encoded = encode_entries(&entries);
+        let entry = EncodedEntry::from(&Record {
+            position: Position::end_of(4),
+            timestamp_millis: 5,
+            event: Event::Replaced,
+        });
+        let two = EntryList::new(&[entry.clone(), entry.clone()]).unwrap();
+        let expected = [1, 2, 4, 5, 3, 1, 1, 1, 4, 5, 3, 1, 1, 1];
+        assert_eq!(two.read(0, 99).unwrap()[..], expected);
+        let one = EntryList::new(&[entry]).unwrap();
+        let encoded = [0, 3, 6].map(|at| one.read(at, 3).unwrap()).concat();
         assert_eq!(encoded[..], [1, 1, 4, 5, 3, 1, 1, 1]);
         assert_eq!(decode_entries(&encoded).unwrap(), entries);
     }

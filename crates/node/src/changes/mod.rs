@@ -28,7 +28,8 @@ pub(crate) use recorder::Recorder;
 
 use crate::machine::Member;
 use async_trait::async_trait;
-use sqlrep_changes::{ChangeLog, Cursor, EntryChanges, Item, LogRead};
+use sqlrep_changes::encoded::{EncodedBatch, EncodedRead};
+use sqlrep_changes::{ChangeLog, Cursor, LogRead};
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
 use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
@@ -42,8 +43,7 @@ use workers::Workers;
 /// Delay before a failed exchange with other members is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of reads that hold events from the disk. Each has its own copy of the events,
-/// which can be as large as an entry.
+/// Maximum number of reads that hold events from the disk. Each has its own copy of small entries.
 const DISK_READS_MAX: usize = 4;
 
 /// The change feed of one node.
@@ -95,7 +95,6 @@ impl Feed {
             biased;
             Box::pin(self.fill_holes()),
             Box::pin(self.announce_delivered()),
-            self.release_outgoing(),
         );
     }
 
@@ -143,9 +142,9 @@ impl Feed {
         &self,
         after: u64,
         bytes_max: usize,
-    ) -> Result<(LogRead, Option<SemaphorePermit<'_>>), String> {
+    ) -> Result<(EncodedRead, Option<SemaphorePermit<'_>>), String> {
         let mut permit = None;
-        let read = match self.log().read_buffered(after, bytes_max) {
+        let read = match self.log().read_encoded_buffered(after, bytes_max) {
             Some(read) => read,
             None => {
                 let acquired = self.disk_reads.acquire().await;
@@ -153,25 +152,16 @@ impl Feed {
                 let recorder = self.recorder.clone();
                 let read = self
                     .workers
-                    .read(move || recorder.log.read(after, bytes_max));
+                    .read(move || recorder.log.read_encoded(after, bytes_max));
                 read.await?.map_err(|error| error.to_string())?
             }
         };
         // The read may have found damage that nothing else has reported.
-        if matches!(read, LogRead::Hole { .. }) {
+        if matches!(read.outcome, LogRead::Hole { .. }) {
             self.recorder.holes.notify_one();
         }
         Ok((read, permit))
     }
-}
-
-/// Returns the approximate encoded size of an entry's events.
-fn encoded_bytes(entry: &EntryChanges) -> usize {
-    let bytes = |item: &Item| match item {
-        Item::Transaction(bytes) => bytes.len(),
-        Item::Replaced | Item::Gap(_) => 1,
-    };
-    entry.items.iter().map(bytes).sum()
 }
 
 #[async_trait]
@@ -186,6 +176,16 @@ impl ChangeFeed for Feed {
         bytes_max: usize,
         wait_max: Duration,
     ) -> Result<ChangeBatch, FeedError> {
+        let batch = self.read_encoded(after, bytes_max, wait_max).await?;
+        self.decode(batch).await.map_err(FeedError::Unavailable)
+    }
+
+    async fn read_encoded(
+        &self,
+        after: Cursor,
+        bytes_max: usize,
+        wait_max: Duration,
+    ) -> Result<EncodedBatch, FeedError> {
         read::Reading::new(self, after, bytes_max)
             .run(wait_max)
             .await

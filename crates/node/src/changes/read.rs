@@ -3,9 +3,10 @@
 //! To a lagging node, a cursor that it hasn't reached looks invalid, and a feed that has just been
 //! turned on looks off. The node therefore catches up before it reports either error.
 
-use super::{Feed, encoded_bytes};
+use super::Feed;
 use futures_util::future::BoxFuture;
-use sqlrep_changes::{Cursor, EntryChanges, Event, GapReason, LogRead, Position, Record};
+use sqlrep_changes::encoded::{EncodedBatch, EncodedEntry};
+use sqlrep_changes::{Cursor, Event, GapReason, LogRead, Position, Record};
 use sqlrep_core::ReadError;
 use sqlrep_service::{ChangeBatch, FeedError, FeedStart};
 use std::sync::atomic::Ordering;
@@ -60,6 +61,25 @@ impl Feed {
         })
     }
 
+    /// Decodes a batch, on a worker unless it is small.
+    pub(super) async fn decode(&self, batch: EncodedBatch) -> Result<ChangeBatch, String> {
+        let is_small = batch.is_in_memory() && batch.memory_bytes() <= INLINE_BYTES_MAX;
+        let decode = move || {
+            let (mut records, next) = (Vec::new(), batch.next);
+            for entry in batch.entries {
+                let index = entry.index();
+                records.extend(entry.records().map_err(|error| {
+                    format!("failed to decode the events of entry {index}: {error}")
+                })?);
+            }
+            Ok(ChangeBatch { records, next })
+        };
+        match is_small {
+            true => decode(),
+            false => self.workers.read(decode).await?,
+        }
+    }
+
     fn has_contact(&self) -> bool {
         let status = self.member.status();
         status.leader.is_some() && status.caught_up
@@ -68,7 +88,7 @@ impl Feed {
 
 /// The result of one attempt to read.
 enum Step {
-    Records(Vec<Record>),
+    Records(Vec<EncodedEntry>),
     /// The position has advanced, and the next attempt can follow immediately.
     Again,
     /// Nothing can be returned until an entry is applied or a hole is filled.
@@ -99,13 +119,15 @@ impl<'a> Reading<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, wait_max: Duration) -> Result<ChangeBatch, FeedError> {
-        let records = self.wait_for_records(wait_max).await?;
-        let next = self.cursor;
-        Ok(ChangeBatch { records, next })
+    pub(super) async fn run(mut self, wait_max: Duration) -> Result<EncodedBatch, FeedError> {
+        let entries = self.wait_for_records(wait_max).await?;
+        Ok(EncodedBatch::new(entries, self.cursor))
     }
 
-    async fn wait_for_records(&mut self, wait_max: Duration) -> Result<Vec<Record>, FeedError> {
+    async fn wait_for_records(
+        &mut self,
+        wait_max: Duration,
+    ) -> Result<Vec<EncodedEntry>, FeedError> {
         let (feed, began) = (self.feed, Instant::now());
         let (mut applied, mut stall) = (feed.member.applied(), feed.stall.subscribe());
         loop {
@@ -178,10 +200,10 @@ impl<'a> Reading<'a> {
         let bytes_max = self.gap.map_or(self.bytes_max, |_| 1);
         let read = match after < applied {
             true => feed.read_log(after, bytes_max).await,
-            false => Ok((LogRead::CaughtUp, None)),
+            false => Ok((LogRead::CaughtUp.into(), None)),
         };
         let (read, _permit) = read.map_err(FeedError::Unavailable)?;
-        Ok(match read {
+        Ok(match read.outcome {
             LogRead::BeforeStart { start } => self.skip(GapReason::Disabled, start),
             LogRead::Expired { through } => self.skip(GapReason::Expired, through),
             LogRead::Lost { through } => self.skip(GapReason::Lost, through),
@@ -192,12 +214,10 @@ impl<'a> Reading<'a> {
             },
             _ if self.gap.is_some() => Step::Records(self.take_gap()),
             LogRead::CaughtUp => Step::Wait,
-            LogRead::Entries {
-                mut entries,
-                through,
-            } => {
-                entries.retain(|entry| entry.index <= applied);
-                let records = self.decode(entries).await;
+            LogRead::Entries { through, .. } => {
+                let mut entries = read.entries;
+                entries.retain(|entry| entry.index() <= applied);
+                let records = self.drop_passed(entries).await;
                 let records = records.map_err(FeedError::Unavailable)?;
                 feed.check_trust(discards).map_err(FeedError::Unavailable)?;
                 self.cursor.position = Position::end_of(through.min(applied));
@@ -217,38 +237,39 @@ impl<'a> Reading<'a> {
     }
 
     /// Returns the record of the gap that ends at the cursor, if there is such a gap.
-    fn take_gap(&mut self) -> Vec<Record> {
+    fn take_gap(&mut self) -> Vec<EncodedEntry> {
         let Some(reason) = self.gap.take() else {
             return Vec::new();
         };
         self.feed.gaps.fetch_add(1, Ordering::Relaxed);
-        vec![Record {
+        vec![EncodedEntry::from(&Record {
             position: self.cursor.position,
             timestamp_millis: self.feed.env.clock.wall().0,
             event: Event::Gap(reason),
-        }]
+        })]
     }
 
-    /// Returns the records of `entries` that follow the cursor.
-    async fn decode(&self, entries: Vec<EntryChanges>) -> Result<Vec<Record>, String> {
-        let is_small = entries.iter().map(encoded_bytes).sum::<usize>() <= INLINE_BYTES_MAX;
-        let after = self.cursor.position;
-        let decode = move || {
-            let mut records = Vec::new();
-            for entry in entries {
-                records.extend(entry.records().map_err(|error| {
-                    format!(
-                        "failed to decode the events of entry {}: {error}",
-                        entry.index
-                    )
-                })?);
-            }
-            records.retain(|record| record.position > after);
-            Ok(records)
-        };
-        match is_small {
-            true => decode(),
-            false => self.feed.workers.read(decode).await?,
+    /// Leaves out the events up to the cursor, which may be inside the first entry.
+    async fn drop_passed(
+        &self,
+        mut entries: Vec<EncodedEntry>,
+    ) -> Result<Vec<EncodedEntry>, String> {
+        let position = self.cursor.position;
+        let first = entries
+            .first()
+            .filter(|first| first.index() == position.index);
+        if let Some(first) = first.cloned() {
+            let rest = match first.items().is_in_memory() {
+                true => first.after(position),
+                false => {
+                    self.feed
+                        .workers
+                        .read(move || first.after(position))
+                        .await?
+                }
+            };
+            entries.splice(..1, rest.map_err(|error| error.to_string())?);
         }
+        Ok(entries)
     }
 }

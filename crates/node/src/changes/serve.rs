@@ -1,19 +1,14 @@
 //! Responds to the requests of other members.
 
-use super::messages::{ChangesResponse, Fetch, encode_entries};
-use super::{ChangesCall, ChangesResult, Feed, encoded_bytes};
-use bytes::Bytes;
+use super::messages::{ChangesResponse, EntryList, Fetch};
+use super::{ChangesCall, ChangesResult, Feed};
 use sqlrep_changes::LogRead;
-use std::time::Duration;
 
 /// The size in bytes at which a response ends with the current entry.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Maximum size in bytes of the events in one response. A larger entry is sent in chunks.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
-
-/// Time for which a large entry stays in memory after a request for one of its chunks.
-const OUTGOING_IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// The encoded entries in the range `(after, through]`.
 #[derive(Clone)]
@@ -22,7 +17,7 @@ pub(super) struct Outgoing {
     through: u64,
     /// The value of `Recorder::discards` before the entries were read.
     discards: u64,
-    bytes: Bytes,
+    list: EntryList,
 }
 
 impl Feed {
@@ -56,12 +51,13 @@ impl Feed {
         let cached = self.outgoing.borrow().clone().filter(|cached| {
             (cached.after, cached.discards) == (after, discards) && cached.through <= end
         });
-        if let Some(cached) = cached {
-            return self.chunk(cached, offset);
+        // A new transfer reads the log again, because the entry may have expired.
+        if let Some(cached) = cached.filter(|_| offset > 0) {
+            return self.chunk(cached, offset).await;
         }
         let (read, _permit) = self.read_log(after, BATCH_BYTES).await?;
-        let (mut entries, through) = match read {
-            LogRead::Entries { entries, through } => (entries, through.min(end)),
+        let (mut entries, through) = match read.outcome {
+            LogRead::Entries { through, .. } => (read.entries, through.min(end)),
             LogRead::Expired { through } => {
                 let through = through.min(end);
                 return Ok(ChangesResponse::Expired { through });
@@ -73,47 +69,38 @@ impl Feed {
             LogRead::CaughtUp | LogRead::BeforeStart { .. } => return Err(lagging()),
         };
         // A large entry is sent by itself, so that every request for a chunk yields the same bytes.
-        let large = (entries.iter()).position(|entry| encoded_bytes(entry) > BATCH_BYTES);
+        let large = (entries.iter()).position(|entry| entry.items().size() > BATCH_BYTES);
         let through = large.map_or(through, |at| {
-            through.min(entries[at].index - u64::from(at > 0))
+            through.min(entries[at].index() - u64::from(at > 0))
         });
-        entries.retain(|entry| entry.index <= through);
-        let bytes = self.workers.read(move || encode_entries(&entries)).await?;
+        entries.retain(|entry| entry.index() <= through);
+        let list = self.workers.read(move || EntryList::new(&entries)).await?;
         let outgoing = Outgoing {
             after,
             through,
             discards,
-            bytes,
+            list: list.map_err(|error| error.to_string())?,
         };
-        self.chunk(outgoing, offset)
+        self.chunk(outgoing, offset).await
     }
 
-    /// Returns the chunk at `offset`, and keeps `outgoing` in memory if more chunks follow.
-    fn chunk(&self, outgoing: Outgoing, offset: u64) -> ChangesResult {
-        let length = outgoing.bytes.len();
+    /// Returns the chunk at `offset`, and remembers `outgoing` if more chunks follow.
+    async fn chunk(&self, outgoing: Outgoing, offset: u64) -> ChangesResult {
+        let length = outgoing.list.size();
         let start = usize::try_from(offset).ok().filter(|start| *start < length);
         let start = start.ok_or_else(|| format!("the offset {offset} is out of range"))?;
         let end = length.min(start + CHUNK_BYTES_MAX);
+        let list = outgoing.list.clone();
+        let chunk = self.workers.read(move || list.read(start, end - start));
         let response = ChangesResponse::Events {
             through: outgoing.through,
             length: length as u64,
-            chunk: outgoing.bytes.slice(start..end),
+            chunk: chunk.await?.map_err(|error| error.to_string())?,
         };
-        if end < length {
-            self.outgoing.send_replace(Some(outgoing));
+        if length > CHUNK_BYTES_MAX {
+            self.outgoing
+                .send_replace((end < length).then_some(outgoing));
         }
         Ok(response)
-    }
-
-    /// Frees the memory of a large entry once its chunks are no longer requested. Never returns.
-    pub(super) async fn release_outgoing(&self) {
-        let mut outgoing = self.outgoing.subscribe();
-        // The waits cannot fail, because `self` owns the sender.
-        while outgoing.wait_for(Option::is_some).await.is_ok() {
-            let used = tokio::time::timeout(OUTGOING_IDLE_MAX, outgoing.changed());
-            if used.await.is_err() {
-                self.outgoing.send_replace(None);
-            }
-        }
     }
 }

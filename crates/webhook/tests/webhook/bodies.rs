@@ -3,7 +3,11 @@
 use crate::feed::{Feed, insert};
 use crate::receiver::Receiver;
 use serde_json::json;
-use sqlrep_changes::{Event, GapReason, SchemaChange, SchemaObject, Transaction, Value};
+use sqlrep_changes::{
+    ChangeLog, EntryChanges, Event, GapReason, Item, SchemaChange, SchemaObject, Transaction, Value,
+};
+use sqlrep_disk::SimulatedDisk;
+use std::sync::Arc;
 
 fn create_table() -> Event {
     let object = SchemaObject {
@@ -96,4 +100,32 @@ async fn a_body_is_bounded_in_bytes_but_an_entry_is_never_split() {
     ] {
         assert_eq!(receiver.accept().await, expected);
     }
+}
+
+#[tokio::test]
+async fn a_large_entry_is_sent_from_the_disk_until_it_expires() {
+    let (feed, mut receiver) = (Feed::new(), Receiver::start().await);
+    let Event::Transaction(large) = insert("t", Value::Text(vec![b'a'; 5 << 20])) else {
+        unreachable!("an insert is a transaction");
+    };
+    let entry = EntryChanges {
+        index: 1,
+        timestamp_millis: 1000,
+        items: vec![Item::Transaction(large.encode())],
+    };
+    let log = ChangeLog::open(Arc::new(SimulatedDisk::new(1)), 256 << 20);
+    log.append(0, &entry);
+    feed.change(|state| state.stored = log.read_encoded(0, 1).unwrap().entries);
+    feed.commit(1, [Event::Gap(GapReason::Expired)]);
+    feed.commit_row(2);
+    let _delivery = feed.deliver(&receiver.url, json!({}));
+    let first = receiver.next().await;
+    let body = first.body.clone();
+    assert_eq!(first.respond("500 Failed"), "1:INSERT");
+    let second = receiver.next().await;
+    assert!(second.body == body && body.len() > 5 << 20);
+    log.adopt_floor(1);
+    log.sync().unwrap();
+    second.respond("500 Failed");
+    assert_eq!(receiver.accept().await, "1:GAP(expired) 2:INSERT");
 }

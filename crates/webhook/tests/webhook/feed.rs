@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use serde_json::Value as Json;
+use sqlrep_changes::encoded::{EncodedBatch, EncodedEntry};
 use sqlrep_changes::{
     Cursor, Event, Position, Record, RowChange, Table, TableChanges, Transaction, Value,
 };
@@ -21,6 +22,8 @@ const CLUSTER: Option<u32> = Some(7);
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) records: Vec<Record>,
+    /// Entries of a change log, which the next read returns instead of `records`.
+    pub(crate) stored: Vec<EncodedEntry>,
     pub(crate) is_follower: bool,
     pub(crate) is_off: bool,
     pub(crate) recorded: Option<Cursor>,
@@ -167,6 +170,22 @@ impl ChangeFeed for Feed {
         let last = records.last();
         let next = last.map_or(after, |last| cursor(last.position.index));
         Ok(ChangeBatch { records, next })
+    }
+
+    async fn read_encoded(
+        &self,
+        after: Cursor,
+        bytes_max: usize,
+        wait_max: Duration,
+    ) -> Result<EncodedBatch, FeedError> {
+        let stored = self.0.borrow().stored.clone();
+        if let Some(index) = stored.last().map(EncodedEntry::index) {
+            self.change(|state| state.stored.clear());
+            return Ok(EncodedBatch::new(stored, cursor(index)));
+        }
+        let batch = self.read(after, bytes_max, wait_max).await?;
+        let entries = batch.records.iter().map(Into::into).collect();
+        Ok(EncodedBatch::new(entries, batch.next))
     }
 
     async fn wait_for_leadership(&self) -> Option<Cursor> {

@@ -164,7 +164,10 @@ impl Consumer {
     /// Returns the data of the next message, after checking that it repeats the ID and the type.
     pub(crate) async fn data(&mut self) -> Option<Json> {
         if self.received.is_empty() {
-            let chunk = self.body.frame().await?.unwrap().into_data().unwrap();
+            let mut chunk = Vec::new();
+            while !chunk.ends_with(b"\n\n") {
+                chunk.extend(self.body.frame().await?.unwrap().into_data().unwrap());
+            }
             let messages = str::from_utf8(&chunk).unwrap().split_terminator("\n\n");
             self.received.extend(messages.map(str::to_owned));
         }

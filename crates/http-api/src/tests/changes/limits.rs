@@ -54,6 +54,12 @@ async fn large_messages_wait_for_memory_and_small_ones_do_not() {
     assert!(timeout(DEADLINE, waiting.next()).await.is_err());
     let small = Consumer::open(&api, "after=1&until=2", &[]).await;
     assert_eq!(small.rest().await, "start 1; transaction 2.0 t; end 2");
+    // The messages of this entry take several chunks.
+    feed.commit(vec![write_to(&["t"]); 500]);
+    let many = Consumer::open(&api, "after=2&until=3", &[]).await;
+    let expected = (0..500).map(|at| format!("transaction 3.{at} t; "));
+    let expected = format!("start 2; {}end 3", String::from_iter(expected));
+    assert_eq!(many.rest().await, expected);
     unread.pop();
     let expected = "transaction 1.0 t; transaction 2.0 t; end 2";
     assert_eq!(waiting.rest().await, expected);
@@ -69,6 +75,22 @@ async fn streams_take_turns_at_a_large_transaction() {
     }
     let received = futures_util::future::join_all(consumers).await;
     assert_eq!(received, ["start 0; transaction 1.0 t; end 1"; 6]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_consumer_holds_one_small_chunk_of_a_large_message() {
+    let (feed, api) = super::serve();
+    feed.commit([insert(&["t"], &Value::Blob(vec![0; 600 << 10]))]);
+    let mut consumer = Consumer::open(&api, "after=0", &[]).await;
+    consumer.next().await.unwrap();
+    let unread = consumer.body.frame().await.unwrap().unwrap();
+    assert!(unread.data_ref().unwrap().len() < 64 << 10);
+    assert!(timeout(DEADLINE, consumer.body.frame()).await.is_err());
+    drop(unread);
+    consumer.body.frame().await.unwrap().unwrap();
+    // An `error` message would become part of the incomplete message.
+    api.router.streams.close();
+    assert!(consumer.body.frame().await.unwrap().is_err());
 }
 
 async fn start(options: Options) -> (Arc<FakeFeed>, Server) {
