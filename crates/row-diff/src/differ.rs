@@ -31,6 +31,7 @@ pub struct RowDiffer {
     bookmark: Bookmark,
     catalog: Catalog,
     layouts: Layouts,
+    memory_max: Option<usize>,
 }
 
 impl fmt::Debug for RowDiffer {
@@ -44,6 +45,13 @@ impl RowDiffer {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets a second size limit for later results, in which values have no minimum size. It bounds
+    /// the memory of a comparison more closely than `bytes_max`.
+    #[doc(hidden)]
+    pub fn set_memory_limit(&mut self, bytes_max: Option<usize>) {
+        self.memory_max = bytes_max;
     }
 
     /// Returns the changes that lead from `before` to `after`, or `None` if there are none.
@@ -69,6 +77,7 @@ impl RowDiffer {
     ) -> Result<Option<EncodedChanges>, RowDiffError> {
         let (before, after) = (&File::open(before)?, &File::open(after)?);
         let budget = &mut Budget::new(bytes_max);
+        budget.limit_memory(self.memory_max);
         self.layouts.trim(&self.catalog);
         let changes = if before.has_format_of(after) {
             self.diff_written(before, after, written, budget)?

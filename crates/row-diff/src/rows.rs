@@ -8,7 +8,7 @@ use crate::file::File;
 use crate::layout::Layout;
 use crate::locate::Dirty;
 use crate::node::Cell;
-use crate::size::{Budget, row_bytes, table_bytes};
+use crate::size::{Budget, row_bytes, row_memory, table_bytes};
 use crate::tuple::compare_all;
 use crate::vectors;
 use sqlrep_changes::{RowChange, Table, Value};
@@ -112,7 +112,7 @@ impl Merge<'_> {
         if self.conversion.new.holds_vectors {
             vectors::reduce(&mut row);
         }
-        self.budget.charge(row_bytes(&row))?;
+        self.budget.charge_row(&row)?;
         self.rows.push(&row, &self.conversion.new.table.primary_key);
         Ok(())
     }
@@ -173,6 +173,7 @@ impl Merge<'_> {
             // The next common key is waiting on at most one side, so all rows on the other side are
             // changes. Reading from the shorter side therefore keeps both sides within the limit.
             self.budget.check(old.bytes.min(new.bytes))?;
+            self.budget.check_memory(old.memory.min(new.memory))?;
             let (cells, own, other) = if has_old && (!has_new || old.bytes <= new.bytes) {
                 ((before.take()?, None), &mut old, &mut new)
             } else {
@@ -221,6 +222,7 @@ struct Waiting {
     popped: usize,
     /// The size of the rows as deletes or inserts.
     bytes: usize,
+    memory: usize,
 }
 
 impl Waiting {
@@ -239,6 +241,7 @@ impl Waiting {
         let (key, mut encoded) = (Key::from(key), Vec::new());
         row.encode(&mut encoded);
         self.bytes += row_bytes(row);
+        self.memory += row_memory(row);
         self.numbers
             .insert(key.clone(), self.popped + self.rows.len());
         self.rows.push_back((key, encoded.into()));
@@ -250,6 +253,7 @@ impl Waiting {
         self.numbers.remove(&key);
         self.popped += 1;
         self.bytes -= row_bytes(&row);
+        self.memory -= row_memory(&row);
         Some(row)
     }
 }

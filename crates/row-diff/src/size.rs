@@ -19,13 +19,26 @@ const _: () = assert!(size_of::<Value>() <= 4 * VALUE_BYTES_MIN);
 pub(crate) struct Budget {
     bytes_max: usize,
     used: usize,
+    /// The limit on `used` without `padding`.
+    memory_max: usize,
+    /// The part of `used` that is due to the minimum size of values.
+    padding: usize,
 }
 
 impl Budget {
     pub(crate) fn new(bytes_max: usize) -> Self {
         // The format's version, and the counts of schema changes and tables.
         let used = 1 + 2 * LENGTH_BYTES;
-        Self { bytes_max, used }
+        Self {
+            bytes_max,
+            used,
+            memory_max: usize::MAX,
+            padding: 0,
+        }
+    }
+
+    pub(crate) fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.memory_max = bytes_max.unwrap_or(usize::MAX);
     }
 
     pub(crate) fn used(&self) -> usize {
@@ -44,6 +57,21 @@ impl Budget {
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<()> {
         self.check(bytes)?;
         self.used += bytes;
+        self.check_memory(0)
+    }
+
+    pub(crate) fn charge_row(&mut self, row: &RowChange) -> Result<()> {
+        let bytes = row_bytes(row);
+        self.padding += bytes - row_memory(row);
+        self.charge(bytes)
+    }
+
+    /// Fails if the result can't grow by rows whose [`row_memory`] is `bytes`.
+    pub(crate) fn check_memory(&self, bytes: usize) -> Result<()> {
+        let bytes_max = self.memory_max;
+        if self.used - self.padding + bytes > bytes_max {
+            return Err(RowDiffError::TooLarge { bytes_max });
+        }
         Ok(())
     }
 }
@@ -58,6 +86,10 @@ fn string_bytes(string: impl AsRef<[u8]>) -> usize {
 }
 
 fn value_bytes(value: &Value) -> usize {
+    VALUE_BYTES_MIN.max(encoded_bytes(value))
+}
+
+fn encoded_bytes(value: &Value) -> usize {
     let content = match value {
         Value::Null => 0,
         Value::Integer(number) => number_bytes(number.unsigned_abs()),
@@ -70,12 +102,18 @@ fn value_bytes(value: &Value) -> usize {
             2 * LENGTH_BYTES + ranges.sum::<usize>()
         }
     };
-    VALUE_BYTES_MIN.max(1 + content)
+    1 + content
 }
 
 pub(crate) fn row_bytes(row: &RowChange) -> usize {
     let values = row.before.iter().chain(&row.after).flatten();
     ROW_BYTES + values.map(value_bytes).sum::<usize>()
+}
+
+/// Returns the size of a row while it is encoded, in which values have no minimum size.
+pub(crate) fn row_memory(row: &RowChange) -> usize {
+    let values = row.before.iter().chain(&row.after).flatten();
+    ROW_BYTES + values.map(encoded_bytes).sum::<usize>()
 }
 
 pub(crate) fn table_bytes(table: &Table) -> usize {
