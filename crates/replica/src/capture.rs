@@ -55,6 +55,10 @@ struct Collector {
     pending: Option<(Item, usize)>,
     transaction_bytes_max: usize,
     entry_bytes_max: usize,
+    /// The limit on `memory`, including the transaction that is being compared.
+    memory_max: Option<usize>,
+    /// Total encoded length of the transactions in `captured`.
+    memory: usize,
     /// Total size of the transactions in `captured`.
     bytes: usize,
     /// Whether the last commit was a gap. Only the first gap of a series is logged.
@@ -69,6 +73,8 @@ impl Default for Collector {
             pending: None,
             transaction_bytes_max: TRANSACTION_EVENT_BYTES_MAX,
             entry_bytes_max: ENTRY_EVENT_BYTES_MAX,
+            memory_max: None,
+            memory: 0,
             bytes: 0,
             is_failing: false,
         }
@@ -80,7 +86,16 @@ impl Collector {
         let bytes_left = self.entry_bytes_max.saturating_sub(self.bytes);
         let bytes_max = bytes_left.min(self.transaction_bytes_max);
         let mut differ = self.cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let diff = || differ.diff_encoded(before, after, written, bytes_max);
+        differ.set_memory_limit(self.memory_max.map(|max| max.saturating_sub(self.memory)));
+        // Replicating and storing events takes twice as many copies as finding them.
+        let room =
+            (self.memory_max).map_or(usize::MAX, |max| (max / 2).saturating_sub(self.memory));
+        let diff = || match differ.diff_encoded(before, after, written, bytes_max)? {
+            Some(changes) if changes.bytes.len() > room => {
+                Err(RowDiffError::TooLarge { bytes_max: room })
+            }
+            changes => Ok(changes),
+        };
         let outcome = catch_unwind(AssertUnwindSafe(diff));
         if outcome.is_err() {
             differ.clear_caches();
@@ -123,6 +138,9 @@ impl Collector {
     fn confirm(&mut self) {
         if let Some((item, size)) = self.pending.take() {
             self.bytes += size;
+            if let Item::Transaction(bytes) = &item {
+                self.memory += bytes.len();
+            }
             self.captured.items.push(item);
         }
     }
@@ -161,11 +179,18 @@ impl ChangeCapture {
         collector.confirm();
     }
 
+    /// Limits the comparisons of an entry to the memory that a write may use, and their encoded
+    /// events to half of it. In statement mode, the limit must come from the entry.
+    #[doc(hidden)]
+    pub fn set_memory_limit(&self, bytes_max: Option<u64>) {
+        self.collector().memory_max = bytes_max.and_then(|bytes| bytes.try_into().ok());
+    }
+
     /// Returns the events since the last call, and starts the next entry.
     #[must_use]
     pub fn take(&self) -> Captured {
         let mut collector = self.collector();
-        collector.bytes = 0;
+        (collector.bytes, collector.memory) = (0, 0);
         std::mem::take(&mut collector.captured)
     }
 }
@@ -302,5 +327,10 @@ mod tests {
             (vec![true, false, true, false], Some(4))
         );
         assert_eq!(gaps_of_entry(&[9_000]), (vec![false], Some(5)));
+        capture.set_memory_limit(Some(10_000));
+        for _ in 0..2 {
+            let (gaps, _) = gaps_of_entry(&[6_000, 3_000, 3_000, 10]);
+            assert_eq!(gaps, [true, false, true, false]);
+        }
     }
 }

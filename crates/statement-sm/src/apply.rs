@@ -215,6 +215,10 @@ impl Apply {
         writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
         writer.set_memory_limit(batch.memory_bytes_max.unwrap_or(u64::MAX));
         writer.begin_entry_under(batch.rules);
+        if let Some(capture) = &self.capture {
+            let is_limited = batch.rules > sqlrep_sql::Rules::V7;
+            capture.set_memory_limit(batch.memory_bytes_max.filter(|_| is_limited));
+        }
         self.replica.store().open_version();
         let mut counters = Counters {
             last_insert_id: self.metadata.last_insert_id,

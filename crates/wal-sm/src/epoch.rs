@@ -169,9 +169,17 @@ impl PageEpoch {
         full.then_some(WriteError::Overloaded)
     }
 
+    /// Applies the current settings to the capture of changes.
+    pub(crate) fn follow_change_feed(&mut self) {
+        self.switch_capture();
+        if let Some(capture) = &self.capture {
+            capture.set_memory_limit(Some(self.lead.replica.sql_memory().write_limit()));
+        }
+    }
+
     /// Starts or stops capturing changes if the setting has changed. A page set has the events of
     /// all of its transactions or of none, so nothing happens while there are unsealed changes.
-    pub(crate) fn follow_change_feed(&mut self) {
+    fn switch_capture(&mut self) {
         let replica = &self.lead.replica;
         let is_on = replica.is_change_feed_on();
         if is_on == self.capture.is_some() || replica.store().newest().0 != self.version {

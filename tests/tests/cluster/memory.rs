@@ -129,7 +129,32 @@ fn consumers_of_a_large_event_need_little_memory() {
     assert!(added < 40 * MIB, "{} MiB", added / MIB);
 }
 
+fn events_that_exceed_the_memory_of_a_write_are_a_gap() {
+    let flags = ["--change-feed", "--setting=write_memory_bytes_max=8MiB"];
+    let mut cluster = Cluster::with_flags(1, &flags);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    let columns: Vec<String> = (0..100).map(|at| format!(", c{at}")).collect();
+    node.execute_ok(&format!("CREATE TABLE t (x{})", columns.concat()));
+    let gaps_after = |rows, value: &str| {
+        node.execute_ok(&insert_rows(
+            rows,
+            &(value.to_owned() + &", NULL".repeat(100)),
+        ));
+        let stream = node.get("/v1/changes?after=beginning&until=now&table=other");
+        stream.unwrap().1.matches("too_large").count()
+    };
+    // Small values count with their real size.
+    assert_eq!(gaps_after(12_000, "i"), 0);
+    assert_eq!(gaps_after(90, "zeroblob(100000)"), 1);
+    assert_eq!(
+        cluster.query_all("SELECT count(*) FROM t"),
+        json!([[12_090]])
+    );
+}
+
 test_in_both_modes!(
+    events_that_exceed_the_memory_of_a_write_are_a_gap,
     nodes_stay_within_their_memory_limit,
     large_statement_fails_at_the_limit_of_the_smallest_member,
 );
