@@ -57,6 +57,7 @@ pub use exit::Exit;
 
 use arguments::{Command, Program};
 use clap::CommandFactory;
+use sqlrep_disk::descriptors;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -72,6 +73,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
     if program.is_some_and(|name| name == "rqlited") {
         let words = args.iter().skip(1);
         let words: Vec<String> = words.map(|word| word.to_string_lossy().into()).collect();
+        descriptors::raise_limit();
         return rqlited::run(&words);
     }
     let program: Program = match usage::parse(Program::command(), replicas::normalize_dashes(args))
@@ -79,6 +81,10 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(program) => program,
         Err(exit) => return exit,
     };
+    // `run` becomes the application, which keeps the limit that it was given.
+    if !matches!(program.command, Command::Run(_)) {
+        descriptors::raise_limit();
+    }
     match program.command {
         Command::Node(command) => node::run(&command),
         Command::Rqlited { words } => rqlited::run(&words),

@@ -72,6 +72,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod descriptors;
 mod error;
 mod floor;
 mod overlay;

@@ -5,7 +5,9 @@
 //!
 //! Invariant: after [`Listener::stop`] returns, no connection task is running.
 
+use sqlrep_disk::descriptors;
 use std::borrow::Cow;
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +117,7 @@ async fn accept_loop<P: ClientProtocol>(
     let mut connections = JoinSet::new();
     let (shutdown_sender, shutdown) = watch::channel(());
     let shutdown = ShutdownSignal(shutdown);
+    let mut has_warned = false;
     let drain_max = loop {
         let accepted = tokio::select! {
             drain_max = &mut stop_requested => break drain_max.unwrap_or(Duration::ZERO),
@@ -136,12 +139,19 @@ async fn accept_loop<P: ClientProtocol>(
         while let Some(result) = connections.try_join_next() {
             log_task_failure(result);
         }
-        let is_below_limit = connections.len() < protocol.connections_max();
+        let has_descriptor = descriptors::admits_client(&stream);
+        if !has_descriptor && !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(
+                protocol = P::NAME,
+                "rejecting connections near the limit on open files; raise it with `ulimit -n`"
+            );
+        }
+        let is_below_limit = has_descriptor && connections.len() < protocol.connections_max();
         match is_below_limit.then(|| protocol.admit(peer.ip())).flatten() {
             Some(permit) => {
                 connections.spawn(protocol.clone().serve(stream, permit, shutdown.clone()));
             }
-            None => reject(&stream, &protocol.rejection()),
+            None => reject(stream, &protocol.rejection()),
         }
     };
     drop((socket, shutdown_sender));
@@ -162,8 +172,12 @@ fn log_task_failure(result: Result<(), JoinError>) {
 }
 
 /// Sends `message` without waiting. If that fails, the client only sees the connection close.
-fn reject(stream: &TcpStream, message: &[u8]) {
-    if stream.try_write(message).is_err() {
+fn reject(stream: TcpStream, message: &[u8]) {
+    // tokio wouldn't write before it has learned that the new socket is writable.
+    let sent = stream
+        .into_std()
+        .and_then(|mut stream| stream.write_all(message));
+    if sent.is_err() {
         tracing::debug!("connection limit reached; closed a connection without a response");
     }
 }

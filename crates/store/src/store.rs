@@ -7,6 +7,7 @@ use crate::open::{generations, open, open_generation};
 use crate::pin_registry::PinKind;
 use crate::quarantine;
 use crate::retired::Retired;
+use crate::scratch::OpenFiles;
 use crate::{
     Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, Metadata, PageCount, PageNumber,
     PageSize, Pin, Position, ScratchFile, StoreError, Version,
@@ -144,6 +145,7 @@ pub struct Store {
     hold: AtomicBool,
     /// Counter for the names of scratch files.
     scratch_files: AtomicU64,
+    open_scratch_files: OpenFiles,
 }
 
 impl Store {
@@ -165,6 +167,7 @@ impl Store {
             retired: Mutex::default(),
             hold: AtomicBool::new(false),
             scratch_files: AtomicU64::new(0),
+            open_scratch_files: OpenFiles::default(),
         }))
     }
 
@@ -591,7 +594,8 @@ impl Store {
     /// Fails on a disk error.
     pub fn scratch_file(&self) -> Result<ScratchFile, StoreError> {
         let number = self.scratch_files.fetch_add(1, Ordering::Relaxed);
-        ScratchFile::create(self.options.disk.clone(), format!("tmp/scratch-{number}"))
+        let path = format!("tmp/scratch-{number}");
+        ScratchFile::create(self.options.disk.clone(), path, &self.open_scratch_files)
     }
 
     /// Returns the maximum memory that a writing connection may use for one transaction.

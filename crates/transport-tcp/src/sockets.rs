@@ -157,6 +157,10 @@ impl Listener for SystemListener {
     async fn accept(&self) -> io::Result<(Halves, SocketAddr)> {
         loop {
             let (socket, from) = self.listener.accept().await?;
+            if !sqlrep_disk::descriptors::admits_peer(&socket) {
+                let why = "the node is near its limit on open files; raise it with `ulimit -n`";
+                return Err(io::Error::other(why));
+            }
             match self.system.halves(socket) {
                 Ok(halves) => return Ok((halves, from)),
                 // The peer has already disconnected; the listener itself still works.

@@ -213,7 +213,8 @@ async fn run_process(command: &str) -> Fetched {
         ("sh", "-c")
     };
     let mut process = Command::new(shell);
-    process.args([flag, command]).kill_on_drop(true);
+    let command = sqlrep_disk::descriptors::with_inherited_limit(command);
+    process.args([flag, &command]).kill_on_drop(true);
     let child = process.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
     let child = child.map_err(|error| error.to_string())?;
     let output = timeout(PROCESS_TIMEOUT, child.wait_with_output()).await;

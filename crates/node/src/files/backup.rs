@@ -13,13 +13,30 @@ use sqlrep_replica::DatabaseImage;
 use sqlrep_service::{Backup, BackupFormat, BackupOptions, ByteStream, FileError};
 use sqlrep_sql::Functions;
 use std::io::{self, Write};
-use tokio::sync::mpsc;
+use std::sync::LazyLock;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 /// Maximum number of chunks buffered for the consumer.
 const CHUNKS_MAX: usize = 4;
 
 /// Size of a chunk in bytes.
 const CHUNK_BYTES: usize = 256 << 10;
+
+/// Waits until another dump or vacuumed copy may begin. SQLite keeps files open for it, for as long
+/// as its consumer takes, and all nodes of a process share the limit on open files.
+async fn admit_conversion(wait_max: Duration) -> Result<SemaphorePermit<'static>, FileError> {
+    static SLOTS: LazyLock<Semaphore> = LazyLock::new(|| {
+        let slots = sqlrep_disk::descriptors::reserve().div_ceil(32);
+        Semaphore::new(usize::try_from(slots).expect("the reserve is small"))
+    });
+    match tokio::time::timeout(wait_max, SLOTS.acquire()).await {
+        Ok(slot) => Ok(slot.expect("the semaphore is never closed")),
+        Err(_) => Err(failed(
+            "too many SQL dumps and vacuumed backups are in progress; retry later",
+        )),
+    }
+}
 
 type Chunk = Result<Bytes, String>;
 
@@ -82,6 +99,7 @@ struct Job {
     scratch: ScratchSpace,
     functions: Functions,
     options: BackupOptions,
+    _slot: Option<SemaphorePermit<'static>>,
 }
 
 impl NodeService {
@@ -89,6 +107,10 @@ impl NodeService {
         if options.vacuum && options.format != BackupFormat::Sqlite {
             return Err(FileError::Input("invalid backup format".to_owned()));
         }
+        let slot = match options.vacuum || options.format == BackupFormat::Sql {
+            true => Some(admit_conversion(options.wait_max).await?),
+            false => None,
+        };
         let level = match options.local {
             true => ReadLevel::None,
             false => ReadLevel::Linearizable,
@@ -109,6 +131,7 @@ impl NodeService {
             scratch: self.info.scratch.clone(),
             functions: self.info.replica.functions().clone(),
             options,
+            _slot: slot,
         };
         let (to, pieces) = mpsc::channel(CHUNKS_MAX);
         let worker = Actor::start(&*self.env.executor, "backup", 1, ());

@@ -152,6 +152,24 @@ impl PageService {
         self.serve_boxed(Box::new(stream))
     }
 
+    /// Returns a new connection, unless the node needs its file descriptor. The client then
+    /// receives the reason, which fits in the socket's empty buffer.
+    #[doc(hidden)]
+    #[cfg(unix)]
+    pub async fn admit<S>(stream: S) -> Option<S>
+    where
+        S: AsyncRead + AsyncWrite + std::os::fd::AsRawFd + Send + Unpin + 'static,
+    {
+        if sqlrep_disk::descriptors::admits_client(&stream) {
+            return Some(stream);
+        }
+        let why = "the node is near its limit on open files; raise it with `ulimit -n`";
+        let mut frames = Frames::new(Box::new(stream));
+        // The connection is closed whether or not the client receives the reason.
+        frames.send(&Response::Failed(unavailable(why))).await.ok();
+        None
+    }
+
     fn serve_boxed(&self, stream: Box<dyn Stream>) -> BoxFuture<'static, ()> {
         Box::pin(serve(self.0.clone(), Frames::new(stream)))
     }
