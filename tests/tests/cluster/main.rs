@@ -15,6 +15,7 @@ mod cluster;
 mod command;
 mod compatible;
 mod connections;
+mod descriptors;
 mod determinism;
 mod directories;
 mod disconnects;

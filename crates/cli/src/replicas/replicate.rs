@@ -181,7 +181,7 @@ fn start(line: &str) -> io::Result<Child> {
     let line = if cfg!(windows) {
         line.to_owned()
     } else {
-        format!("exec {line}")
+        sqlrep_disk::descriptors::with_inherited_limit(&format!("exec {line}"))
     };
     Command::new(shell)
         .arg(flag)

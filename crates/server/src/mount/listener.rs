@@ -127,7 +127,11 @@ async fn accept(listener: UnixListener, service: PageService) {
                 }
             }
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(service.serve(stream))),
+                Ok((stream, _)) => {
+                    if let Some(stream) = PageService::admit(stream).await {
+                        connections.spawn(service.serve(stream));
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection to a mount");
                     sleep(RETRY_DELAY).await;
