@@ -2,7 +2,9 @@
 
 use crate::Webhook;
 use regex::Regex;
-use sqlrep_changes::encoded::{EncodedEntry, EventKind, EventReader, EventWriter, RowFormat};
+use sqlrep_changes::encoded::{
+    EncodedEntry, EventKind, EventReader, EventWriter, RowFormat, SchemaEvents,
+};
 use sqlrep_changes::{ChangesError, json};
 
 /// The part of the configuration that determines the events.
@@ -48,16 +50,17 @@ impl Selection {
         reader: &mut EventReader,
         writer: &mut EventWriter<'_>,
     ) -> Result<(), ChangesError> {
-        while let Some(change) = reader.next_schema_change()? {
-            let includes = |table: &str| self.schema && self.includes(table);
-            writer.schema_change(&change, includes).await;
-        }
+        let schema = SchemaEvents::new(reader)?;
+        let includes = |table: &str| self.schema && self.includes(table);
+        schema.write_leading(writer, &includes).await?;
+        let changes = schema.decode()?;
         while let Some(table) = reader.next_table()? {
-            if self.includes(&table.name) {
-                let format = RowFormat::new(&table, self.values);
-                writer.rows(reader, &format).await?;
+            match (self.includes(&table.name), self.values) {
+                (false, _) => {}
+                (true, false) => writer.rows(reader, &RowFormat::new(&table, false)).await?,
+                (true, true) => writer.joined_rows(reader, &table, &changes).await?,
             }
         }
-        Ok(())
+        schema.write_trailing(writer, &includes).await
     }
 }

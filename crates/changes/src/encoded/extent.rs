@@ -84,6 +84,7 @@ impl Extent {
 }
 
 /// A cursor in an extent.
+#[derive(Clone)]
 pub(super) struct Input {
     extent: Extent,
     size: usize,
@@ -91,6 +92,9 @@ pub(super) struct Input {
     pub(super) at: usize,
     window: Bytes,
     window_at: usize,
+    /// The window before the last seek, and its offset. The two images of a renumbered row are far
+    /// apart, so reads alternate between two places.
+    previous: (Bytes, usize),
 }
 
 impl Input {
@@ -101,25 +105,44 @@ impl Input {
             at: 0,
             window: Bytes::new(),
             window_at: 0,
+            previous: Default::default(),
         }
     }
 
     /// Returns at least the next `count` bytes, or all remaining bytes.
     #[inline]
     pub(super) fn peek(&mut self, count: usize) -> Decoded<&[u8]> {
-        let (count, end) = (
-            count.min(self.size - self.at),
-            self.window_at + self.window.len(),
-        );
-        if self.at < self.window_at || self.at + count > end {
-            let ahead = match (self.window_at..end + RANDOM_BYTES).contains(&self.at) {
+        let count = count.min(self.size - self.at);
+        if !self.has(count) {
+            self.move_window(count)?;
+        }
+        Ok(&self.window[self.at - self.window_at..])
+    }
+
+    const fn has(&self, count: usize) -> bool {
+        self.window_at <= self.at && self.at + count <= self.window_at + self.window.len()
+    }
+
+    /// Returns whether the cursor is in the window, or close to it.
+    const fn is_near(&self) -> bool {
+        let end = self.window_at + self.window.len();
+        self.window_at < self.at + RANDOM_BYTES && self.at < end + RANDOM_BYTES
+    }
+
+    fn move_window(&mut self, count: usize) -> Decoded<()> {
+        if !self.is_near() {
+            std::mem::swap(&mut self.window, &mut self.previous.0);
+            std::mem::swap(&mut self.window_at, &mut self.previous.1);
+        }
+        if !self.has(count) {
+            let ahead = match self.is_near() && self.window_at <= self.at {
                 true => SEQUENTIAL_BYTES,
                 false => RANDOM_BYTES,
             };
             self.window = self.extent.read(self.at, count.max(ahead))?;
             self.window_at = self.at;
         }
-        Ok(&self.window[self.at - self.window_at..])
+        Ok(())
     }
 
     /// Decodes the next element. Its size is unknown, so the window grows until the element fits.

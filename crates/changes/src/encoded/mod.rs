@@ -10,6 +10,8 @@
 mod chunks;
 mod extent;
 mod reader;
+mod renumbered;
+mod schema;
 mod writer;
 
 #[cfg(test)]
@@ -17,7 +19,8 @@ mod tests;
 
 pub use chunks::{CHUNK_BYTES, Chunk, Chunks, Output};
 pub use extent::Extent;
-pub use reader::{EventKind, EventReader, Row};
+pub use reader::{EventKind, EventReader};
+pub use schema::SchemaEvents;
 pub use writer::{EventWriter, RowFormat};
 
 use crate::{ChangesError, Cursor, EntryChanges, Event, Item, LogRead, Position, Record};

@@ -18,25 +18,18 @@ pub enum EventKind {
 
 /// The location of a row change in its entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
-    offset: usize,
+pub(super) struct Row {
+    pub(super) offset: usize,
     pub(super) rowid: Option<i64>,
     /// The offsets of the first value before and after the change.
     pub(super) images: [Option<usize>; 2],
-}
-
-impl Row {
-    /// Returns the offset at which [`EventReader::row_at`] finds the row again.
-    #[must_use]
-    pub const fn offset(&self) -> usize {
-        self.offset
-    }
 }
 
 /// A cursor over the events of an entry, their tables and their rows. Moving to the next event or
 /// table skips the rest of the current one.
 ///
 /// Every method fails if the entry is malformed, or if its file can no longer be read.
+#[derive(Clone)]
 pub struct EventReader {
     pub(super) input: Input,
     next: Position,
@@ -131,7 +124,7 @@ impl EventReader {
     }
 
     /// Returns the next row of the current table.
-    pub fn next_row(&mut self) -> Result<Option<Row>, ChangesError> {
+    pub(super) fn next_row(&mut self) -> Result<Option<Row>, ChangesError> {
         if self.rows_left == 0 {
             return Ok(None);
         }
@@ -141,7 +134,7 @@ impl EventReader {
     }
 
     /// Returns an earlier row of the current table again.
-    pub fn row_at(&mut self, offset: usize) -> Result<Row, ChangesError> {
+    pub(super) fn row_at(&mut self, offset: usize) -> Result<Row, ChangesError> {
         let input = &mut self.input;
         input.at = offset.min(self.event_end);
         let rowid = input.parse(|input| input.option(|input| input.signed()))?;
@@ -167,7 +160,7 @@ impl EventReader {
     }
 
     /// Decodes a row of the current table.
-    pub fn decode(&mut self, row: &Row) -> Result<RowChange, ChangesError> {
+    pub(super) fn decode(&mut self, row: &Row) -> Result<RowChange, ChangesError> {
         self.input.at = row.offset;
         self.input.parse(|input| input.row(self.columns))
     }

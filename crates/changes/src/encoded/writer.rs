@@ -1,8 +1,8 @@
 //! Writes encoded events as JSON, with the same bytes as [`json::events`].
 
 use super::extent::Input;
-use super::reader::skip_value;
-use super::{EventReader, Output, Row};
+use super::reader::{Row, skip_value};
+use super::{EventReader, Output};
 use crate::codec::{BLOB, Decoded, TEXT};
 use crate::{ChangesError, SchemaChange, Table, json};
 
@@ -77,7 +77,11 @@ impl<'a> EventWriter<'a> {
     }
 
     /// Writes a schema event, if its object belongs to an included table before or after it.
-    pub async fn schema_change(&mut self, change: &SchemaChange, includes: impl Fn(&str) -> bool) {
+    pub(super) async fn schema_change(
+        &mut self,
+        change: &SchemaChange,
+        includes: impl Fn(&str) -> bool,
+    ) {
         let exact = self.exact;
         if json::is_selected(change, includes) {
             json::schema_event(self.begin_event().await, change, exact);
@@ -95,25 +99,21 @@ impl<'a> EventWriter<'a> {
         format: &RowFormat,
     ) -> Result<(), ChangesError> {
         while let Some(row) = reader.next_row()? {
-            self.row(reader, format, Some(row), Some(row)).await?;
+            self.row(reader, format, row, row).await?;
         }
         Ok(())
     }
 
     /// Writes one event with the earlier image of `old` and the later image of `new`, which are
     /// rows of the reader's current table.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the rows can't be read.
-    pub async fn row(
+    pub(super) async fn row(
         &mut self,
         reader: &mut EventReader,
         format: &RowFormat,
-        old: Option<Row>,
-        new: Option<Row>,
+        old: Row,
+        new: Row,
     ) -> Result<(), ChangesError> {
-        let side = |row: Option<Row>, side: usize| Some((row?.rowid, row?.images[side]?));
+        let side = |row: Row, side: usize| Some((row.rowid, row.images[side]?));
         let ((old, before), (new, after)) = (side(old, 0).unzip(), side(new, 1).unzip());
         let exact = self.exact;
         json::begin_row_event(self.begin_event().await, &format.table, old, new, exact);

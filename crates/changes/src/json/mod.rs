@@ -36,11 +36,15 @@ pub fn events(out: &mut Vec<u8>, transaction: &Transaction, selection: Selection
         }
         count += 1;
     };
-    for change in transaction.schema.iter().filter(|_| selection.schema) {
-        if is_selected(change, selection.includes_table) {
-            separate(out);
-            schema_event(out, change, selection.exact);
-        }
+    let schema = &transaction.schema;
+    let has_rows = |name: &str| (transaction.tables.iter()).any(|rows| rows.table.name == name);
+    let (trailing, leading): (Vec<_>, Vec<_>) = (schema.iter())
+        .zip(crate::order::follows_rows(schema, has_rows))
+        .filter(|(change, _)| selection.schema && is_selected(change, selection.includes_table))
+        .partition(|(_, follows)| *follows);
+    for (change, _) in leading {
+        separate(out);
+        schema_event(out, change, selection.exact);
     }
     for changes in &transaction.tables {
         if (selection.includes_table)(&changes.table.name) {
@@ -50,6 +54,10 @@ pub fn events(out: &mut Vec<u8>, transaction: &Transaction, selection: Selection
                 layout.event(out, row);
             }
         }
+    }
+    for (change, _) in trailing {
+        separate(out);
+        schema_event(out, change, selection.exact);
     }
     count
 }

@@ -7,7 +7,9 @@ use super::request::TableFilter;
 use crate::response::ApiError;
 use crate::response::render::list;
 use bytes::Bytes;
-use sqlrep_changes::encoded::{EventKind, EventReader, EventWriter, Output, RowFormat};
+use sqlrep_changes::encoded::{
+    EventKind, EventReader, EventWriter, Output, RowFormat, SchemaEvents,
+};
 use sqlrep_changes::{ChangesError, Cursor, json};
 use sqlrep_core::Retry;
 use std::io::Write;
@@ -88,10 +90,9 @@ pub(super) async fn event(
     }
     head.extend_from_slice(br#","events":["#);
     let mut writer = EventWriter::new(out, head, true);
-    while let Some(change) = reader.next_schema_change()? {
-        let includes = |name: &str| tables.includes(name);
-        writer.schema_change(&change, includes).await;
-    }
+    let schema = SchemaEvents::new(reader)?;
+    let includes = |name: &str| tables.includes(name);
+    schema.write_leading(&mut writer, &includes).await?;
     let mut tail = br#"],"primary_keys":{"#.to_vec();
     while let Some(table) = reader.next_table()? {
         if tables.includes(&table.name) {
@@ -101,6 +102,7 @@ pub(super) async fn event(
             strings(&mut tail, names);
         }
     }
+    schema.write_trailing(&mut writer, &includes).await?;
     if !writer.has_events() {
         return Ok(false);
     }
