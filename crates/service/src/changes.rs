@@ -145,8 +145,12 @@ pub trait ChangeFeed: Send + Sync {
     async fn wait_for_leadership_loss(&self);
 
     /// Stores the cursor up to which the webhook has received the events, and sends that cursor to
-    /// the other members. A member that misses it can only cause duplicate deliveries.
+    /// the other members in the background. A member that misses it can only cause duplicates.
     async fn record_delivered(&self, cursor: Cursor);
+
+    /// Waits briefly until the other members have the last recorded cursor. Call it before a
+    /// shutdown, after which the next leader can't request the cursor from this node.
+    async fn flush_delivered(&self) {}
 
     /// Publishes the state of this node's webhook in [`status`](Self::status).
     fn report_webhook(&self, status: WebhookStatus);

@@ -128,7 +128,7 @@ impl Sender {
         loop {
             let recorded = tokio::select! {
                 biased;
-                _ = stopped.changed() => return,
+                _ = stopped.changed() => return feed.flush_delivered().await,
                 recorded = feed.wait_for_leadership() => recorded,
             };
             self.progress.update(|state| {

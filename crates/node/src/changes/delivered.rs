@@ -9,10 +9,11 @@
 use super::messages::ChangesResponse;
 use super::{ChangesCall, Feed, RETRY_INTERVAL};
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use sqlrep_changes::{ChangeLog, ChangesError, Cursor, Position};
 use sqlrep_core::{ClusterId, NodeId};
 use sqlrep_disk::Disk;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,42 +104,59 @@ impl Feed {
     pub(super) async fn announce_delivered(&self) {
         let (mut announced, mut membership) =
             (self.announced.subscribe(), self.member.membership());
-        let mut stored = BTreeMap::new();
+        // Each member has its own request, so that a silent member doesn't delay the others.
+        let (mut calls, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut offered, mut failed) = (BTreeMap::new(), BTreeSet::new());
         loop {
             membership.mark_unchanged();
             let cursor = *announced.borrow_and_update();
-            let mut is_pending = false;
             if let Some(cursor) = cursor.filter(|_| self.recorder.since().is_some()) {
-                is_pending = !self.send_to_all(cursor, &mut stored).await;
+                let members = self.other_members();
+                offered.retain(|node, _| members.contains(node));
+                for node in members {
+                    if offered.get(&node) != Some(&cursor) && busy.insert(node) {
+                        offered.insert(node, cursor);
+                        failed.remove(&node);
+                        calls.push(self.offer(node, cursor));
+                    }
+                }
+            }
+            if calls.is_empty() {
+                self.sent.send_replace(cursor);
             }
             let is_active = cursor.is_some() && self.member.leadership().is_ok();
             // The waits cannot fail, because `self` owns the senders.
             tokio::select! {
                 biased;
+                Some((node, is_stored)) = calls.next() => {
+                    busy.remove(&node);
+                    failed.extend((!is_stored).then_some(node));
+                    continue;
+                }
                 _ = announced.changed() => {}
                 _ = membership.changed(), if is_active => {}
-                () = tokio::time::sleep(RETRY_INTERVAL), if is_active && is_pending => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if is_active && !failed.is_empty() => {}
+            }
+            for node in std::mem::take(&mut failed) {
+                offered.remove(&node);
             }
         }
     }
 
-    /// Sends `cursor` to the members that lack it according to `stored`, and updates `stored`.
-    /// Returns whether all members have the cursor.
-    pub(super) async fn send_to_all(
-        &self,
-        cursor: Cursor,
-        stored: &mut BTreeMap<NodeId, Cursor>,
-    ) -> bool {
-        let (members, hash) = (self.other_members(), self.cluster_hash());
-        let is_current = |theirs: &Cursor| rank(*theirs, hash) >= rank(cursor, hash);
-        stored.retain(|node, theirs| members.contains(node) && is_current(theirs));
-        let lacking = members.iter().filter(|node| !stored.contains_key(node));
-        let mut calls = Vec::new();
-        for &node in lacking {
-            calls.push(async move { Some((node, self.exchange(node, Some(cursor)).await?)) });
+    /// Sends `cursor` to `node`. Returns the node, and whether it has that cursor or a newer one.
+    async fn offer(&self, node: NodeId, cursor: Cursor) -> (NodeId, bool) {
+        let (theirs, hash) = (self.exchange(node, Some(cursor)).await, self.cluster_hash());
+        let is_current = |theirs| rank(theirs, hash) >= rank(cursor, hash);
+        (node, theirs.is_some_and(is_current))
+    }
+
+    /// Waits until the announced cursor has been sent, or a member has been silent for too long.
+    pub(super) async fn wait_until_sent(&self) {
+        let mut sent = self.sent.subscribe();
+        let cursor = *self.announced.borrow();
+        let done = tokio::time::timeout(CALL_MAX, sent.wait_for(|sent| *sent == cursor));
+        if done.await.is_err() {
+            tracing::debug!("a member has not confirmed the webhook's position");
         }
-        let responses = join_all(calls).await.into_iter().flatten();
-        stored.extend(responses.filter(|(_, theirs)| is_current(theirs)));
-        stored.len() == members.len()
     }
 }

@@ -33,7 +33,6 @@ use sqlrep_changes::{ChangeLog, Cursor, LogRead};
 use sqlrep_core::NodeId;
 use sqlrep_env::Env;
 use sqlrep_service::{ChangeBatch, ChangeFeed, FeedError, FeedStart, FeedStatus, WebhookStatus};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -61,6 +60,8 @@ pub(crate) struct Feed {
     outgoing: watch::Sender<Option<serve::Outgoing>>,
     /// The delivered cursor that this node must send to the other members.
     announced: watch::Sender<Option<Cursor>>,
+    /// The announced cursor, once every request with it has succeeded or failed.
+    sent: watch::Sender<Option<Cursor>>,
     webhook: watch::Sender<Option<WebhookStatus>>,
     gaps: AtomicU64,
 }
@@ -82,6 +83,7 @@ impl Feed {
             stall: watch::Sender::new(None),
             outgoing: watch::Sender::new(None),
             announced: watch::Sender::new(None),
+            sent: watch::Sender::new(None),
             webhook: watch::Sender::new(None),
             gaps: AtomicU64::new(0),
         });
@@ -203,10 +205,10 @@ impl ChangeFeed for Feed {
 
     async fn record_delivered(&self, cursor: Cursor) {
         self.announce(cursor).await;
-        // A leader that shuts down hands over next, so its successor needs the cursor now.
-        if self.recorder.since().is_some() {
-            self.send_to_all(cursor, &mut BTreeMap::new()).await;
-        }
+    }
+
+    async fn flush_delivered(&self) {
+        self.wait_until_sent().await;
     }
 
     fn report_webhook(&self, status: WebhookStatus) {

@@ -7,7 +7,9 @@ use crate::simulated::world::{LIMIT, World, simulated};
 use sqlrep_changes::{ChangeLog, Cursor};
 use sqlrep_disk::{Loss, SimulatedDisk};
 use sqlrep_node::Node;
+use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Returns the cursor that would survive a power loss.
@@ -84,8 +86,64 @@ fn members_that_return_or_join_later_receive_the_cursor() {
     });
 }
 
+fn each_member_receives_a_cursor_once() {
+    thread_local! {
+        static STORES: Cell<u32> = const { Cell::new(0) };
+    }
+    simulated(async || {
+        let mut world = World::new(83);
+        // Every request with a cursor is one turn of the member's worker.
+        world.cost = |worker| {
+            STORES.set(STORES.get() + u32::from(worker == "changes-write"));
+            Duration::from_micros(50)
+        };
+        let (nodes, [leader, ..]) = start(&mut world).await;
+        for id in 1..=2 {
+            STORES.set(0);
+            deliver(&nodes[leader], id).await;
+            sleep(5 * SECOND).await;
+        }
+        assert_eq!(STORES.get(), 3);
+    });
+}
+
+fn a_silent_member_delays_neither_the_webhook_nor_the_other_members() {
+    simulated(async || {
+        let mut world = World::new(84);
+        let (nodes, [leader, silent, other]) = start(&mut world).await;
+        let leader = &nodes[leader];
+        let mut cursor = deliver(leader, 1).await;
+        sleep(SECOND).await;
+        world.network.isolate(nodes[silent].id());
+        for id in 2..=3 {
+            cursor = timeout(SECOND / 4, deliver(leader, id)).await.unwrap();
+        }
+        sleep(SECOND / 10).await;
+        assert_eq!(stored(world.disks[other].clone()), Some(cursor));
+    });
+}
+
+fn a_flush_waits_for_the_members_that_respond() {
+    simulated(async || {
+        let mut world = World::new(85);
+        let (nodes, [leader, silent, other]) = start(&mut world).await;
+        let (leader, feed) = (&nodes[leader], feed(&nodes[leader]));
+        world.network.set_latency(SECOND / 100);
+        let cursor = deliver(leader, 1).await;
+        timeout(SECOND / 4, feed.flush_delivered()).await.unwrap();
+        assert_eq!(stored(world.disks[silent].clone()), Some(cursor));
+        world.network.isolate(nodes[silent].id());
+        let cursor = deliver(leader, 2).await;
+        timeout(2 * SECOND, feed.flush_delivered()).await.unwrap();
+        assert_eq!(stored(world.disks[other].clone()), Some(cursor));
+    });
+}
+
 test_in_mode!(
     page, Page:
+    a_flush_waits_for_the_members_that_respond,
+    each_member_receives_a_cursor_once,
+    a_silent_member_delays_neither_the_webhook_nor_the_other_members,
     a_new_leader_obtains_the_newest_cursor_from_another_member,
     members_that_return_or_join_later_receive_the_cursor,
 );
