@@ -36,6 +36,15 @@ pub fn admits_peer(socket: &impl system::Socket) -> bool {
     system::number(socket) < limit - reserve_of(limit) / 2
 }
 
+/// Returns whether a file that is opened now on behalf of a client may stay open.
+#[must_use]
+pub fn admits_client_file() -> bool {
+    #[cfg(unix)]
+    return std::fs::File::open("/dev/null").is_ok_and(|probe| admits_client(&probe));
+    #[cfg(windows)]
+    return true;
+}
+
 /// Raises the soft limit as far as the system allows. If it allows no more, the limit stays.
 pub fn raise_limit() {
     let inherited = system::soft_limit();

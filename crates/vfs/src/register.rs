@@ -4,7 +4,8 @@
 //! Each connection has its own VFS, because SQLite gets a statement's current time from the VFS.
 //! The VFS handles the main file and, for a write connection, the journal and temporary files. A
 //! reader's temporary files go to the host's default VFS, because they can be as large as any query
-//! result and do not belong in the data directory.
+//! result and do not belong in the data directory. Near the limit on open files they become scratch
+//! files too, which need not hold a descriptor.
 //!
 //! # The VFS contract
 //!
@@ -209,6 +210,10 @@ unsafe extern "C" fn x_open(
         // A reader has no journal, and no connection has a WAL.
         return ffi::SQLITE_CANTOPEN;
     }
+    if !sqlrep_disk::descriptors::admits_client_file() {
+        // SAFETY: these are SQLite's arguments for a temporary file.
+        return unsafe { open_temporary(shared, file, flags, out_flags) };
+    }
     // SAFETY: SQLite's VFS objects live as long as the process.
     let Some(open) = (unsafe { (*shared.host_vfs).xOpen }) else {
         return ffi::SQLITE_CANTOPEN;
@@ -254,7 +259,7 @@ unsafe fn open_main(
 
 /// # Safety
 ///
-/// As [`x_open`], for a journal or a temporary file of a connection that writes.
+/// As [`x_open`], for a journal or a temporary file.
 unsafe fn open_temporary(
     shared: &Shared,
     file: *mut ffi::sqlite3_file,
