@@ -331,7 +331,9 @@ impl Client {
         exceeded(self).map_or(Ok(()), |limit| {
             Err(Error::TooLarge(format!(
                 "the transaction writes more than {limit} pages, which is the cluster's \
-                 transaction_pages_max"
+                 transaction_pages_max; raise that setting, or split the transaction; if it \
+                 deletes data, first run PRAGMA secure_delete = FAST, because some builds of \
+                 SQLite overwrite every freed page"
             )))
         })
     }

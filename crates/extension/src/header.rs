@@ -6,6 +6,9 @@
 
 use sqlrep_pages_wire::State;
 
+/// The page size that SQLite gives a new database.
+pub(crate) const DEFAULT_PAGE_SIZE: u32 = 4096;
+
 pub(crate) const CHANGE_COUNTER: usize = 24;
 pub(crate) const SIZE_IN_PAGES: usize = 28;
 const SCHEMA_COOKIE: usize = 40;
@@ -31,6 +34,20 @@ pub(crate) fn page_size(page: &[u8]) -> u32 {
 
 pub(crate) fn set_page_size(page: &mut [u8], bytes: u32) {
     page[PAGE_SIZE..PAGE_SIZE + 2].copy_from_slice(&bytes.to_le_bytes()[1..3]);
+}
+
+pub(crate) fn is_in_wal_mode(page: &[u8]) -> bool {
+    page[FORMAT_VERSIONS] == [2, 2]
+}
+
+/// Returns whether two images of page 1 are equal, apart from the format versions and the fields
+/// that every commit sets. If the database was empty, `old` consists of zeros.
+pub(crate) fn has_same_contents(old: &[u8], new: &[u8]) -> bool {
+    let is_same = |range: std::ops::Range<usize>| old[range.clone()] == new[range];
+    match page_size(old) {
+        0 => is_same(SIZE_IN_PAGES + 4..VERSION_VALID_FOR),
+        _ => is_same(SIZE_IN_PAGES..VERSION_VALID_FOR) && is_same(100..old.len()),
+    }
 }
 
 /// Gives page 1 the values that the cluster requires of a commit. Returns whether it had others.

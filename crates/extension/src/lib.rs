@@ -13,6 +13,7 @@
 //! | `RESERVED` lock | Waits for the cluster's writer, by calling the application's busy handler. |
 //! | write | Stores the page in a private overlay. |
 //! | `COMMIT_PHASETWO` | Commits the overlay, and returns once the local node has applied it. |
+//! | `SYNC` | Commits instead, if another file of the transaction would otherwise commit first. |
 //! | unlock | Discards the overlay, and releases the writer and the pin. |
 //!
 //! A commit that certainly had no effect fails with `SQLITE_IOERR_WRITE`, or with `SQLITE_FULL` if
@@ -22,7 +23,7 @@
 //! | Environment variable | Meaning |
 //! | --- | --- |
 //! | `SQLREP_MARKERS` | Paths, separated by colons, that can be opened only if they are markers. |
-//! | `SQLREP_LIBRARY_LOG` | If it is `1`, errors are also written to standard error. |
+//! | `SQLREP_LIBRARY_LOG` | If it is `1`, errors and warnings are written to standard error. |
 //! | `SQLREP_LIBRARY_EAGER` | If it is `1`, a preloaded library loads SQLite at startup. |
 //!
 //! A Rust program calls [`register`]. Other programs load or preload the shared library
@@ -45,8 +46,10 @@ mod error;
 )]
 mod ffi;
 mod header;
+mod host;
 mod link;
 mod markers;
+mod neighbors;
 mod overlay;
 mod pragma;
 mod process;
@@ -54,6 +57,8 @@ mod scratch;
 mod session;
 mod sleep;
 mod snapshot;
+mod wal_mode;
+mod warnings;
 
 pub use error::Error;
 #[cfg(not(shared_library))]

@@ -1,76 +1,178 @@
-//! The pragmas that the extension handles in place of SQLite.
+//! The pragmas that need preparation on a replicated database.
 //!
-//! SQLite uses such a pragma's result as the name of its column too.
+//! SQLite runs a pragma itself wherever possible, so that the result describes its real state. If
+//! the extension provides a result, SQLite uses that result as the name of the column too.
 
-use sqlrep_pages_wire::Level;
+use std::cell::Cell;
 
-use crate::client::Client;
-use crate::error::Error;
+use crate::header::DEFAULT_PAGE_SIZE;
+use crate::host::Host;
+use crate::wal_mode::StoredMode;
 
-const ROLLBACK_MODES: [&str; 5] = ["delete", "truncate", "persist", "memory", "off"];
+/// SQLite selects the first of these modes that starts with the pragma's value.
+const JOURNAL_MODES: [&str; 6] = ["delete", "persist", "off", "truncate", "memory", "wal"];
+
+/// What happens to a pragma.
+pub(crate) enum Action {
+    Run,
+    /// SQLite runs the pragma with an empty value, which changes no setting.
+    RunWithEmptyValue,
+    Return(String),
+    Fail(&'static str),
+}
+
+/// The properties of a mount that pragmas depend on.
+pub(crate) struct Mount {
+    /// The cluster's page size, unless the node has never been reached.
+    pub page_size: Option<u32>,
+    pub is_read_only: bool,
+    pub mode: StoredMode,
+}
 
 /// One connection's state for its pragmas.
 #[derive(Default)]
 pub(crate) struct Pragmas {
-    reports_exclusive: bool,
-    last_error: Option<String>,
+    /// Whether the running statement is the extension's own.
+    is_nested: Cell<bool>,
+    is_entering_wal: Cell<bool>,
+    /// Whether a read-only connection has requested WAL mode, which it can't enter.
+    has_requested_wal: Cell<bool>,
 }
 
 impl Pragmas {
-    pub(crate) fn record_error(&mut self, error: &Error) {
-        self.last_error = Some(error.to_string());
+    /// Returns whether the running transaction only enters WAL mode, and returns no data.
+    pub(crate) fn is_entering_wal(&self) -> bool {
+        self.is_entering_wal.get()
     }
 
-    /// Returns the result of a pragma, or `None` to let SQLite run it.
-    pub(crate) fn run(
-        &mut self,
-        client: &mut Client,
+    /// Prepares a pragma, whose name and value are in lowercase. An error is SQLite's result code.
+    pub(crate) fn prepare(
+        &self,
+        host: &dyn Host,
+        mount: &Mount,
         name: &str,
         value: Option<&str>,
-    ) -> Option<String> {
-        let value = value.map(str::to_ascii_lowercase);
-        match (name.to_ascii_lowercase().as_str(), value.as_deref()) {
-            ("sqlrep_status", _) => Some(self.status(client)),
-            // Readers and the writer already run concurrently, which is what WAL mode is for.
-            ("journal_mode", value) => client.database.with(|database| {
-                match value {
-                    Some("wal") => database.reports_wal = true,
-                    Some(mode) if ROLLBACK_MODES.contains(&mode) => database.reports_wal = false,
-                    _ => {}
-                }
-                database.reports_wal.then(|| "wal".into())
-            }),
-            // In exclusive mode, SQLite would keep reading one state forever.
-            ("locking_mode", value) => {
-                match value {
-                    Some("exclusive") => self.reports_exclusive = true,
-                    Some("normal") => self.reports_exclusive = false,
-                    _ => {}
-                }
-                self.reports_exclusive.then(|| "exclusive".into())
-            }
-            // SQLite would remember another size, and every later VACUUM would fail.
-            ("page_size", Some(requested)) => {
-                let actual = client.welcome.as_ref()?.page_size.to_string();
-                (requested != actual).then_some(actual)
-            }
-            _ => None,
+    ) -> Result<Action, i32> {
+        if self.is_nested.replace(true) {
+            return Ok(Action::Run);
         }
+        let action = match (name, value) {
+            ("journal_mode", _) => self.prepare_journal_mode(host, mount, value),
+            ("locking_mode", Some("exclusive")) => leave_exclusive_mode(host).map(|()| {
+                host.warn(NOT_EXCLUSIVE);
+                Action::RunWithEmptyValue
+            }),
+            ("locking_mode", _) => leave_exclusive_mode(host).map(|()| Action::Run),
+            ("page_size", Some(value)) => Ok(prepare_page_size(host, mount, value)),
+            ("auto_vacuum", Some(mode @ ("1" | "2" | "full" | "incremental"))) => {
+                prepare_auto_vacuum(host, mount, mode).map(|()| Action::Run)
+            }
+            _ => Ok(Action::Run),
+        };
+        self.is_nested.set(false);
+        action
     }
 
-    fn status(&self, client: &mut Client) -> String {
-        let node = client.status();
-        let node = node.unwrap_or_else(|error| format!("node_error: {error}"));
-        let level = match client.marker.level {
-            Level::Linearizable => "linearizable",
-            Level::Local => "none",
+    /// Puts the connection into WAL mode if the mount is in that mode or the pragma requests it.
+    fn prepare_journal_mode(
+        &self,
+        host: &dyn Host,
+        mount: &Mount,
+        value: Option<&str>,
+    ) -> Result<Action, i32> {
+        let requested = value.and_then(|value| {
+            JOURNAL_MODES
+                .into_iter()
+                .find(|mode| mode.starts_with(value))
+        });
+        let requests_wal = requested == Some("wal");
+        let leaves_wal = requested.is_some() && !requests_wal;
+        let was_wal = mount.mode.is_wal();
+        if mount.is_read_only {
+            // An application that sets the mode on each connection must work on a read-only mount.
+            if requested.is_some() {
+                self.has_requested_wal.set(requests_wal);
+            }
+            let is_wal = self.has_requested_wal.get() || (was_wal && !leaves_wal);
+            return Ok(match is_wal {
+                true => Action::Return("wal".into()),
+                false => Action::Run,
+            });
+        }
+        let Some(schema) = host.quoted_schema().filter(|_| was_wal || requests_wal) else {
+            return Ok(Action::Run);
         };
-        format!(
-            "last_error: {}\nsocket: {}\nlevel: {level}\ncached_pages: {}\n{}",
-            self.last_error.as_deref().unwrap_or("none"),
-            client.marker.socket.display(),
-            client.database.with(|database| database.cache.len()),
-            node.trim_end(),
-        )
+        let actual = host.execute(&format!("PRAGMA {schema}.journal_mode"))?;
+        if actual == "wal" {
+            mount.mode.set(true);
+        } else if host.is_idle() {
+            leave_exclusive_mode(host)?;
+            self.is_entering_wal.set(true);
+            let entered = host.execute(&format!("PRAGMA {schema}.journal_mode = WAL"));
+            self.is_entering_wal.set(false);
+            // An authorizer or a commit hook can reject the statement, but a query must succeed.
+            if entered.is_err() && requested.is_none() && actual != "off" {
+                return Ok(Action::Return("wal".into()));
+            }
+            entered?;
+        } else if was_wal && actual != "off" {
+            // SQLite can't enter the mode now, but every journal gives the same guarantees.
+            return Ok(match leaves_wal {
+                true => Action::Fail("cannot change out of wal mode from within a transaction"),
+                false => Action::Return("wal".into()),
+            });
+        }
+        Ok(Action::Run)
     }
+}
+
+const NOT_EXCLUSIVE: &str = "locking_mode stays NORMAL, because one program must not lock the \
+                             cluster; other connections can still read and write";
+
+/// Ends the exclusive mode that an attached mount has inherited from its connection. In that mode,
+/// SQLite would keep reading one state forever.
+fn leave_exclusive_mode(host: &dyn Host) -> Result<(), i32> {
+    if let Some(schema) = host.quoted_schema().filter(|schema| schema != "\"main\"")
+        && host.execute(&format!("PRAGMA {schema}.locking_mode"))? == "exclusive"
+    {
+        host.warn(NOT_EXCLUSIVE);
+        // SQLite releases its lock only at the end of the next read.
+        host.execute(&format!(
+            "PRAGMA {schema}.locking_mode = NORMAL; PRAGMA {schema}.schema_version"
+        ))?;
+    }
+    Ok(())
+}
+
+/// SQLite would remember another size, and every later VACUUM would fail.
+fn prepare_page_size(host: &dyn Host, mount: &Mount, requested: &str) -> Action {
+    match mount.page_size {
+        Some(actual) if requested.parse() != Ok(actual) => {
+            host.warn(&format!(
+                "PRAGMA page_size has no effect, because the cluster's pages have {actual} bytes"
+            ));
+            Action::RunWithEmptyValue
+        }
+        _ => Action::Run,
+    }
+}
+
+/// Once SQLite has been given a page size, only VACUUM enables `auto_vacuum`, even if the database
+/// is empty.
+fn prepare_auto_vacuum(host: &dyn Host, mount: &Mount, mode: &str) -> Result<(), i32> {
+    if mount
+        .page_size
+        .is_some_and(|size| size != DEFAULT_PAGE_SIZE)
+        && let Some(schema) = host.quoted_schema()
+        && host.execute(&format!("PRAGMA {schema}.page_count"))? == "0"
+    {
+        if host.is_idle() {
+            host.execute(&format!(
+                "PRAGMA {schema}.auto_vacuum = {mode}; VACUUM {schema}"
+            ))?;
+        } else {
+            host.warn("PRAGMA auto_vacuum in a transaction takes effect only after VACUUM");
+        }
+    }
+    Ok(())
 }

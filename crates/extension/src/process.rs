@@ -1,6 +1,7 @@
 //! The state that all connections of a process share, and its handling across `fork()`.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,12 +17,16 @@ pub(crate) struct Database {
     socket: PathBuf,
     pub cache: Cache,
     pub board: Option<Arc<Mapping>>,
-    /// Whether the application has requested WAL mode, which in SQLite applies to all connections.
-    pub reports_wal: bool,
+    /// Whether the mount is in WAL mode, if this process has failed to store that.
+    pub unstored_wal_mode: Option<bool>,
 }
 
 pub(crate) struct Process {
     databases: Vec<Database>,
+    /// The directories of ordinary databases, each with the marker that it contains.
+    pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
+    /// The warnings that have been printed.
+    pub warnings: BTreeSet<String>,
     /// The open sockets.
     pub sockets: Vec<RawFd>,
     /// Each path that was opened as a marker, and its number of open connections.
@@ -32,6 +37,8 @@ pub(crate) struct Process {
 /// during a system call that can block.
 static PROCESS: Mutex<Process> = Mutex::new(Process {
     databases: Vec::new(),
+    directories: BTreeMap::new(),
+    warnings: BTreeSet::new(),
     sockets: Vec::new(),
     markers: Vec::new(),
 });

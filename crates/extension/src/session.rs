@@ -4,26 +4,12 @@ use sqlrep_pages_wire::{BeginMode, Level, Marker};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::header::{self, CacheValidity};
+use crate::header::{self, CacheValidity, DEFAULT_PAGE_SIZE};
+use crate::host::{CommitOrder, Host};
 use crate::process::Owner;
 use crate::snapshot::Snapshot;
+use crate::wal_mode::WalMode;
 use crate::{pragma, sleep};
-
-/// The page size that SQLite gives a new database.
-const DEFAULT_PAGE_SIZE: u32 = 4096;
-
-/// The SQLite connection that uses a session.
-pub(crate) trait Host {
-    /// Returns whether the connection has an open transaction on this file, which prevents SQLite
-    /// from beginning again after `SQLITE_BUSY`.
-    fn has_read(&self) -> bool;
-
-    /// Returns whether the application has run BEGIN.
-    fn is_in_explicit_transaction(&self) -> bool;
-
-    /// Calls the application's busy handler, and returns whether to keep waiting.
-    fn call_busy_handler(&self) -> bool;
-}
 
 /// SQLite's locks. Readers never block the writer, so all write locks are equivalent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +31,10 @@ pub(crate) struct Session {
     is_commit_early: bool,
     /// Whether SQLite has yet to read the header that it reads when it opens a file.
     is_opening: bool,
-    pragmas: pragma::Pragmas,
+    /// Whether the open transaction has written a header in WAL mode.
+    has_wal_header: bool,
+    wal_mode: WalMode,
+    last_error: Option<String>,
 }
 
 impl Session {
@@ -53,13 +42,11 @@ impl Session {
     /// connection on which `PRAGMA sqlrep_status` can explain why its statements fail.
     pub(crate) fn open(marker: Marker, sqlite_version: u32, is_read_only: bool) -> Self {
         let mut client = Client::new(marker, sqlite_version);
-        let mut pragmas = pragma::Pragmas::default();
-        if let Err(error) = client.connect() {
-            pragmas.record_error(&error);
-        }
+        let last_error = client.connect().err().map(|error| error.to_string());
         let welcome = client.welcome.as_ref();
         Self {
             is_read_only: is_read_only || welcome.is_some_and(|welcome| welcome.read_only),
+            wal_mode: WalMode::new(&client.marker.socket, sqlite_version),
             client,
             snapshot: None,
             validity: CacheValidity::default(),
@@ -67,7 +54,8 @@ impl Session {
             writing_process: Owner::current(),
             is_commit_early: false,
             is_opening: true,
-            pragmas,
+            has_wal_header: false,
+            last_error,
         }
     }
 
@@ -76,12 +64,36 @@ impl Session {
     }
 
     pub(crate) fn record_error(&mut self, error: &Error) {
-        self.pragmas.record_error(error);
+        self.last_error = Some(error.to_string());
     }
 
-    /// Returns the result of a pragma, or `None` to let SQLite run it.
-    pub(crate) fn pragma(&mut self, name: &str, value: Option<&str>) -> Option<String> {
-        self.pragmas.run(&mut self.client, name, value)
+    pub(crate) fn mount(&self) -> pragma::Mount {
+        pragma::Mount {
+            page_size: self
+                .client
+                .welcome
+                .as_ref()
+                .map(|welcome| welcome.page_size),
+            is_read_only: self.is_read_only,
+            mode: self.wal_mode.stored.clone(),
+        }
+    }
+
+    /// Returns the result of `PRAGMA sqlrep_status`.
+    pub(crate) fn status(&mut self) -> String {
+        let node = self.client.status();
+        let node = node.unwrap_or_else(|error| format!("node_error: {error}"));
+        let level = match self.client.marker.level {
+            Level::Linearizable => "linearizable",
+            Level::Local => "none",
+        };
+        format!(
+            "last_error: {}\nsocket: {}\nlevel: {level}\ncached_pages: {}\n{}",
+            self.last_error.as_deref().unwrap_or("none"),
+            self.client.marker.socket.display(),
+            self.client.database.with(|database| database.cache.len()),
+            node.trim_end(),
+        )
     }
 
     pub(crate) fn lock(&mut self, lock: Lock, host: &dyn Host) -> Result<()> {
@@ -97,7 +109,12 @@ impl Session {
             }
             self.begin()?;
         }
-        if lock == Lock::Write && !self.holds_writer {
+        if lock == Lock::Read {
+            self.wal_mode.begin();
+        }
+        // A change of the journal mode commits nothing, so it must not compete with writers. If the
+        // transaction has other changes after all, the node obtains the writer for its commit.
+        if lock == Lock::Write && !self.holds_writer && !host.is_setting_journal_mode() {
             let base = self.snapshot.as_ref().and_then(Snapshot::base);
             // Waiting is futile after a read, because the transaction ahead will outdate it.
             let handler = (!host.has_read()).then_some(&busy_handler as &dyn Fn() -> bool);
@@ -105,6 +122,18 @@ impl Session {
             self.start_writing();
         }
         Ok(())
+    }
+
+    /// Checks that the transaction still has the writer, if another file will commit first. SQLite
+    /// locks all files before it commits any, so a failure at that point rolls back all of them.
+    /// The node responds from its own state, which may lag, so the commit itself can still fail.
+    pub(crate) fn confirm_writer(&mut self, host: &dyn Host) -> Result<()> {
+        if !self.holds_writer || host.commit_order() != CommitOrder::AfterOtherFile {
+            return Ok(());
+        }
+        let base = self.snapshot.as_ref().and_then(Snapshot::base);
+        self.client
+            .reserve(Some(base.ok_or(Error::Outdated)?), None)
     }
 
     fn start_writing(&mut self) {
@@ -119,6 +148,14 @@ impl Session {
             true => Level::Local,
             false => self.client.marker.level,
         };
+        self.begin_at(level)
+    }
+
+    /// Begins a read transaction at `level`, unless a transaction is open.
+    pub(crate) fn begin_at(&mut self, level: Level) -> Result<()> {
+        if self.snapshot.is_some() {
+            return Ok(());
+        }
         let begun = self.client.begin(level);
         let (state, pages) = begun.inspect_err(|_| {
             self.release_writer();
@@ -142,6 +179,7 @@ impl Session {
     }
 
     fn discard_writes(&mut self) {
+        self.has_wal_header = false;
         if let Some(snapshot) = &mut self.snapshot {
             if snapshot.has_writes() {
                 self.validity.invalidate();
@@ -176,6 +214,9 @@ impl Session {
     }
 
     pub(crate) fn size(&mut self) -> Result<u64> {
+        if self.wal_mode.check_size() {
+            return Ok(0);
+        }
         self.in_transaction(|snapshot, _, _| Ok(snapshot.bytes()))
     }
 
@@ -225,13 +266,27 @@ impl Session {
         })
     }
 
-    pub(crate) fn write(&mut self, offset: u64, image: &[u8]) -> Result<()> {
+    pub(crate) fn write(&mut self, offset: u64, image: &[u8], host: &dyn Host) -> Result<()> {
+        self.write_page(offset, image).map_err(|error| {
+            // A commit writes page 1 first.
+            let is_partial = host.commit_order() == CommitOrder::AfterOtherFile
+                && (offset == 0 || self.is_committing().unwrap_or(true));
+            if is_partial {
+                partly_committed(&error)
+            } else {
+                error
+            }
+        })
+    }
+
+    fn write_page(&mut self, offset: u64, image: &[u8]) -> Result<()> {
         self.reject_rollback_of_commit()?;
         let snapshot = self.snapshot.as_mut().ok_or_else(not_locked)?;
         let number = snapshot.whole_pages(offset + image.len() as u64)?;
         if number != 1 || image.len() != snapshot.page_size() {
             return snapshot.write(&mut self.client, number, image);
         }
+        self.has_wal_header = header::is_in_wal_mode(image);
         let mut image = image.to_vec();
         self.validity.store(&mut image);
         snapshot.write(&mut self.client, 1, &image)
@@ -243,39 +298,69 @@ impl Session {
         Ok(())
     }
 
-    /// Commits the written pages, if there are any, and releases the writer.
-    pub(crate) fn commit(&mut self) -> Result<()> {
-        self.is_commit_early = false;
-        let result = match &mut self.snapshot {
-            Some(snapshot) if snapshot.has_writes() => {
-                self.client.end_lease();
-                // After a failure, the release also discards any pages that were sent.
-                self.holds_writer = true;
-                let committed = match self.writing_process.is_inherited() {
-                    true => Err(Error::Rejected(
-                        "a transaction that began before fork() can't commit in the child".into(),
-                    )),
-                    false => snapshot.commit(&mut self.client),
-                };
-                committed.map(|was_changed| {
-                    self.holds_writer = false;
-                    self.validity.commit(snapshot.base());
-                    if was_changed {
-                        self.validity.invalidate();
-                    }
-                })
+    fn is_committing(&mut self) -> Result<bool> {
+        let snapshot = self.snapshot.as_mut().ok_or_else(not_locked)?;
+        snapshot.is_committing(&mut self.client)
+    }
+
+    /// Ends phase one of a commit, or a rollback. Commits now if phase two would be too late to
+    /// roll back the other files. With a super-journal, SQLite even ignores errors in phase two.
+    pub(crate) fn sync(&mut self, has_super_journal: bool, host: &dyn Host) -> Result<()> {
+        let order = host.commit_order();
+        let mut commit_if_due = || {
+            if has_super_journal || (order != CommitOrder::PhaseTwo && self.is_committing()?) {
+                self.commit()?;
+                self.is_commit_early = true;
             }
-            _ => Ok(()),
+            Ok(())
         };
+        commit_if_due().map_err(|error| match order {
+            CommitOrder::AfterOtherFile => partly_committed(&error),
+            _ => error,
+        })
+    }
+
+    /// Runs phase two of a commit.
+    pub(crate) fn finish_commit(&mut self, host: &dyn Host) -> Result<()> {
+        self.commit().map_err(|error| match host.commit_order() {
+            CommitOrder::PhaseTwo | CommitOrder::Unknown => error,
+            _ => partly_committed(&error),
+        })
+    }
+
+    /// Commits the written pages, if there are any, and releases the writer.
+    fn commit(&mut self) -> Result<()> {
+        self.is_commit_early = false;
+        let result = self.commit_pages();
+        if result.is_ok() && self.has_wal_header {
+            self.wal_mode.enter();
+        }
         // In exclusive locking mode, no unlock follows.
         self.unlock(Lock::Read);
         result
     }
 
-    /// Commits in phase one of a transaction that also writes other files, which can still fail.
-    pub(crate) fn commit_early(&mut self) -> Result<()> {
-        self.commit()?;
-        self.is_commit_early = true;
+    fn commit_pages(&mut self) -> Result<()> {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.has_writes()) else {
+            return Ok(());
+        };
+        if self.has_wal_header && snapshot.changes_only_format(&mut self.client)? {
+            return Ok(());
+        }
+        self.client.end_lease();
+        // After a failure, the release also discards any pages that were sent.
+        self.holds_writer = true;
+        if self.writing_process.is_inherited() {
+            return Err(Error::Rejected(
+                "a transaction that began before fork() can't commit in the child".into(),
+            ));
+        }
+        let was_changed = snapshot.commit(&mut self.client)?;
+        self.holds_writer = false;
+        self.validity.commit(snapshot.base());
+        if was_changed {
+            self.validity.invalidate();
+        }
         Ok(())
     }
 
@@ -296,6 +381,14 @@ impl Session {
                 .into(),
         ))
     }
+}
+
+/// Describes a failure that must not be reported as a rollback.
+fn partly_committed(error: &Error) -> Error {
+    Error::Unknown(format!(
+        "SQLite had already committed any changes to another file when the replicated database \
+         failed ({error}); open the mount as the main database, so that it commits first"
+    ))
 }
 
 fn not_locked() -> Error {

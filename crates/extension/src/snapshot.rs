@@ -178,13 +178,44 @@ impl Snapshot {
         self.size = self.base_size;
     }
 
-    /// Commits the written pages. Returns whether they differ from what SQLite wrote.
-    pub(crate) fn commit(&mut self, client: &mut Client) -> Result<bool> {
-        let base = self.base.ok_or(Error::Outdated)?;
+    /// Reads page 1 without the uncommitted changes.
+    fn read_base_header(&mut self, client: &mut Client) -> Result<Vec<u8>> {
         let mut image = vec![0; self.page_size()];
         if !self.overlay.read_committed(1, &mut image)? {
             self.read_pinned(client, 1, &mut image)?;
         }
+        Ok(image)
+    }
+
+    /// Returns whether SQLite has written page 1, and `test` accepts its old and new images.
+    fn test_header(&mut self, client: &mut Client, test: fn(&[u8], &[u8]) -> bool) -> Result<bool> {
+        if !self.overlay.is_written(1) {
+            return Ok(false);
+        }
+        let mut new = vec![0; self.page_size()];
+        self.overlay.read(1, &mut new)?;
+        Ok(test(&self.read_base_header(client)?, &new))
+    }
+
+    /// Returns whether the written pages are those of a commit. SQLite also writes and syncs pages
+    /// in a rollback, but it increments the change counter only in a commit.
+    pub(crate) fn is_committing(&mut self, client: &mut Client) -> Result<bool> {
+        self.test_header(client, |old, new| {
+            let counter = |page| header::field(page, header::CHANGE_COUNTER);
+            counter(new) == counter(old).wrapping_add(1)
+        })
+    }
+
+    /// Returns whether the transaction changes nothing but the format versions.
+    pub(crate) fn changes_only_format(&mut self, client: &mut Client) -> Result<bool> {
+        Ok(self.overlay.written_count() == 1
+            && self.test_header(client, header::has_same_contents)?)
+    }
+
+    /// Commits the written pages. Returns whether they differ from what SQLite wrote.
+    pub(crate) fn commit(&mut self, client: &mut Client) -> Result<bool> {
+        let base = self.base.ok_or(Error::Outdated)?;
+        let mut image = self.read_base_header(client)?;
         let base_counter = header::field(&image, header::CHANGE_COUNTER);
         self.overlay.read(1, &mut image)?;
         if header::page_size(&image) != base.page_size {

@@ -2,11 +2,11 @@
 //! SQLite, so each registered VFS has its own table.
 
 use std::ffi::{CStr, CString, c_char, c_int};
-use std::io::Write;
 use std::path::Path;
 
-use super::types::{Db, Text, Vfs};
+use super::types::{self, Db, Pointer, RowCallback, Text, Vfs};
 use crate::error::{Error, Result};
+use crate::warnings;
 
 /// The oldest supported version of SQLite, which added `sqlite3_txn_state`.
 const VERSION_MIN: c_int = 3_034_000;
@@ -26,6 +26,11 @@ pub(super) struct Api {
     pub db_filename: unsafe extern "C" fn(*mut Db, Text) -> Text,
     pub uri_boolean: unsafe extern "C" fn(Text, Text, c_int) -> c_int,
     pub txn_state: unsafe extern "C" fn(*mut Db, Text) -> c_int,
+    pub exec: unsafe extern "C" fn(*mut Db, Text, RowCallback, Pointer, Pointer) -> c_int,
+    pub file_control: unsafe extern "C" fn(*mut Db, Text, c_int, Pointer) -> c_int,
+    pub next_stmt: unsafe extern "C" fn(*mut Db, Pointer) -> Pointer,
+    pub sql: unsafe extern "C" fn(Pointer) -> Text,
+    pub stmt_busy: unsafe extern "C" fn(Pointer) -> c_int,
     pub db_name: Option<unsafe extern "C" fn(*mut Db, c_int) -> Text>,
 }
 
@@ -43,14 +48,6 @@ fn c_string(text: &str) -> CString {
     CString::new(text.replace('\0', " ")).unwrap_or_default()
 }
 
-/// Writes `message` to standard error if the environment requests it.
-pub(super) fn print_error(message: &str) {
-    if std::env::var_os("SQLREP_LIBRARY_LOG").is_some_and(|value| value == "1") {
-        // There is nowhere to report a failure to write a log message.
-        drop(std::io::stderr().write_all(format!("libsqlrep: {message}\n").as_bytes()));
-    }
-}
-
 impl Api {
     /// Builds the table from `find`, which receives a function's name and its position in
     /// `sqlite3_api_routines`. It is never asked for a function that is newer than SQLite.
@@ -59,9 +56,7 @@ impl Api {
     ///
     /// `find` must return null or the address of that function, always from the same SQLite.
     #[cfg(any(shared_library, test))]
-    pub(super) unsafe fn resolve(
-        find: impl Fn(&CStr, usize) -> super::types::Pointer,
-    ) -> Result<Self> {
+    pub(super) unsafe fn resolve(find: impl Fn(&CStr, usize) -> Pointer) -> Result<Self> {
         macro_rules! function {
             ($name:literal, $position:literal) => {{
                 let address = find($name, $position);
@@ -86,6 +81,11 @@ impl Api {
             db_filename: function!(c"sqlite3_db_filename", 180),
             uri_boolean: function!(c"sqlite3_uri_boolean", 187),
             txn_state: function!(c"sqlite3_txn_state", 252),
+            exec: function!(c"sqlite3_exec", 55),
+            file_control: function!(c"sqlite3_file_control", 127),
+            next_stmt: function!(c"sqlite3_next_stmt", 152),
+            sql: function!(c"sqlite3_sql", 153),
+            stmt_busy: function!(c"sqlite3_stmt_busy", 184),
             db_name: match version {
                 DB_NAME_VERSION.. => Some(function!(c"sqlite3_db_name", 264)),
                 _ => None,
@@ -103,8 +103,20 @@ impl Api {
     /// Logs an error, because SQLite's own message for it is only "disk I/O error".
     pub(super) fn log_error(&self, code: c_int, path: &Path, error: &Error) {
         let message = format!("{}: {error}", path.display());
-        print_error(&message);
-        let message = c_string(&message);
+        warnings::print(&message);
+        self.write_log(code, &message);
+    }
+
+    /// Logs a warning, once in each process.
+    pub(super) fn log_warning(&self, path: &Path, warning: &str) {
+        let message = format!("{}: {warning}", path.display());
+        if warnings::print_once(&message) {
+            self.write_log(types::WARNING, &message);
+        }
+    }
+
+    fn write_log(&self, code: c_int, message: &str) {
+        let message = c_string(message);
         // SAFETY: The format takes one C string.
         unsafe { (self.log)(code, c"libsqlrep: %s".as_ptr(), message.as_ptr()) };
     }

@@ -44,7 +44,7 @@ pub(super) struct OwnFile {
     methods: Box<dyn Methods>,
 }
 
-static IO_METHODS: IoMethods = IoMethods {
+const IO_METHODS: IoMethods = IoMethods {
     version: 1,
     close,
     read,
@@ -60,14 +60,60 @@ static IO_METHODS: IoMethods = IoMethods {
     device_characteristics,
 };
 
-/// Initializes `file`.
+/// Version 2 of `sqlite3_io_methods`.
+#[repr(C)]
+struct WithSharedMemory {
+    base: IoMethods,
+    map: extern "C" fn(*mut File, c_int, c_int, c_int, *mut c_void) -> c_int,
+    lock: extern "C" fn(*mut File, c_int, c_int, c_int) -> c_int,
+    barrier: extern "C" fn(*mut File),
+    unmap: extern "C" fn(*mut File, c_int) -> c_int,
+}
+
+/// Without shared memory, SQLite ignores a request for WAL mode instead of failing to write it.
+static READ_ONLY_METHODS: IoMethods = IO_METHODS;
+
+/// SQLite enters WAL mode only if these methods exist. It opens no WAL, so it maps no memory.
+static WRITABLE_METHODS: WithSharedMemory = {
+    extern "C" fn map(_: *mut File, _: c_int, _: c_int, _: c_int, _: *mut c_void) -> c_int {
+        types::IOERR
+    }
+    extern "C" fn lock(_: *mut File, _: c_int, _: c_int, _: c_int) -> c_int {
+        types::IOERR
+    }
+    extern "C" fn barrier(_: *mut File) {}
+    extern "C" fn unmap(_: *mut File, _: c_int) -> c_int {
+        types::OK
+    }
+    let base = IoMethods {
+        version: 2,
+        ..IO_METHODS
+    };
+    WithSharedMemory {
+        base,
+        map,
+        lock,
+        barrier,
+        unmap,
+    }
+};
+
+/// Returns whether `methods` are those of a file of the extension.
+pub(super) fn is_own(methods: &IoMethods) -> bool {
+    std::ptr::eq(methods, &WRITABLE_METHODS.base) || std::ptr::eq(methods, &READ_ONLY_METHODS)
+}
+
+/// Initializes `file`, which is opened with `flags`.
 ///
 /// # Safety
 ///
 /// `file` must point to memory for an [`OwnFile`] that holds no open file.
-pub(super) unsafe fn install(file: *mut File, methods: Box<dyn Methods>) {
+pub(super) unsafe fn install(file: *mut File, methods: Box<dyn Methods>, flags: c_int) {
     let base = File {
-        methods: &raw const IO_METHODS,
+        methods: match flags & types::OPEN_READONLY {
+            0 => (&raw const WRITABLE_METHODS).cast(),
+            _ => &raw const READ_ONLY_METHODS,
+        },
     };
     // SAFETY: Guaranteed by the caller.
     unsafe { file.cast::<OwnFile>().write(OwnFile { base, methods }) };

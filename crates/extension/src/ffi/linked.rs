@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use super::api::{self, Api};
-use super::types::{Db, Text, Vfs};
+use super::types::{Db, Pointer, RowCallback, Text, Vfs};
 use crate::Error;
 
 unsafe extern "C" {
@@ -16,6 +16,17 @@ unsafe extern "C" {
     fn sqlite3_db_filename(db: *mut Db, schema: Text) -> Text;
     fn sqlite3_uri_boolean(name: Text, parameter: Text, default: c_int) -> c_int;
     fn sqlite3_txn_state(db: *mut Db, schema: Text) -> c_int;
+    fn sqlite3_exec(
+        db: *mut Db,
+        sql: Text,
+        callback: RowCallback,
+        data: Pointer,
+        error: Pointer,
+    ) -> c_int;
+    fn sqlite3_file_control(db: *mut Db, schema: Text, operation: c_int, data: Pointer) -> c_int;
+    fn sqlite3_next_stmt(db: *mut Db, statement: Pointer) -> Pointer;
+    fn sqlite3_sql(statement: Pointer) -> Text;
+    fn sqlite3_stmt_busy(statement: Pointer) -> c_int;
     fn sqlite3_db_name(db: *mut Db, index: c_int) -> Text;
 }
 
@@ -39,6 +50,11 @@ pub fn register() -> Result<(), Error> {
         db_filename: sqlite3_db_filename,
         uri_boolean: sqlite3_uri_boolean,
         txn_state: sqlite3_txn_state,
+        exec: sqlite3_exec,
+        file_control: sqlite3_file_control,
+        next_stmt: sqlite3_next_stmt,
+        sql: sqlite3_sql,
+        stmt_busy: sqlite3_stmt_busy,
         db_name: Some(sqlite3_db_name),
     })
 }

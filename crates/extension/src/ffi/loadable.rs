@@ -3,10 +3,8 @@
 use std::ffi::{CString, c_char, c_int};
 
 use super::api::Api;
-use super::types::{Db, Pointer, Text};
+use super::types::{Db, ERROR, Pointer, Text};
 use super::{catching, os, vfs};
-
-const ERROR: c_int = 1;
 
 /// Keeps the library loaded after the connection that loaded it is closed.
 const OK_LOAD_PERMANENTLY: c_int = 256;

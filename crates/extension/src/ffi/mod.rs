@@ -2,8 +2,13 @@
 //! other logic. Every function that C code calls catches panics.
 
 mod api;
+mod connection;
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+#[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+mod copies;
 mod database;
 mod file;
+mod first_write;
 mod journal;
 #[cfg(not(shared_library))]
 pub(crate) mod linked;
@@ -17,9 +22,18 @@ mod preload;
 mod types;
 mod vfs;
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+
+thread_local! {
+    /// Whether this thread is in a call of the extension, which opens markers without copying them.
+    static IS_IN_EXTENSION: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Returns the result of `action`, or `fallback` if it panics.
 fn catching<T>(fallback: T, action: impl FnOnce() -> T) -> T {
-    catch_unwind(AssertUnwindSafe(action)).unwrap_or(fallback)
+    let outer = IS_IN_EXTENSION.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(action));
+    IS_IN_EXTENSION.set(outer);
+    result.unwrap_or(fallback)
 }

@@ -8,7 +8,7 @@ use std::ffi::{CStr, c_int};
 use std::os::unix::ffi::OsStrExt;
 use std::ptr;
 
-use super::api::{self, Api};
+use super::api::Api;
 use super::types::{self, Db, Pointer, Text};
 use super::{catching, os, vfs};
 
@@ -118,7 +118,7 @@ impl Library {
         // SAFETY: The symbols are looked up by name in one library.
         let api = unsafe { Api::resolve(|name, _| self.symbol(name)) };
         if let Err(error) = api.and_then(vfs::register) {
-            api::print_error(&error.to_string());
+            crate::warnings::print(&error.to_string());
         }
     }
 }
@@ -128,6 +128,19 @@ impl Drop for Library {
         // SAFETY: The handle is open.
         unsafe { dlclose(self.0) };
     }
+}
+
+/// Returns the function of the C library that the wrapper `name` replaces.
+///
+/// # Safety
+///
+/// `name` must be a C string.
+pub(super) unsafe fn next_function(name: Text) -> Pointer {
+    // SAFETY: Guaranteed by the caller.
+    let find = |scope| unsafe { dlsym(scope, name) };
+    // If the C library precedes this library, the default search finds its function.
+    let next = Some(find(RTLD_NEXT)).filter(|function| !function.is_null());
+    next.unwrap_or_else(|| find(ptr::null_mut()))
 }
 
 /// Returns the function that the wrapper `name` replaces, after registering the VFS with its

@@ -3,11 +3,13 @@
 use std::ffi::{c_char, c_int, c_void};
 
 pub(super) const OK: c_int = 0;
+pub(super) const ERROR: c_int = 1;
 pub(super) const BUSY: c_int = 5;
 pub(super) const READONLY: c_int = 8;
 pub(super) const NOTFOUND: c_int = 12;
 pub(super) const FULL: c_int = 13;
 pub(super) const CANTOPEN: c_int = 14;
+pub(super) const WARNING: c_int = 28;
 pub(super) const BUSY_SNAPSHOT: c_int = BUSY | (2 << 8);
 pub(super) const IOERR: c_int = 10;
 pub(super) const IOERR_READ: c_int = IOERR | (1 << 8);
@@ -23,6 +25,7 @@ pub(super) const OPEN_READWRITE: c_int = 0x2;
 pub(super) const OPEN_CREATE: c_int = 0x4;
 pub(super) const OPEN_MAIN_DB: c_int = 0x100;
 pub(super) const OPEN_MAIN_JOURNAL: c_int = 0x800;
+pub(super) const OPEN_WAL: c_int = 0x8_0000;
 
 /// `sqlite3`, which is opaque.
 pub(super) type Db = c_void;
@@ -54,6 +57,10 @@ pub(super) struct IoMethods {
 
 pub(super) type Text = *const c_char;
 pub(super) type Pointer = *mut c_void;
+
+/// The callback of `sqlite3_exec`.
+pub(super) type RowCallback =
+    unsafe extern "C" fn(Pointer, c_int, *const Text, *const Text) -> c_int;
 
 /// Version 3 of `sqlite3_vfs`. An instance of an earlier version lacks the last fields.
 #[repr(C)]

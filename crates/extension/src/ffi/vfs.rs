@@ -17,10 +17,10 @@ use super::database::Database;
 use super::file::{self, OwnFile};
 use super::journal::Journal;
 use super::types::{self, File, Pointer, Text, Vfs};
-use super::{catching, os};
+use super::{catching, first_write, os};
 use crate::error::{Error, Result};
-use crate::markers;
 use crate::session::Session;
+use crate::{markers, neighbors, wal_mode};
 
 const NAME: &CStr = c"sqlrep";
 
@@ -176,8 +176,10 @@ unsafe extern "C" fn delete_any(vfs: *mut Vfs, name: Text, sync: c_int) -> c_int
 unsafe extern "C" fn access_any(vfs: *mut Vfs, name: Text, flags: c_int, out: *mut c_int) -> c_int {
     // SAFETY: The name is a C string.
     if unsafe { is_own_journal(name) } {
+        // SAFETY: As above.
+        let exists = unsafe { path_of(name) }.is_some_and(wal_mode::check_journal);
         // SAFETY: The output pointer is valid.
-        unsafe { out.write(0) };
+        unsafe { out.write(exists.into()) };
         return types::OK;
     }
     // SAFETY: The arguments are SQLite's own.
@@ -228,12 +230,16 @@ unsafe extern "C" fn open_any(
         actual_flags,
     };
     opening.mark_closed();
-    catching(types::CANTOPEN, || {
+    let code = catching(types::CANTOPEN, || {
         opening.run().unwrap_or_else(|error| {
             api.log_error(types::CANTOPEN, path, &error);
             types::CANTOPEN
         })
-    })
+    });
+    if code == types::OK {
+        catching((), || opening.watch_neighbor());
+    }
+    code
 }
 
 impl Opening<'_> {
@@ -289,6 +295,24 @@ impl Opening<'_> {
         Ok(self.install(Box::new(database), flags))
     }
 
+    /// Arranges for a warning if the open file belongs to an ordinary database beside a mount.
+    fn watch_neighbor(&self) {
+        let name = self.path.as_os_str().as_bytes();
+        let kinds = types::OPEN_MAIN_DB | types::OPEN_WAL;
+        let database = match self.flags & kinds {
+            types::OPEN_MAIN_DB => Some(name),
+            types::OPEN_WAL => name.strip_suffix(b"-wal"),
+            _ => None,
+        };
+        if let Some(database) = database.map(OsStr::from_bytes)
+            && self.methods().is_some_and(|methods| !file::is_own(methods))
+            && let Some(warning) = neighbors::warning(Path::new(database))
+        {
+            // SAFETY: The file has just been opened.
+            unsafe { first_write::watch(self.file, warning) };
+        }
+    }
+
     fn open_below(&self, flags: c_int) -> c_int {
         // SAFETY: The arguments are SQLite's own, and the file isn't open.
         unsafe { open(self.vfs, self.name, self.file, flags, self.actual_flags) }
@@ -338,7 +362,7 @@ impl Opening<'_> {
 
     fn install(&self, methods: Box<dyn file::Methods>, flags: c_int) -> c_int {
         // SAFETY: The file isn't open, and has the size that the shim declares.
-        unsafe { file::install(self.file, methods) };
+        unsafe { file::install(self.file, methods, flags) };
         if !self.actual_flags.is_null() {
             // SAFETY: The output pointer is valid.
             unsafe { self.actual_flags.write(flags) };

@@ -12,8 +12,9 @@ def run(command, *arguments):
         return len(connections) - 1
     connection = connections[int(arguments[0])]
     if command == "sql":
-        rows = connection.execute(arguments[1]).fetchall()
-        return ";".join("|".join(map(str, row)) for row in rows)
+        cursor = connection.execute(arguments[1])
+        names = "|".join(column[0] for column in cursor.description or [])
+        return names + "\0" + ";".join("|".join(map(str, row)) for row in cursor)
     if command == "backup":
         connection.backup(connections[int(arguments[1])])
     else:

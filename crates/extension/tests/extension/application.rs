@@ -126,10 +126,22 @@ pub(crate) enum Connection<'a> {
 impl Connection<'_> {
     /// Runs one statement.
     pub(crate) fn try_run(&self, sql: &str) -> Rows {
+        self.query(sql).map(|(_, rows)| rows)
+    }
+
+    /// Runs one statement, and returns the names of its columns before the rows.
+    pub(crate) fn describe(&self, sql: &str) -> Rows {
+        self.query(sql)
+            .map(|(names, rows)| format!("{names}: {rows}"))
+    }
+
+    fn query(&self, sql: &str) -> Result<(String, String), i32> {
         let connection = match self {
             Self::Bundled(connection) => connection,
             Self::Python(python, id) => {
-                return python.borrow_mut().call(&format!("sql\t{id}\t{sql}"));
+                let text = python.borrow_mut().call(&format!("sql\t{id}\t{sql}"))?;
+                let (names, rows) = text.split_once('\0').unwrap();
+                return Ok((names.into(), rows.into()));
             }
         };
         let mut statement = connection.prepare_cached(sql).map_err(code)?;
@@ -144,7 +156,10 @@ impl Connection<'_> {
             Ok(values.collect::<Vec<_>>().join("|"))
         });
         let rows: Result<Vec<_>, _> = rows.and_then(Iterator::collect);
-        Ok(rows.map_err(code)?.join(";"))
+        Ok((
+            statement.column_names().collect::<Vec<_>>().join("|"),
+            rows.map_err(code)?.join(";"),
+        ))
     }
 
     /// Runs statements that are separated by `; `, and returns the rows of the last one.

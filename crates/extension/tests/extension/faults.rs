@@ -135,6 +135,21 @@ fn transaction_over_the_page_limit_fails_with_full() {
 }
 
 #[test]
+fn drop_table_over_the_page_limit_names_a_remedy_that_works() {
+    let node = Node::start();
+    node.shared().pages_max = 50;
+    let connection = Bundled.open(node.marker("app.db", |_| {}));
+    connection.run("PRAGMA secure_delete = ON; CREATE TABLE t (v)");
+    for _ in 0..3 {
+        connection.run("INSERT INTO t VALUES (randomblob(40 * 4096))");
+    }
+    assert_eq!(connection.try_run("DROP TABLE t"), Err(SQLITE_FULL));
+    let remedy = "PRAGMA secure_delete = FAST";
+    assert!(connection.status().contains(remedy));
+    connection.run(&format!("{remedy}; DROP TABLE t"));
+}
+
+#[test]
 fn read_only_socket_makes_the_connection_read_only() {
     let node = Node::start();
     impatient(&node, Level::Local);

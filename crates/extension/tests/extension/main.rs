@@ -7,11 +7,14 @@
 )]
 
 mod application;
+mod attached;
 mod faults;
 mod loading;
+mod pragmas;
 mod semantics;
 mod stand_in;
 mod transactions;
+mod warnings;
 
 use application::Application;
 use sqlrep_pages_wire::Level;

@@ -133,12 +133,14 @@ fn replaced_database_invalidates_pages_and_schema(c: &mut Context<'_>) {
 }
 
 fn wal_and_exclusive_modes_are_accepted(c: &mut Context<'_>) {
-    assert_eq!(c.a.run("PRAGMA locking_mode = EXCLUSIVE"), "exclusive");
+    assert_eq!(c.a.run("PRAGMA locking_mode = EXCLUSIVE"), "normal");
     assert_eq!(c.a.run("PRAGMA journal_mode = WAL"), "wal");
     assert_eq!(c.b.run("PRAGMA journal_mode"), "wal");
     c.a.run("INSERT INTO t VALUES ('a')");
     c.b.run("INSERT INTO t VALUES ('b')");
     c.expect("old;a;b");
+    let described = c.b.describe("PRAGMA journal_mode");
+    assert_eq!(described.unwrap(), "journal_mode: wal");
     assert_eq!(c.a.run("PRAGMA mmap_size = 1000000"), "0");
     assert_eq!(c.a.run("PRAGMA wal_checkpoint(TRUNCATE)"), "0|-1|-1");
     assert_eq!(c.a.run("PRAGMA journal_mode = DELETE"), "delete");

@@ -1,0 +1,49 @@
+//! The application's SQLite connection, as a replicated file sees it.
+
+/// How the other files of a transaction constrain the commit of the replicated file.
+///
+/// SQLite runs phase one of a commit on each file in the order of attachment, and then phase two.
+/// Phase one is already final for a file that has no rollback journal, as in WAL mode.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CommitOrder {
+    /// All other files can still be rolled back in this file's phase two.
+    PhaseTwo,
+    /// SQLite is too old to list the attached files, so the file commits in phase one if it can.
+    Unknown,
+    /// Another file commits between this file's two phases.
+    PhaseOne,
+    /// Another file commits before SQLite has even written this file's pages.
+    AfterOtherFile,
+}
+
+/// The SQLite connection that uses a replicated file.
+pub(crate) trait Host {
+    /// Returns whether the connection has an open transaction on this file, which prevents SQLite
+    /// from beginning again after `SQLITE_BUSY`.
+    fn has_read(&self) -> bool;
+
+    /// Returns whether the application has run BEGIN.
+    fn is_in_explicit_transaction(&self) -> bool;
+
+    /// Returns whether the connection has neither a transaction nor an open cursor.
+    fn is_idle(&self) -> bool;
+
+    /// Returns whether a running statement appears to be `PRAGMA journal_mode`.
+    fn is_setting_journal_mode(&self) -> bool;
+
+    fn commit_order(&self) -> CommitOrder;
+
+    /// Calls the application's busy handler, and returns whether to keep waiting.
+    fn call_busy_handler(&self) -> bool;
+
+    /// Returns the quoted name under which the connection has this file, if it is known. The
+    /// session must not be in use.
+    fn quoted_schema(&self) -> Option<String>;
+
+    /// Runs statements, and returns the first value of the last row, or SQLite's result code.
+    /// SQLite calls the file's methods meanwhile, so the session must not be in use.
+    fn execute(&self, sql: &str) -> Result<String, i32>;
+
+    /// Logs a warning about this file, once in each process.
+    fn warn(&self, message: &str);
+}

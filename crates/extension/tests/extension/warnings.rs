@@ -1,0 +1,99 @@
+//! The warnings of the preloaded library about data that isn't where a program believes.
+
+use std::os::unix::net::UnixListener;
+
+use crate::application::Library;
+use crate::stand_in::Node;
+
+/// Runs a program in the directory of the mount `app.db`, and returns its lines of error output.
+fn warnings(program: &str, script: &str) -> Vec<String> {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("app.db", |_| {});
+    // A real node names its socket after the marker.
+    UnixListener::bind(marker.with_file_name("app.db-socket")).unwrap();
+    let mut command = library.preloaded(program);
+    command
+        .args(["-c", script])
+        .current_dir(marker.with_file_name(""));
+    let output = command.env("SQLREP_LIBRARY_LOG", "1").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stderr).unwrap();
+    text.lines().map(String::from).collect()
+}
+
+#[test]
+fn copy_of_a_marker_names_the_backup_command() {
+    for (program, script) in [
+        (
+            "python3",
+            "import shutil; shutil.copyfile('app.db', 'copy')",
+        ),
+        (
+            "python3",
+            "import os; os.environ.clear(); open('app.db', 'r+b').read()",
+        ),
+        ("bash", "cp app.db copy"),
+        ("bash", "mkdir to; cp -a app.db to"),
+        ("bash", "tar cf copy.tar app.db"),
+        ("bash", "ln -s app.db link; cat < link"),
+        ("bash", "sha256sum app.db"),
+    ] {
+        let lines = warnings(program, script);
+        assert_eq!(lines.len(), 1, "{script}: {lines:?}");
+        assert!(lines[0].contains("`sqlrep backup`"), "{lines:?}");
+    }
+}
+
+#[test]
+fn ordinary_use_prints_nothing() {
+    let script = "import os, shutil, sqlite3\n\
+                  open('app.db', 'a').close()\n\
+                  sqlite3.connect('app.db').executescript(\
+                  'PRAGMA journal_mode=WAL; CREATE TABLE t(v)')\n\
+                  sqlite3.connect('file:app.db?mode=ro', uri=True).execute('SELECT * FROM t')\n\
+                  os.write(os.open('text', os.O_CREAT | os.O_WRONLY, 0o500), b'text')\n\
+                  assert os.stat('text').st_mode & 0o777 == 0o500\n\
+                  assert open(shutil.copy('text', 'copy')).read() == 'text'\n\
+                  os.mkdir('other')\n\
+                  local = sqlite3.connect('other/read.db')\n\
+                  local.executescript('PRAGMA journal_mode=WAL; CREATE TABLE t(v)')\n\
+                  local.close()\n\
+                  os.rename('other/read.db', 'read.db')\n\
+                  sqlite3.connect('read.db').execute('SELECT * FROM t')";
+    assert_eq!(warnings("python3", script), [""; 0]);
+}
+
+#[test]
+fn each_written_database_beside_a_mount_is_reported_once() {
+    let script = "import os, sqlite3\n\
+                  os.mkdir('other')\n\
+                  sqlite3.connect('other/wal.db').executescript('PRAGMA journal_mode=WAL')\n\
+                  os.rename('other/wal.db', 'wal.db')\n\
+                  kept = []\n\
+                  for round in 1, 2:\n\
+                  \tfor mode in 'delete', 'wal', 'off':\n\
+                  \t\tkept.append(sqlite3.connect(mode + '.db'))\n\
+                  \t\tkept[-1].executescript(\
+                  f'PRAGMA journal_mode={mode}; CREATE TABLE t{round}(v)')\n\
+                  \tsqlite3.connect('app.db')";
+    let lines = warnings("python3", script);
+    assert_eq!(lines.len(), 3, "{lines:?}");
+    for (line, name) in lines.iter().zip(["/delete.db:", "/wal.db:", "/off.db:"]) {
+        assert!(
+            line.contains(name) && line.contains("isn't replicated"),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn pragma_without_an_effect_is_reported_once() {
+    for (name, value) in [("locking_mode", "EXCLUSIVE"), ("page_size", "8192")] {
+        let script = format!(
+            "import sqlite3\n\
+             for _ in 1, 2: sqlite3.connect('app.db').execute('PRAGMA {name}={value}')"
+        );
+        let lines = warnings("python3", &script);
+        assert!(lines.len() == 1 && lines[0].contains(name), "{lines:?}");
+    }
+}
