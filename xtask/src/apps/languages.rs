@@ -51,6 +51,7 @@ pub(super) fn test(setup: &Setup) -> TaskResult<()> {
     let found = machines.query_all(setup, sql)?;
     expect("the increments", &found, &expected.join("\n"))?;
     println!("  {} clients on one counter: ok", clients.len());
+    super::copies::test(setup, &machines.directories[0])?;
     machines.nodes.stop()
 }
 

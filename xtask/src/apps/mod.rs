@@ -8,6 +8,7 @@
 //! `--django-suite` runs Django's own tests instead, and `--measure` measures a Django page. The
 //! packages are installed in a temporary directory.
 
+mod copies;
 mod django;
 mod django_suite;
 mod languages;

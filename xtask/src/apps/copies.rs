@@ -1,0 +1,35 @@
+//! Programs copy a mount's marker as if it were the database, and each must get a warning.
+
+use super::{DATABASE, Setup};
+use crate::task::TaskResult;
+use std::path::Path;
+use std::process::Command;
+
+/// Shell commands that copy the file `$DB`.
+const COPIES: [&str; 6] = [
+    r#"php -r 'copy(getenv("DB"), "copy");'"#,
+    r#"ruby -rfileutils -e 'FileUtils.cp(ENV["DB"], "copy")'"#,
+    r#"node -e 'fs.copyFileSync(process.env.DB, "copy")'"#,
+    r#"node -e 'fs.promises.copyFile(process.env.DB, "copy")'"#,
+    r#"node -e 'fs.createReadStream(process.env.DB).pipe(fs.createWriteStream("copy"))'"#,
+    r#"gzip -c "$DB" > copy"#,
+];
+
+/// The shell opens the file to determine its type, which isn't a copy.
+const QUERY: &str = r#"sqlite3 "$DB" .tables"#;
+
+/// Runs the programs in the directory of a mount.
+pub(super) fn test(setup: &Setup, directory: &Path) -> TaskResult<()> {
+    for script in COPIES.into_iter().chain([QUERY]) {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).env("DB", DATABASE);
+        let output = setup.with_library(shell.current_dir(directory)).output();
+        let output = output.map_err(|error| format!("{script}: {error}"))?;
+        let has_warned = String::from_utf8_lossy(&output.stderr).contains("`sqlrep backup`");
+        if !output.status.success() || has_warned == (script == QUERY) {
+            return Err(format!("{script}: unexpected result {output:?}"));
+        }
+    }
+    println!("  warnings about copies of the marker: ok");
+    Ok(())
+}
