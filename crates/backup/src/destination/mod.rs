@@ -150,6 +150,7 @@ fn directory_path(
     variables: Variables<'_>,
 ) -> Result<PathBuf, BackupError> {
     let path = settings.require("file", "path")?;
+    url::check_not_mistyped(&path)?;
     Ok(expand_home(&path, variables))
 }
 

@@ -72,6 +72,33 @@ pub(super) fn parse_settings(text: &str) -> Result<Settings, BackupError> {
     Ok(found)
 }
 
+/// Rejects the path of a new directory if it was probably meant as a URL. The backup would
+/// otherwise stay on the host that it should protect.
+pub(super) fn check_not_mistyped(path: &str) -> Result<(), BackupError> {
+    let text = path.trim_start().to_ascii_lowercase();
+    let first = text.split('/').next().unwrap_or_default();
+    let has_scheme = ["s3", "gs", "gcs", "abs", "sftp", "file"]
+        .iter()
+        .any(|scheme| {
+            let rest = text.strip_prefix(scheme).unwrap_or_default();
+            rest.starts_with([':', ';']) || rest.starts_with("//")
+        });
+    if !has_scheme && !first.ends_with(':') {
+        return Ok(());
+    }
+    if std::path::Path::new(path).is_dir() {
+        tracing::warn!(
+            path,
+            "the destination looks like a URL, but is a local directory"
+        );
+        return Ok(());
+    }
+    Err(settings(
+        "the destination looks like a mistyped or misplaced URL: expected SCHEME://…, as in \
+         s3://BUCKET/PATH; to use a local directory with this name, give its absolute path",
+    ))
+}
+
 /// Rejects a URL in which an unescaped character may have truncated a secret. The rest of the
 /// secret would be parsed as a host, a path or a setting's name, and would appear in errors.
 fn check_unambiguous(url: &Url) -> Result<(), BackupError> {
