@@ -1,6 +1,7 @@
 //! Schedules the maintenance of a backup: compaction, snapshots, retention and checks for damage.
 //! One job runs at a time, concurrently with the writer.
 
+use crate::clock_steps::SKEW_MAX_MS;
 use crate::error::BackupError;
 use crate::levels::{Levels, compact, expire, is_due};
 use crate::monitor::{Damage, Monitor};
@@ -233,6 +234,8 @@ impl Compactor {
     /// [start](Self::begin_snapshot) that job. If the job stores no snapshot, another one is soon
     /// due.
     pub async fn is_time_for_snapshot(&mut self, newest: Txid, now_ms: i64) -> bool {
+        // After the clock is set back, the schedule must not wait for the old time.
+        self.tick_ms = self.tick_ms.min(now_ms);
         let last = self.tick_ms;
         if self.is_busy() || !is_due(TICK, last, now_ms) {
             return false;
@@ -308,7 +311,13 @@ pub(crate) fn is_snapshot_overdue(
     levels: &Levels,
     now_ms: i64,
 ) -> bool {
-    last.is_none_or(|last| newest > last.id.max && is_due(levels.snapshot, last.unix_ms, now_ms))
+    last.is_none_or(|last| newest > last.id.max && is_outdated(last, levels.snapshot, now_ms))
+}
+
+/// Returns whether `file` is from an earlier interval, or a wrong clock has put it in a later one.
+fn is_outdated(file: &StoredFile, every: Duration, now_ms: i64) -> bool {
+    is_due(every, file.unix_ms, now_ms)
+        || is_due(every, now_ms.saturating_add(SKEW_MAX_MS), file.unix_ms)
 }
 
 /// Compacts each level that has no file from its current interval, or every level if `all` is true.
@@ -325,7 +334,7 @@ pub(crate) async fn compact_overdue(
             .await
             .ok()
             .and_then(|mut files| files.pop());
-        if all || last.is_none_or(|last| is_due(*every, last.unix_ms, now_ms)) {
+        if all || last.is_none_or(|last| is_outdated(&last, *every, now_ms)) {
             compact_or_warn(store, level).await;
         }
     }

@@ -61,7 +61,9 @@ impl FullBackup {
     /// Fails if the file doesn't exist or the download fails.
     pub async fn fetch(&self) -> Result<NamedTempFile, BackupError> {
         let mut chunks = self.store()?.read_named(&self.name).await?;
-        let mut file = NamedTempFile::new().map_err(local(&std::env::temp_dir()))?;
+        let directory = std::env::temp_dir();
+        let mut file =
+            crate::create_temp_file(&directory, "download").map_err(local(&directory))?;
         while let Some(chunk) = chunks.next().await.map_err(local(file.path()))? {
             let failed = local(file.path());
             let write = tokio::task::spawn_blocking(move || file.write_all(&chunk).map(|()| file));

@@ -1,6 +1,7 @@
 //! Compaction and retention: merges files into higher levels, and deletes the files that no restore
 //! inside the retention window needs.
 
+use crate::clock_steps::ClockStep;
 use crate::error::BackupError;
 use crate::monitor::verify;
 use crate::plan::listed_header;
@@ -186,7 +187,15 @@ async fn expired_snapshots<'a>(
         // Restores use the time in the header, which may differ from the listed time.
         match listed_header(store, base).await {
             Ok(header) if is_older(header.unix_ms, keep, now_ms) => {
-                return Ok(&snapshots[..position]);
+                // A snapshot from a clock that was behind is younger than its time says.
+                let is_recent = |step: &ClockStep| {
+                    step.last < base.id.max
+                        && step.from_ms <= now_ms
+                        && !is_older(step.from_ms, keep, now_ms)
+                };
+                if !ClockStep::read(store).await?.iter().any(is_recent) {
+                    return Ok(&snapshots[..position]);
+                }
             }
             Ok(_) | Err(BackupError::Damaged { .. }) => {}
             Err(error) => return Err(error),
@@ -217,9 +226,13 @@ async fn old_changes(
     };
     let changes = store.list(Level::CHANGES).await?;
     let kept = changes.len().saturating_sub(1);
-    let old = changes[..kept]
+    // A file with a future time expires together with the next file that is old enough.
+    let is_old = |file: &StoredFile| is_older(file.unix_ms, levels.keep_changes, now_ms);
+    let recent = changes[..kept]
         .iter()
-        .take_while(|file| is_older(file.unix_ms, levels.keep_changes, now_ms));
+        .position(|file| !is_old(file) && file.unix_ms <= now_ms);
+    let last = changes[..recent.unwrap_or(kept)].iter().rposition(is_old);
+    let old = changes[..last.map_or(0, |last| last + 1)].iter();
     Ok(old.filter(is_replaced).map(|file| file.id).collect())
 }
 

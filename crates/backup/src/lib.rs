@@ -22,6 +22,7 @@
 #![forbid(unsafe_code)]
 
 mod blocking;
+mod clock_steps;
 mod compactor;
 #[cfg(feature = "places")]
 mod credentials;
@@ -43,6 +44,7 @@ mod log_index;
 mod monitor;
 mod owner;
 mod plan;
+mod point_in_time;
 mod reader;
 mod redact;
 mod restore;
@@ -77,6 +79,8 @@ pub use sqlite::{
 };
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
+#[doc(hidden)]
+pub use store::create_temp_file;
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
 pub use verify::{VerifyError, read_back};
 pub use writer::{Origin, PageSource, Writer};

@@ -9,6 +9,7 @@
 //! next file continues from it; otherwise a lost file might have come closer to the goal.
 
 use crate::error::BackupError;
+use crate::point_in_time::files_before;
 use crate::restore::check_name;
 use crate::stamp::Stamp;
 use crate::store::{FileId, Level, Store, StoredFile};
@@ -196,36 +197,6 @@ async fn check_continued(
         return Ok(());
     }
     Err(missing(store, last, first.id.max))
-}
-
-/// Returns the files whose last transaction is older than `unix_ms`, according to their headers.
-/// Times ascend with transactions, so a binary search of each level is enough.
-async fn files_before(
-    store: &dyn Store,
-    files: &[StoredFile],
-    unix_ms: i64,
-) -> Result<Vec<StoredFile>, BackupError> {
-    let mut older = Vec::new();
-    for level in files.chunk_by(|one, other| one.id.level == other.id.level) {
-        let mut level = level.to_vec();
-        level.sort_unstable_by_key(|file| file.id.max);
-        let (mut low, mut high) = (0, level.len());
-        while low < high {
-            let middle = usize::midpoint(low, high);
-            match listed_header(store, &level[middle]).await {
-                Ok(header) if header.unix_ms < unix_ms => low = middle + 1,
-                Ok(_) => high = middle,
-                // If the restore needs this file, `check_continued` reports it.
-                Err(BackupError::Damaged { .. }) => {
-                    level.remove(middle);
-                    high -= 1;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        older.extend_from_slice(&level[..low]);
-    }
-    Ok(older)
 }
 
 /// Reads the header of a listed file. Object stores reject a range request for an empty file,

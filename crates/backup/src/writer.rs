@@ -6,6 +6,7 @@
 //! Invariant: a writer never overwrites or unknowingly continues another writer's file. It stops if
 //! a different file already has the name that it wants to use.
 
+use crate::clock_steps::{ClockStep, SKEW_MAX_MS};
 use crate::error::BackupError;
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{header, listed_header, newest};
@@ -265,9 +266,11 @@ impl Writer {
         unix_ms: i64,
         origin: Origin,
     ) -> Header {
-        // Keep timestamps monotonic even if the clock is set back, because point-in-time recovery
-        // depends on their order.
-        let unix_ms = self.last.map_or(unix_ms, |last| last.unix_ms.max(unix_ms));
+        // Point-in-time recovery depends on the order of the times, so skew is evened out. A larger
+        // step is recorded instead, or one wrong time would spread to all later files.
+        let is_skew = |last: &Header| last.unix_ms.saturating_sub(unix_ms) <= SKEW_MAX_MS;
+        let floor = self.last.filter(|last| is_skew(last) || max <= last.max);
+        let unix_ms = floor.map_or(unix_ms, |last| last.unix_ms.max(unix_ms));
         Header {
             wal: origin.wal,
             node: origin.node,
@@ -302,6 +305,14 @@ impl Writer {
             min: header.min,
             max: header.max,
         };
+        if let Some(last) = self.last.filter(|last| last.unix_ms > header.unix_ms) {
+            let step = ClockStep {
+                last: last.max,
+                from_ms: last.unix_ms,
+                to_ms: header.unix_ms,
+            };
+            step.record(&*self.store).await?;
+        }
         let encode = move |to| encode(to, &header, before, source);
         let (is_new, end) = put(&*self.store, id, header.unix_ms, true, encode).await?;
         if is_new || self.is_ours(id, end).await? {

@@ -1,7 +1,7 @@
 //! A backup store in a local or mounted directory.
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
-use super::temp_file::{create_temp_file, sync_directory};
+use super::temp_file::{create_locked, create_temp_file, remove_abandoned, sync_directory};
 use super::{Content, ContentWriter, FileId, Level, NamedFiles, Store, StoredFile};
 use crate::error::BackupError;
 use async_trait::async_trait;
@@ -10,17 +10,21 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A store that keeps its files in `<directory>/ltx/<level>/`.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectoryStore {
     directory: PathBuf,
+    /// The deletion of abandoned files, which would be too slow to repeat for each upload.
+    cleanup: Arc<Once>,
 }
 
 impl DirectoryStore {
     pub(crate) fn new(directory: PathBuf) -> Self {
-        Self { directory }
+        let cleanup = Arc::new(Once::new());
+        Self { directory, cleanup }
     }
 
     fn level(&self, level: Level) -> PathBuf {
@@ -109,7 +113,11 @@ impl Store for DirectoryStore {
         self.blocking(move |this| {
             let (directory, path) = (this.level(file.level), this.path(file));
             create_private_directory(&directory).map_err(store_error(&directory))?;
-            let mut new = create_temp_file(&directory, &file.name()).map_err(store_error(&path))?;
+            this.cleanup.call_once(|| {
+                remove_abandoned(&this.directory);
+                Level::all().for_each(|level| remove_abandoned(&this.level(level)));
+            });
+            let mut new = create_locked(&directory, &file.name()).map_err(store_error(&path))?;
             let mut write = || {
                 while let Some(chunk) = content.blocking_next()? {
                     new.write_all(&chunk)?;
@@ -151,8 +159,9 @@ impl Store for DirectoryStore {
             };
             let write = || {
                 create_private_directory(&this.directory)?;
-                let mut new = create_temp_file(&this.directory, "note")?;
+                let mut new = create_locked(&this.directory, "note")?;
                 new.write_all(&text)?;
+                new.as_file().sync_all()?;
                 new.persist(&path).map(drop).map_err(|error| error.error)
             };
             write().map_err(store_error(&path))

@@ -40,7 +40,8 @@ pub(crate) use s3::{S3Client, S3Options};
 pub(crate) use sftp::Sftp;
 #[cfg(feature = "places")]
 pub(crate) use ssh::Login;
-pub(crate) use temp_file::{create_temp_file, sync_directory};
+pub use temp_file::create_temp_file;
+pub(crate) use temp_file::sync_directory;
 
 use crate::error::BackupError;
 use async_trait::async_trait;

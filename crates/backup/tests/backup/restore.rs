@@ -1,8 +1,10 @@
 //! Tests a backup in a directory against a model that records the database's pages after each
 //! transaction.
 
+mod clock;
 mod concurrent;
 mod damage;
+mod local_files;
 
 use proptest::prelude::*;
 use sqlrep_backup::{
