@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 use std::time::Duration;
-use tempfile::NamedTempFile;
 
 /// The first bytes of every SQLite database.
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -49,7 +48,7 @@ impl LocalFile {
         if let lock @ Some(_) = lock_unless_wal(path).map_err(io::Error::other)? {
             return Ok(Self { file, _lock: lock });
         }
-        let copy = NamedTempFile::new_in(scratch)?;
+        let copy = sqlrep_backup::create_temp_file(scratch, "load")?;
         copy_database(path, copy.path()).map_err(io::Error::other)?;
         // The copy is unlinked when this function returns, but its data remains until this handle
         // is closed.
@@ -125,7 +124,8 @@ fn lock_unless_wal(file: &Path) -> rusqlite::Result<Option<Connection>> {
 
 fn copy_database(from: &Path, to: &Path) -> rusqlite::Result<()> {
     let from = open_read_only(from)?;
-    let mut to = Connection::open(to)?;
+    // On NFS and macOS, SQLite's locks would conflict with the lock of the temporary file.
+    let mut to = Connection::open_with_flags_and_vfs(to, OpenFlags::default(), "unix-none")?;
     Backup::new(&from, &mut to)?.run_to_completion(STEP_PAGES, STEP_PAUSE, None)
 }
 
@@ -133,6 +133,7 @@ fn copy_database(from: &Path, to: &Path) -> rusqlite::Result<()> {
 mod tests {
     use super::*;
     use std::collections::BTreeMap;
+    use tempfile::NamedTempFile;
 
     #[test]
     fn rqlites_database_is_read_with_its_wal_and_left_unchanged() {

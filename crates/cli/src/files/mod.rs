@@ -19,7 +19,6 @@ use sqlrep_server::LocalFile;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
 
 /// The file name that stands for standard input or output.
 const STDIO: &str = "-";
@@ -121,7 +120,7 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         .parent()
         .filter(|directory| *directory != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
-    let new = NamedTempFile::new_in(directory).map_err(file_error(file))?;
+    let new = sqlrep_backup::create_temp_file(directory, ".backup").map_err(file_error(file))?;
     download(client, &path, &mut Paced::new(new.as_file()), file)?;
     new.as_file().sync_all().map_err(file_error(file))?;
     let persisted = new.persist(file);

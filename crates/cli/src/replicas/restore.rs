@@ -101,6 +101,11 @@ async fn restore_once(
         (None, None, None) => Goal::Newest,
     };
     let plan = Plan::find(&store, goal).await?;
+    if matches!(goal, Goal::Before(_))
+        && let Some(warning) = plan.clock_warning(&*store, clock.wall().0).await?
+    {
+        terminal::note(&format!("warning: {warning}\n"));
+    }
     let (name, place) = (to.display().to_string(), place.to_string());
     let kind = place.split_once("://").map_or("file", |(scheme, _)| scheme);
     if arguments.dry_run {

@@ -78,7 +78,7 @@ fn decompress(path: &Path) -> io::Result<Option<NamedTempFile>> {
     if !file.fill_buf()?.starts_with(&GZIP_MAGIC) {
         return Ok(None);
     }
-    let mut plain = NamedTempFile::new()?;
+    let mut plain = sqlrep_backup::create_temp_file(&std::env::temp_dir(), "upload")?;
     io::copy(&mut MultiGzDecoder::new(file), &mut plain)?;
     Ok(Some(plain))
 }

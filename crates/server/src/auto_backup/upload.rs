@@ -258,7 +258,8 @@ async fn descends_from(
     // itself, no matter how much its data has changed since.
     let is_upgraded = is_unmarked && Lineage(node.status().cluster).is_legacy();
     let mut backup = read_database(node, false, false).await?;
-    let mut copy = NamedTempFile::new().map_err(copy_failed)?;
+    let mut copy =
+        sqlrep_backup::create_temp_file(&std::env::temp_dir(), "copy").map_err(copy_failed)?;
     while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {
         // This future shares its thread with the server's other background work, which must not
         // wait for the disk.
