@@ -10,6 +10,7 @@
 //! indexes agree with its definition.
 
 use crate::layout::{Affinity, Column, ConstraintIndex, Table, text};
+use crate::rebuild::Rebuild;
 use crate::schema::{self, with_options};
 use crate::syntax::{self, AlterColumn};
 use crate::{quote, rejection, sql_error};
@@ -25,6 +26,12 @@ pub trait Host {
     ///
     /// Returns SQLite's error.
     fn compile<'c>(&mut self, sqlite: &'c Connection, sql: &str) -> Result<Statement<'c>>;
+
+    /// Whether indexes are verified before they are rebuilt (see [`Rebuild::check`]).
+    #[doc(hidden)]
+    fn verifies_indexes(&self) -> bool {
+        false
+    }
 
     /// Called before a statement that visits every row of the table.
     fn begin_scan(&mut self, _statement: &Statement<'_>) {}
@@ -163,6 +170,10 @@ impl Alteration<'_> {
         if let Some(change) = old.unsupported_change(&new, &self.table) {
             return Err(self.unsupported(change));
         }
+        let converts = old.needs_conversion(&new);
+        if converts && self.table.schema == "main" && self.host.verifies_indexes() {
+            Rebuild::Reindex(Some(self.table.name.clone())).check(sqlite, self.host)?;
+        }
         let name = quote(&old.column.name);
         let (before, after) = (&old.column, &new.column);
         // A row that predates ADD COLUMN has no value for the column, and reads as the default.
@@ -172,7 +183,6 @@ impl Alteration<'_> {
             self.rewrite(&name, &name)?;
         }
         schema::store(sqlite, self.table.schema, &self.table.name, &create)?;
-        let converts = old.needs_conversion(&new);
         if converts {
             // The UPDATE must find each row's index entries under the new definition.
             self.scan(&format!("REINDEX {}", self.table.qualified_name()))?;

@@ -14,7 +14,7 @@
 //! | name, PRIMARY KEY, AUTOINCREMENT, UNIQUE, generated column | rejected |
 //!
 //! libSQL neither converts nor checks existing rows. Such a database can fail `PRAGMA quick_check`,
-//! and then neither its dump nor its backup can be loaded.
+//! and then its dump may fail to load.
 //!
 //! Errors are SQLite's, so that callers can treat the statement like any other. A change that isn't
 //! supported fails with `SQLITE_ERROR`.
@@ -28,6 +28,8 @@
 
 mod apply;
 mod layout;
+#[doc(hidden)]
+pub mod rebuild;
 mod schema;
 mod syntax;
 

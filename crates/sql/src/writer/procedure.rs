@@ -13,12 +13,14 @@ use crate::step::StepError;
 use crate::{Outcome, Rows, Shape};
 use rusqlite::{Connection, Statement, ffi};
 use sqlrep_alter::Host;
+use sqlrep_alter::rebuild::Rebuild;
 
 /// The restrictions on the statements of one procedure.
 pub(super) struct Limits<'a> {
     guard: &'a Guard,
     budget: &'a mut Budget,
     within_budget: bool,
+    replayed: bool,
 }
 
 impl Host for Limits<'_> {
@@ -31,6 +33,10 @@ impl Host for Limits<'_> {
         let compiled = sqlite.prepare(sql);
         self.guard.enter_internal();
         compiled
+    }
+
+    fn verifies_indexes(&self) -> bool {
+        !self.replayed
     }
 
     fn begin_scan(&mut self, statement: &Statement<'_>) {
@@ -85,6 +91,24 @@ impl WriterState {
         Ok(crate::with_duration(outcome, took))
     }
 
+    /// Rejects a VACUUM or REINDEX in page mode that would break an index for an application.
+    pub(super) fn check_rebuild(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &StatementCall<'_, '_>,
+    ) -> Result<(), Halt> {
+        // SQLite doesn't call the authorizer for VACUUM.
+        if self.replayed || call.facts.authorizer_called && !call.facts.changes_schema {
+            return Ok(());
+        }
+        let Some(rebuild) = statement.expanded_sql().as_deref().and_then(Rebuild::of) else {
+            return Ok(());
+        };
+        self.run_within_limits(call, |limits| {
+            rebuild.check(call.connection.sqlite(), limits)
+        })
+    }
+
     fn optimize(
         &mut self,
         optimization: Optimization,
@@ -115,6 +139,7 @@ impl WriterState {
                 guard: &state.guard,
                 budget: &mut state.budget,
                 within_budget: true,
+                replayed: state.replayed,
             };
             let result = act(&mut limits).map_err(StepError::Sqlite);
             let within_budget = limits.within_budget;

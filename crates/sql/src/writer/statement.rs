@@ -137,6 +137,7 @@ impl WriterState {
             let outcome = self.run_procedure(procedure, statement, call)?;
             return Ok((outcome, *call.counters));
         }
+        self.check_rebuild(statement, call)?;
         let vacuum = is_vacuum(statement, call.facts);
         let rows = self.run_limited(connection, vacuum, |state| {
             state.guard.run(vacuum);
