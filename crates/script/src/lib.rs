@@ -19,6 +19,7 @@
 //! input is at fault, and the line number if there is one.
 #![forbid(unsafe_code)]
 
+mod application;
 mod dump;
 mod error;
 mod integrity;
@@ -39,4 +40,6 @@ pub use missing::{MissingPart, PartKind, missing_parts};
 pub use raw::cast_invalid_text;
 pub use run::{PROGRESS_BYTES, run, run_with_foreign_keys};
 pub use script::{STATEMENT_BYTES_MAX, Script, Statement};
+#[doc(hidden)]
+pub use sqlrep_alter::rebuild::REJECTION as REBUILD_REJECTION;
 pub use table::{COLUMNS_MAX, ROW_BYTES_MAX, Row, Table, TableOptions};

@@ -70,7 +70,7 @@ pub fn missing_parts(connection: &Connection) -> Result<Vec<MissingPart>, Script
     find(connection).map_err(failed("read the schema"))
 }
 
-fn find(sqlite: &Connection) -> rusqlite::Result<Vec<MissingPart>> {
+pub(crate) fn find(sqlite: &Connection) -> rusqlite::Result<Vec<MissingPart>> {
     let mut seen = BTreeSet::new();
     // A table-valued function is a module.
     for (kind, list) in [
@@ -138,6 +138,10 @@ fn exists(sqlite: &Connection, kind: PartKind, name: &str) -> bool {
     }
 }
 
+pub(crate) fn has_collation(sqlite: &Connection, name: &str) -> bool {
+    exists(sqlite, PartKind::Collation, name)
+}
+
 fn is_one_of(keywords: &str, token: &str) -> bool {
     keywords
         .split(' ')
@@ -163,7 +167,7 @@ pub(crate) fn module_of(sql: &str) -> Option<String> {
 }
 
 /// Returns the module, the functions and the collations that a CREATE statement names.
-fn needed_parts(sql: &str) -> Vec<(PartKind, String)> {
+pub(crate) fn needed_parts(sql: &str) -> Vec<(PartKind, String)> {
     let tokens: Vec<&str> = tokens(sql).collect();
     let is = |at: usize, words: &str| tokens.get(at).is_some_and(|one| is_one_of(words, one));
     let name_after = |at: usize| tokens.get(at + 1).map(|name| unquote(name));

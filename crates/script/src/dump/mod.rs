@@ -23,6 +23,7 @@
 //! cannot be dumped, and a literal longer than [`STATEMENT_BYTES_MAX`](crate::STATEMENT_BYTES_MAX)
 //! cannot be read back.
 
+mod declarations;
 mod literal;
 mod out;
 mod schema;
@@ -140,6 +141,11 @@ impl<W: Write> Dump<'_, W> {
         if self.filter.is_all() {
             self.header()?;
         }
+        let declarations = declarations::find(self.sqlite, &self.filter);
+        for (pragma, name) in declarations.map_err(failed("read the schema"))? {
+            self.out
+                .put(format!("PRAGMA {pragma}={};\n", quoted(&name)).as_bytes())?;
+        }
         let mut has_autoincrement = false;
         for table in schema::tables(self.sqlite, &self.filter)? {
             has_autoincrement |= table.has_autoincrement;
@@ -192,7 +198,15 @@ impl<W: Write> Dump<'_, W> {
             return self.out.put(b");\n");
         }
         self.create(&table.sql)?;
+        let unchecked = declarations::may_fail_check(self.sqlite, table);
+        let unchecked = unchecked.map_err(failed("read a table"))?;
+        if unchecked {
+            self.out.put(b"PRAGMA ignore_check_constraints=ON;\n")?;
+        }
         self.dumped.rows += self.rows(table)?;
+        if unchecked {
+            self.out.put(b"PRAGMA ignore_check_constraints=OFF;\n")?;
+        }
         Ok(())
     }
 

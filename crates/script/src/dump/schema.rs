@@ -142,7 +142,7 @@ impl Filter {
         self.names.is_empty()
     }
 
-    fn has(&self, name: &str) -> bool {
+    pub(super) fn has(&self, name: &str) -> bool {
         let is = |one: &String| one.eq_ignore_ascii_case(name);
         self.is_all() || self.names.iter().any(is)
     }

@@ -17,6 +17,7 @@
 //! | VACUUM, pragmas that tune the connection | ignored |
 //! | INSERT into `sqlite_schema` | allowed for one virtual table at a time, as in dumps |
 //! | libSQL's `ALTER TABLE … ALTER COLUMN … TO …` | executed by `sqlrep-alter` |
+//! | REINDEX | rejected if an application built an index with other collations or functions |
 //! | SELECT | executed; the rows are discarded |
 //!
 //! Afterwards the connection's settings are restored and the authorizer is removed. There is one
@@ -26,6 +27,7 @@
 mod guard;
 mod statement;
 
+use crate::application::Placeholders;
 use crate::error::failed;
 use crate::{Script, ScriptError};
 use guard::{Guard, SAVEPOINT};
@@ -116,6 +118,7 @@ struct Run<'c> {
     script_state: ScriptState,
     options: Vec<(DbConfig, bool)>,
     pragmas: Vec<(&'static str, bool)>,
+    placeholders: Placeholders,
     committed: bool,
 }
 
@@ -127,6 +130,7 @@ impl<'c> Run<'c> {
             script_state: ScriptState::default(),
             options: Vec::new(),
             pragmas: Vec::new(),
+            placeholders: Placeholders::default(),
             committed: false,
         };
         let prepared = run.prepare(foreign_keys);
@@ -161,7 +165,13 @@ impl<'c> Run<'c> {
             line,
             sql,
         };
-        text.run(&mut self.script_state)
+        let failed = |error| statement_error(line, sql, &error);
+        self.guard.enter_internal();
+        self.placeholders
+            .declare(self.sqlite, sql)
+            .map_err(failed)?;
+        let result = text.run(&mut self.script_state);
+        self.placeholders.check_unused().map_err(failed).and(result)
     }
 
     fn commit(mut self) -> Result<(), ScriptError> {
@@ -210,6 +220,7 @@ impl Drop for Run<'_> {
         for (name, value) in &self.pragmas {
             drop(self.sqlite.pragma_update(None, name, value));
         }
+        drop(self.placeholders.remove(self.sqlite));
         drop(Guard::remove(self.sqlite));
     }
 }

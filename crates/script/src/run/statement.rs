@@ -7,6 +7,7 @@ use crate::script::first_words;
 use rusqlite::config::DbConfig;
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::{Batch, Connection, Statement, ffi};
+use sqlrep_alter::rebuild::Rebuild;
 use sqlrep_alter::{AlterColumn, Host};
 
 const ONLY_VIRTUAL_TABLES: &str =
@@ -77,6 +78,11 @@ impl<'r> StatementRunner<'r> {
             }
             Some(Vacuum::InPlace) => return Ok(()),
             None => {}
+        }
+        if let Some(rebuild) = Rebuild::of(self.sql) {
+            self.guard.enter_internal();
+            let checked = rebuild.check(self.sqlite, &mut self.guard.clone());
+            checked.map_err(|error| self.failed(&error))?;
         }
         let mut sql = self.sql;
         if let Some((statement, rest)) = AlterColumn::parse(sql) {
@@ -244,6 +250,10 @@ impl<'r> StatementRunner<'r> {
 }
 
 impl Host for Guard {
+    fn verifies_indexes(&self) -> bool {
+        true
+    }
+
     fn compile<'c>(
         &mut self,
         sqlite: &'c Connection,

@@ -110,3 +110,76 @@ fn the_integrity_check_skips_only_the_tables_that_need_a_missing_part() {
     ];
     assert_eq!(found.skipped, skipped);
 }
+
+/// Runs `sql`, and then replaces text in the schema.
+fn edited(sql: &str, from: &str, to: &str) -> (Connection, NamedTempFile) {
+    let edit = format!("UPDATE sqlite_schema SET sql = replace(sql, '{from}', '{to}')");
+    database(&format!("{sql}; PRAGMA writable_schema = ON; {edit}"))
+}
+
+#[test]
+fn a_missing_tokenizer_is_not_damage() {
+    for module in ["fts4", "fts5"] {
+        let sql = format!(
+            "CREATE VIRTUAL TABLE f USING {module}(x, tokenize=porter); INSERT INTO f VALUES ('a')"
+        );
+        let (sqlite, _file) = edited(&sql, "porter", "own");
+        let found = check_integrity(&sqlite, false).unwrap();
+        assert_eq!(
+            (found.problems.len(), found.skipped.len()),
+            (0, 1),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn the_order_of_a_replaced_collation_is_not_damage_but_a_wrong_entry_is() {
+    let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300)
+        INSERT INTO t SELECT 'x' || i, 'y' || i FROM n";
+    let indexed = "(x, y); CREATE INDEX i ON t (x COLLATE c1)";
+    for (table, to, is_damaged) in [
+        (indexed, "x COLLATE NOCASE", false),
+        (
+            "(x COLLATE c1 PRIMARY KEY, y UNIQUE) WITHOUT ROWID",
+            "x COLLATE NOCASE",
+            false,
+        ),
+        (indexed, "y COLLATE NOCASE", true),
+        (indexed, "x", true),
+    ] {
+        let (sqlite, _file) = edited(
+            &format!("CREATE TABLE t {table}; {fill}"),
+            "x COLLATE c1",
+            to,
+        );
+        let found = check_integrity(&sqlite, false).unwrap();
+        assert_eq!(
+            found.problems.is_empty(),
+            !is_damaged,
+            "{table} {to}: {found:?}"
+        );
+        assert_eq!(found.skipped.is_empty(), is_damaged, "{found:?}");
+    }
+}
+
+/// Checks the format documented in `docs/formats.md`.
+#[test]
+fn a_dump_declares_what_depends_on_the_application() {
+    let sql = "CREATE TABLE t (x, y COLLATE c2 CHECK (f1(y))); CREATE INDEX i ON t (x COLLATE c1);
+        INSERT INTO t (x) VALUES ('a'), ('b'), ('c')";
+    let (sqlite, _file) = edited(sql, "c1", "NOCASE");
+    let mut text = Vec::new();
+    dump(&sqlite, &[], &mut text).unwrap();
+    let text = String::from_utf8(text).unwrap();
+    let expected = [
+        r#"PRAGMA sqlrep_collation="c2";"#,
+        r#"PRAGMA sqlrep_function="f1";"#,
+        r#"PRAGMA sqlrep_application_index="i";"#,
+    ];
+    assert_eq!(text.lines().collect::<Vec<_>>()[2..5], expected);
+    let mut copy = Connection::open_in_memory().unwrap();
+    run(&mut copy, text.replace(expected[2], "").as_bytes(), |_| {}).unwrap();
+    assert!(copy.prepare("SELECT f1(1)").is_err());
+    assert_eq!(described(&copy), described(&sqlite));
+}
