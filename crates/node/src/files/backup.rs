@@ -12,6 +12,7 @@ use sqlrep_env::Actor;
 use sqlrep_replica::DatabaseImage;
 use sqlrep_service::{Backup, BackupFormat, BackupOptions, ByteStream, FileError};
 use sqlrep_sql::Functions;
+use sqlrep_vfs::rusqlite::{self, Connection};
 use std::io::{self, Write};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -124,7 +125,7 @@ impl NodeService {
         let image = self.info.replica.image();
         let is_plain =
             options.format == BackupFormat::Sqlite && !options.vacuum && !options.compress;
-        let bytes = is_plain.then(|| image.bytes());
+        let bytes = is_plain.then(|| image.bytes().max(self.info.scratch.page_bytes().into()));
         let index = image.end().id.map_or(LogIndex(0), |id| id.index);
         let job = Job {
             image,
@@ -173,10 +174,7 @@ impl Job {
         match self.options.format {
             BackupFormat::Sqlite if !self.options.vacuum => self.copy(out),
             BackupFormat::Sqlite => {
-                let file = self.scratch()?;
-                let compact =
-                    validate::compact(&validate::open(&file, &self.functions)?, &self.scratch)?;
-                drop(file);
+                let compact = validate::compact(self.scratch()?, &self.scratch, &self.functions)?;
                 io::copy(&mut compact.cursor(), out)
                     .map(drop)
                     .map_err(failed)
@@ -191,6 +189,10 @@ impl Job {
     }
 
     fn copy(&mut self, out: &mut impl Write) -> Result<(), FileError> {
+        if self.image.bytes() == 0 {
+            let file = empty_database(self.scratch.page_bytes()).map_err(failed)?;
+            return out.write_all(&file).map_err(failed);
+        }
         while let Some(chunk) = self.image.next_chunk().map_err(replica_error)? {
             out.write_all(&chunk).map_err(failed)?;
         }
@@ -203,4 +205,13 @@ impl Job {
         self.copy(&mut file.cursor())?;
         Ok(file)
     }
+}
+
+/// Returns a SQLite file without tables. Unlike a file of zero bytes, it can't be mistaken for SQL
+/// text or a failed download.
+fn empty_database(page_bytes: u32) -> rusqlite::Result<Vec<u8>> {
+    let mut sqlite = Connection::open_in_memory()?;
+    sqlite.pragma_update(None, "page_size", page_bytes)?;
+    sqlite.pragma_update(None, "user_version", 0)?;
+    Ok(sqlite.serialize("main")?.to_vec())
 }

@@ -82,6 +82,12 @@ impl NodeService {
         if !is_file && options.only_file {
             return Err(FileError::Input("invalid SQLite data".to_owned()));
         }
+        // An empty file is a valid SQLite database, but more often the result of a failed download.
+        // As initial data, it can't destroy anything.
+        if !options.only_if_empty && worker.call(|upload| Ok(upload.is_empty())).await? {
+            let what = "the file is empty: expected a SQLite database or SQL text";
+            return Err(FileError::Input(what.to_owned()));
+        }
         if !is_file
             && !options.only_if_empty
             && let Some(loaded) = self.as_request(&worker).await?
@@ -120,8 +126,7 @@ impl NodeService {
         let worker = Worker::start(&*self.env.executor, upload);
         let ready = worker.end(move |Upload { file, scratch, .. }| {
             let base = copy_database(&replica, &file)?;
-            let compact =
-                validate::compact(&validate::open(&file, replica.functions())?, &scratch)?;
+            let compact = validate::compact(file, &scratch, replica.functions())?;
             Replacement::of(compact, &scratch, Some(base), None)
         });
         let Replacement { chunks, base, .. } = ready.await?;
@@ -229,6 +234,15 @@ impl Upload {
         Ok(())
     }
 
+    /// Returns whether the upload has no content, apart from a gzip header.
+    fn is_empty(&self) -> bool {
+        self.bytes == 0
+            || matches!(
+                MultiGzDecoder::new(self.file.cursor()).read(&mut [0]),
+                Ok(0)
+            )
+    }
+
     /// Returns whether the upload is a SQLite file. A gzipped SQLite file is decompressed.
     fn is_file(&mut self) -> Result<bool, FileError> {
         let mut plain = Vec::new();
@@ -257,7 +271,7 @@ impl Upload {
 
     fn into_file(self, replica: &Replica, mode: Mode) -> Result<Replacement, FileError> {
         let file = validate::normalize(self.file, &self.scratch, replica.functions())?;
-        validate::check_rowids(&validate::open(&file, replica.functions())?, mode)?;
+        validate::check_rowids(&*validate::open(&file, replica.functions())?, mode)?;
         Replacement::of(file, &self.scratch, None, None)
     }
 

@@ -8,6 +8,7 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `backup` | streaming one committed state as a file |
+//! | `btrees` | checking and copying a file without the application's collations and functions |
 //! | `load` | receiving one upload at a time, and running SQL scripts |
 //! | `missing` | finding what the schema needs and this node lacks |
 //! | `request` | converting SQL text into one request |
@@ -22,6 +23,7 @@
 //! 2. No node exposes any part of a load until all of it is installed.
 
 mod backup;
+mod btrees;
 mod load;
 mod missing;
 mod replicate;

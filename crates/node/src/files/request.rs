@@ -120,6 +120,13 @@ fn classify(sql: &str) -> Option<Kind> {
 
 /// `words` are the lowercase tokens after PRAGMA.
 fn classify_pragma(words: &[&str]) -> Option<Kind> {
+    // A dump's declarations of an application's functions, collations and indexes.
+    if words
+        .first()
+        .is_some_and(|name| name.starts_with("sqlrep_"))
+    {
+        return None;
+    }
     let special = ["foreign_keys", "defer_foreign_keys", "writable_schema"];
     let is_special = |word: &&str| special.contains(&word.trim_matches(QUOTES));
     if words.len() == 1 || !words.iter().any(is_special) {

@@ -13,12 +13,15 @@
 //! The statement also renumbers the rows of a table that has neither a primary key nor an index.
 //! [`Node::vacuum`] must not change anything that a client can see, so it compacts a database with
 //! such a table regardless of its size.
+//!
+//! Unlike the statement, a compaction needs no collations or functions, and keeps the order of
+//! every index. It is therefore also used for a schema that depends on an application's own.
 
 use super::replicate::step_result;
 use super::{StepResult, failed};
 use crate::peer::{self, PeerRequest};
 use crate::service::NodeService;
-use crate::{Node, WRITE_WAIT_MAX};
+use crate::{Mode, Node, WRITE_WAIT_MAX};
 use sqlrep_core::{ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
 use sqlrep_service::{Database, FileError, QueryOptions, Response, WriteOptions};
@@ -49,6 +52,18 @@ const RENUMBERED_TABLE: &str = r"
       AND NOT EXISTS (SELECT 1 FROM pragma_index_list(t.name))
     LIMIT 1";
 
+/// Finds an index that VACUUM would sort again.
+const COLLATED_INDEX: &str = "
+    SELECT 1 FROM sqlite_schema AS s, pragma_index_xinfo(s.name) AS c
+    WHERE s.rootpage > 0 AND c.coll <> 'BINARY' COLLATE NOCASE LIMIT 1";
+
+/// The beginnings of the errors of a statement that needs an application's definitions.
+const NEEDS_APPLICATION: [&str; 3] = [
+    sqlrep_script::REBUILD_REJECTION,
+    "no such collation sequence",
+    "no such function",
+];
+
 impl Node {
     /// Compacts the cluster's database like `VACUUM`, but preserves the rowids of all tables. Other
     /// writes wait in the meantime.
@@ -77,12 +92,16 @@ pub(crate) fn is_vacuum(request: &Request) -> bool {
         && request.shape != Shape::Query
 }
 
-/// Returns whether the statement failed because of the limit on pages or steps.
-fn exceeded_limit(reply: &Reply) -> bool {
+/// Returns whether the statement failed for a reason that doesn't apply to a compaction.
+fn needs_compaction(reply: &Reply) -> bool {
     let [Outcome::Failed(error)] = &reply.outcomes[..] else {
         return false;
     };
-    error.code == ffi::SQLITE_FULL || error.message.contains("(steps_max)")
+    error.code == ffi::SQLITE_FULL
+        || error.message.contains("(steps_max)")
+        || NEEDS_APPLICATION
+            .iter()
+            .any(|start| error.message.starts_with(start))
 }
 
 fn write_error(error: FileError) -> WriteError {
@@ -129,7 +148,7 @@ impl NodeService {
         options: WriteOptions,
     ) -> Result<Response, WriteError> {
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
-        if self.is_too_large_for_statement() {
+        if self.is_too_large_for_statement() || self.may_reorder_index(wait_max).await {
             return match self.compact(wait_max).await {
                 // A member runs an earlier release.
                 Err(WriteError::Unsupported { .. }) => self.write_sql(request, options).await,
@@ -137,13 +156,27 @@ impl NodeService {
             };
         }
         let response = self.write_sql(request, options).await?;
-        if !exceeded_limit(&response.reply) {
+        if !needs_compaction(&response.reply) {
             return Ok(response);
         }
         match self.compact(wait_max).await {
             Err(WriteError::Unsupported { .. }) => Ok(response),
             compacted => compacted,
         }
+    }
+
+    /// Returns whether the statement might change the order of an index. In page mode, the writer
+    /// prevents that itself. In statement mode it can't, because entries must keep their meaning.
+    async fn may_reorder_index(&self, wait_max: Duration) -> bool {
+        if self.info.mode != Mode::Statement || self.info.scratch.directory.is_none() {
+            return false;
+        }
+        let mut options = QueryOptions::linearizable();
+        options.bound.wait_max = Some(wait_max);
+        let found = self.query(Request::query(COLLATED_INDEX), options).await;
+        // If the query fails, a compaction is the safe choice.
+        let outcome = found.map(|mut response| response.reply.outcomes.pop());
+        !matches!(outcome, Ok(Some(Outcome::Rows(rows))) if rows.values.is_empty())
     }
 
     fn is_too_large_for_statement(&self) -> bool {

@@ -2,16 +2,16 @@
 //! recovers any leftover journal, checks for corruption, and rewrites the file if its page size or
 //! text encoding differs from the cluster's.
 
+use super::btrees::{Schema, quick_check};
 use super::scratch::{Scratch, ScratchSpace};
-use super::{failed, script_error};
+use super::{failed, script_error, store_error};
 use crate::Mode;
-use sqlrep_script::{PartKind, missing_parts};
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
-use sqlrep_vfs::rusqlite::functions::FunctionFlags;
 use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
 use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
+use std::ops::{Deref, DerefMut};
 
 /// The magic string at the start of a SQLite file.
 pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -19,14 +19,47 @@ pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
 /// Buffer size for reading and writing SQL text.
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// Offset of the schema format number in the header of a SQLite file.
+const SCHEMA_FORMAT_AT: u64 = 44;
+
+/// A connection to a scratch file, which releases the file when it is dropped.
+pub(super) struct ScratchConnection(Option<Connection>);
+
+impl Deref for ScratchConnection {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.0.as_ref().expect("only `drop` takes the connection")
+    }
+}
+
+impl DerefMut for ScratchConnection {
+    fn deref_mut(&mut self) -> &mut Connection {
+        self.0.as_mut().expect("only `drop` takes the connection")
+    }
+}
+
+impl Drop for ScratchConnection {
+    fn drop(&mut self) {
+        // SQLite can't close a connection on which an extension keeps a prepared statement. An
+        // in-memory database then takes the file's place, so that the disk space can be freed.
+        if let Some(Err((mut sqlite, _))) = self.0.take().map(Connection::close)
+            && let Err(error) = sqlite.deserialize_bytes("main", &[])
+        {
+            tracing::warn!(%error, "failed to close a scratch file");
+        }
+    }
+}
+
 /// Opens a scratch file with plain SQLite, and registers the extensions that its schema may use.
-pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<Connection, FileError> {
+pub(super) fn open(file: &Scratch, functions: &Functions) -> Result<ScratchConnection, FileError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let open_error = |error: rusqlite::Error| match error.sqlite_error_code() {
         Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => invalid_file(&error),
         _ => failed(error),
     };
     let sqlite = Connection::open_with_flags(file.path()?, flags).map_err(open_error)?;
+    let sqlite = ScratchConnection(Some(sqlite));
     functions.install_with_built_ins(&sqlite).map_err(failed)?;
     // Syncs are unnecessary, because scratch files are discarded when the process exits.
     let unsynced = sqlite.pragma_update(None, "synchronous", "OFF");
@@ -38,15 +71,16 @@ fn invalid_file(error: &rusqlite::Error) -> FileError {
     FileError::Input(format!("invalid SQLite file: {error}"))
 }
 
-/// Returns the error of a statement that reads a whole database, which may have failed only
-/// because something is missing.
-fn unreadable_file(sqlite: &Connection, error: &rusqlite::Error) -> FileError {
-    // If the schema can't be read either, the first error describes the damage.
-    let missing = missing_parts(sqlite).unwrap_or_default();
-    let message = error.to_string();
-    match missing.iter().find(|part| message.contains(&part.name)) {
-        Some(part) => FileError::Input(format!("failed to read the database: {part}")),
-        None => invalid_file(error),
+/// Returns the error of a statement that reads or copies a whole database.
+fn sqlite_error(error: rusqlite::Error) -> FileError {
+    match error.sqlite_error_code() {
+        Some(
+            ErrorCode::DiskFull
+            | ErrorCode::SystemIoFailure
+            | ErrorCode::CannotOpen
+            | ErrorCode::OutOfMemory,
+        ) => failed(error),
+        _ => invalid_file(&error),
     }
 }
 
@@ -58,7 +92,7 @@ pub(super) fn normalize(
     functions: &Functions,
 ) -> Result<Scratch, FileError> {
     let sqlite = open(&file, functions)?;
-    let damage = find_corruption(&sqlite).map_err(|error| unreadable_file(&sqlite, &error))?;
+    let damage = find_corruption(&sqlite).map_err(sqlite_error)?;
     if let Some(damage) = damage {
         return Err(FileError::Input(format!(
             "the SQLite file is damaged: {damage}"
@@ -72,10 +106,10 @@ pub(super) fn normalize(
         sqlite.pragma_query_value(None, "page_size", |row| row.get::<_, u32>(0)),
         scratch.page_bytes(),
     );
+    drop(sqlite);
     if found.map_err(|error| invalid_file(&error))? != wanted {
-        return compact(&sqlite, scratch);
+        return compact(file, scratch, functions);
     }
-    close(sqlite)?;
     Ok(file)
 }
 
@@ -83,42 +117,34 @@ pub(super) fn normalize(
 ///
 /// A plain VACUUM renumbers the rows of a table that has neither an INTEGER PRIMARY KEY nor an
 /// index, which breaks full-text indexes with external content. VACUUM INTO keeps all rowids.
-pub(super) fn compact(sqlite: &Connection, scratch: &ScratchSpace) -> Result<Scratch, FileError> {
-    declare_missing_functions(sqlite)?;
+/// Every index keeps its entries and their order.
+pub(super) fn compact(
+    file: Scratch,
+    scratch: &ScratchSpace,
+    functions: &Functions,
+) -> Result<Scratch, FileError> {
+    let sqlite = open(&file, functions)?;
+    let schema = Schema::read(&sqlite).map_err(sqlite_error)?;
+    schema.hide(&sqlite).map_err(sqlite_error)?;
     // VACUUM INTO accepts an empty file, which keeps its private permissions.
     let copy = scratch.file()?;
     let path = ValueRef::Text(copy.path()?.as_os_str().as_encoded_bytes());
     let copied = sqlite
         .pragma_update(None, "page_size", scratch.page_bytes())
         .and_then(|()| sqlite.execute("VACUUM INTO ?1", [ToSqlOutput::Borrowed(path)]));
-    copied.map_err(|error| match error.sqlite_error_code() {
-        Some(
-            ErrorCode::DiskFull
-            | ErrorCode::SystemIoFailure
-            | ErrorCode::CannotOpen
-            | ErrorCode::OutOfMemory,
-        ) => failed(error),
-        _ => unreadable_file(sqlite, &error),
-    })?;
+    copied.map_err(sqlite_error)?;
+    schema
+        .reveal(&*open(&copy, &Functions::default())?)
+        .map_err(sqlite_error)?;
+    // Old formats ignore DESC in an index, so the format is part of the order.
+    let mut format = [0; 4];
+    file.file
+        .read(SCHEMA_FORMAT_AT, &mut format)
+        .map_err(store_error)?;
+    copy.file
+        .write(SCHEMA_FORMAT_AT, &format)
+        .map_err(store_error)?;
     Ok(copy)
-}
-
-/// Registers a function that always fails in place of each missing function. VACUUM needs the names
-/// to recreate the schema, but copies rows and indexes without calling the functions.
-fn declare_missing_functions(sqlite: &Connection) -> Result<(), FileError> {
-    let missing = missing_parts(sqlite).map_err(script_error)?;
-    for part in missing
-        .iter()
-        .filter(|part| part.kind == PartKind::Function)
-    {
-        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
-        let message = part.to_string();
-        let declared = sqlite.create_scalar_function(part.name.as_str(), -1, flags, move |_| {
-            Err::<i64, _>(rusqlite::Error::UserFunctionError(message.clone().into()))
-        });
-        declared.map_err(|error| invalid_file(&error))?;
-    }
-    Ok(())
 }
 
 /// Rejects a database on which the nodes would diverge in statement mode: once a table has the
@@ -165,22 +191,25 @@ fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<Stri
     Ok(None)
 }
 
-/// Returns the first corruption that `PRAGMA quick_check` finds, if any.
+/// Returns the first structural damage, if any. A cluster can hold rows that violate a constraint,
+/// or a schema that only the application can evaluate, so it must be able to load them too.
 fn find_corruption(sqlite: &Connection) -> rusqlite::Result<Option<String>> {
     // Checkpoint any WAL, and clear WAL mode in the file header.
     sqlite.pragma_update_and_check(None, "journal_mode", "DELETE", |_| Ok(()))?;
-    let check = || sqlite.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
-    // The check opens every virtual table. Another version of sqlite-vec may have created a table
-    // that ours can't open, and the rest of such a database is still usable.
-    let found = check().or_else(|_| {
-        sqlrep_vfs::remove_vector_module(sqlite)?;
-        check()
-    })?;
-    Ok((found != "ok").then_some(found))
-}
-
-fn close(sqlite: Connection) -> Result<(), FileError> {
-    sqlite.close().map_err(|(_, error)| failed(error))
+    let finding = match quick_check(sqlite) {
+        Ok(None) => return Ok(None),
+        Ok(Some(damage)) if damage.starts_with("*** in database") => return Ok(Some(damage)),
+        Ok(Some(finding)) => finding,
+        Err(error) => error.to_string(),
+    };
+    let damage = Schema::read(sqlite)?.find_damage(sqlite)?;
+    if damage.is_none() {
+        tracing::warn!(
+            finding,
+            "the file to load is structurally sound, but fails PRAGMA quick_check on this node"
+        );
+    }
+    Ok(damage)
 }
 
 /// Converts a database to UTF-8 by dumping it as SQL and loading the dump.
@@ -195,8 +224,12 @@ fn convert_to_utf8(
     out.flush().map_err(failed)?;
     let mut translated = open(&new, functions)?;
     fix_format(&translated, scratch)?;
-    run(&mut translated, &text, &SqlSettings::default())?;
-    close(translated)?;
+    run(&mut translated, &text, &SqlSettings::default()).map_err(|error| match error {
+        FileError::Statement(why) => {
+            FileError::Input(format!("failed to convert the database to UTF-8: {why}"))
+        }
+        other => other,
+    })?;
     Ok(new)
 }
 
@@ -238,23 +271,44 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    fn scratch_space(directory: &Path) -> ScratchSpace {
+        let disk = RealDisk::open(directory).unwrap();
+        ScratchSpace {
+            store: Store::open(Options::new(Arc::new(disk))).unwrap(),
+            directory: Some(directory.to_owned()),
+        }
+    }
+
     #[test]
     fn scratch_copies_are_private() {
         let directory = tempfile::tempdir().unwrap();
-        let disk = RealDisk::open(directory.path()).unwrap();
-        let scratch = ScratchSpace {
-            store: Store::open(Options::new(Arc::new(disk))).unwrap(),
-            directory: Some(directory.path().to_owned()),
-        };
+        let (scratch, functions) = (scratch_space(directory.path()), Functions::default());
         let file = scratch.file().unwrap();
-        let sqlite = open(&file, &Functions::default()).unwrap();
         let sql = "CREATE TABLE t (x); INSERT INTO t VALUES (1), (2);";
-        sqlite.execute_batch(sql).unwrap();
-        let copy = compact(&sqlite, &scratch).unwrap();
-        let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!(
-            [&file, &copy].map(|one| mode(one.path().unwrap())),
-            [0o600; 2]
-        );
+        open(&file, &functions).unwrap().execute_batch(sql).unwrap();
+        let mode = |file: &Scratch| {
+            std::fs::metadata(file.path().unwrap())
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777
+        };
+        assert_eq!(mode(&file), 0o600);
+        assert_eq!(mode(&compact(file, &scratch, &functions).unwrap()), 0o600);
+    }
+
+    #[test]
+    fn a_statement_that_an_extension_keeps_does_not_hold_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let (scratch, functions) = (scratch_space(directory.path()), Functions::default());
+        let file = scratch.file().unwrap();
+        let sqlite = open(&file, &functions).unwrap();
+        // This lock lasts until SQLite closes the file.
+        sqlite
+            .execute_batch("PRAGMA locking_mode = EXCLUSIVE; CREATE TABLE t (x)")
+            .unwrap();
+        std::mem::forget(sqlite.prepare("SELECT x FROM t").unwrap());
+        drop(sqlite);
+        normalize(file, &scratch, &functions).unwrap();
     }
 }

@@ -1,5 +1,7 @@
 //! Loads, backups and VACUUM on a real node, compared with plain SQLite.
 
+mod application;
+
 use crate::SEGMENT_BYTES;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -480,10 +482,13 @@ async fn a_database_with_missing_parts_is_described_and_backed_up() {
         fixture.rows(false, &all).await
     );
     let index = "CREATE INDEX i ON t (a COLLATE nocase)";
-    let error = fixture.load(rewritten(index, "nocase", "german")).await;
-    let expected = "failed to read the database: index i needs the collation german, which isn't \
-                    available";
-    assert_eq!(error, Err(FileError::Input(expected.to_owned())));
+    fixture
+        .load(rewritten(index, "nocase", "german"))
+        .await
+        .unwrap();
+    let expected = "index i needs the collation german, which isn't available";
+    let missing = fixture.node.admin().missing_parts().await;
+    assert_eq!(missing.unwrap(), [expected]);
 }
 
 #[tokio::test]
