@@ -7,6 +7,7 @@ use crate::owner::Owner;
 use crate::store::{Content, NamedFiles};
 use serde_json::{Value, json};
 use std::io::Write;
+use std::path::Path;
 use std::sync::Arc;
 use tempfile::NamedTempFile;
 
@@ -60,10 +61,14 @@ impl FullBackup {
     ///
     /// Fails if the file doesn't exist or the download fails.
     pub async fn fetch(&self) -> Result<NamedTempFile, BackupError> {
+        self.fetch_in(&std::env::temp_dir()).await
+    }
+
+    /// Like [`fetch`](Self::fetch), but creates the file in `directory`.
+    #[doc(hidden)]
+    pub async fn fetch_in(&self, directory: &Path) -> Result<NamedTempFile, BackupError> {
         let mut chunks = self.store()?.read_named(&self.name).await?;
-        let directory = std::env::temp_dir();
-        let mut file =
-            crate::create_temp_file(&directory, "download").map_err(local(&directory))?;
+        let mut file = crate::create_temp_file(directory, "download").map_err(local(directory))?;
         while let Some(chunk) = chunks.next().await.map_err(local(file.path()))? {
             let failed = local(file.path());
             let write = tokio::task::spawn_blocking(move || file.write_all(&chunk).map(|()| file));

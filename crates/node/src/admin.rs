@@ -461,6 +461,7 @@ impl Admin for NodeService {
             leader: status.leader.is_some(),
             leader_contact,
             store: self.is_caught_up()
+                && self.check_gate().is_ok()
                 && status.out_of_service.is_none()
                 && !self.info.is_configuring.load(Ordering::Acquire),
             sync,
@@ -577,6 +578,7 @@ impl Admin for NodeService {
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
+        self.admit(options.wait_max).await?;
         self.stream_backup(options).await
     }
 
@@ -617,7 +619,8 @@ impl Admin for NodeService {
         file: Box<dyn ByteStream>,
         options: LoadOptions,
     ) -> Result<(Loaded, Counters), FileError> {
-        let loaded = Box::pin(self.load_upload(file, options)).await?;
+        self.admit(crate::WRITE_WAIT_MAX).await?;
+        let loaded = Box::pin(self.load_upload(file, options, None)).await?;
         self.log_missing_parts(loaded.0.index).await;
         Ok(loaded)
     }

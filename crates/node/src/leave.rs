@@ -10,6 +10,7 @@
 //! second cluster.
 
 use crate::NodeError;
+use crate::initial_data::REQUEST_FILE;
 use crate::replace::replace;
 use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
@@ -17,7 +18,13 @@ use sqlrep_disk::{Disk, DiskError, OpenMode};
 const MARK: &str = "left";
 
 /// All files and directories of a node, except its lock file and the `rejoin` file.
-const FILES: [&str; 4] = ["identity", "identity.new", "applying", "passed-over"];
+const FILES: [&str; 5] = [
+    "identity",
+    "identity.new",
+    "applying",
+    "passed-over",
+    REQUEST_FILE,
+];
 const DIRECTORIES: [&str; 4] = ["log", "db", "tmp", "changes"];
 
 /// The file that lists the Raft addresses of the node's former cluster, one per line.

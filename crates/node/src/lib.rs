@@ -45,6 +45,8 @@ mod error;
 mod extensions;
 mod files;
 mod identity;
+#[doc(hidden)]
+pub mod initial_data;
 mod leave;
 mod locked_disk;
 mod machine;

@@ -178,6 +178,9 @@ pub struct NodeOptions {
     /// [`rendezvous::origin`](crate::rendezvous::origin). It consists of up to 64 ASCII letters and
     /// digits. Defaults to `None`.
     pub origin: Option<String>,
+    /// Whether the application is going to load initial data, for which a new cluster then waits.
+    #[doc(hidden)]
+    pub has_initial_data: bool,
     /// Cluster settings by name. Omitted settings keep the cluster's value or their default. On a
     /// restart, a new value for `foreign_keys`, `writers_wait`, `driver_foreign_keys`,
     /// `pipelined_transactions` or `change_feed` changes the setting for the whole cluster.
@@ -313,6 +316,7 @@ impl NodeOptions {
             reap_learner_after: None,
             rejoin_after_removal: false,
             origin: None,
+            has_initial_data: false,
             cluster_settings: BTreeMap::new(),
             profile: Profile::Standard,
             version_bytes_max: 128 << 20,

@@ -65,6 +65,9 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     if !options.extensions.is_empty() {
         release.insert_str(crate::RELEASE.len(), crate::extensions::MARK);
     }
+    if options.has_initial_data {
+        release.insert_str(crate::RELEASE.len(), crate::initial_data::MARK);
+    }
     match &options.origin {
         // Earlier releases need the rules to come last.
         Some(origin) => release.replacen('+', &format!("{ORIGIN}{origin}+"), 1),

@@ -93,6 +93,7 @@ pub(crate) struct NodeService {
     pub(crate) info: crate::admin::NodeInfo,
     /// The state of a database load through this node.
     pub(crate) loading: Loading,
+    pub(crate) initial_data: crate::initial_data::LocalState,
     pub(crate) probes: Probes,
     pub(crate) digests: crate::writes::DigestHistory,
     pub(crate) pages: PagesState,
@@ -273,6 +274,7 @@ impl Database for NodeService {
         request: Request,
         options: WriteOptions,
     ) -> Result<Response, WriteError> {
+        let options = self.admit_write(options).await?;
         let mut response = self.write(request, options).await?;
         response.reply.take_partly_applied();
         Ok(response)
@@ -284,6 +286,7 @@ impl Database for NodeService {
         options: WriteOptions,
     ) -> Result<Executed, WriteError> {
         let transaction = request.is_transaction();
+        let options = self.admit_write(options).await?;
         let response = self.write(request, options).await?;
         Ok(Executed::new(response, transaction))
     }
@@ -292,7 +295,10 @@ impl Database for NodeService {
         &self,
         writes: Vec<(Request, IdempotencyKey)>,
     ) -> Vec<Result<Executed, WriteError>> {
-        self.write_batch(writes).await
+        match self.admit_batch().await {
+            Ok(()) => self.write_batch(writes).await,
+            Err(error) => vec![Err(error)],
+        }
     }
 
     fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
@@ -300,7 +306,12 @@ impl Database for NodeService {
         self.check_statement_count(request)
     }
 
-    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
+    async fn query(
+        &self,
+        request: Request,
+        mut options: QueryOptions,
+    ) -> Result<Response, ReadError> {
+        self.admit_read(options.level, &mut options.bound).await?;
         let (level, bound, run_max) = (options.level, options.bound, options.run_max);
         let since = self.env.clock.now();
         let mut forwards = 0;

@@ -9,6 +9,7 @@ use crate::changes::Feed;
 use crate::extensions::{self, ExtensionState};
 use crate::files::{Loading, ScratchSpace};
 use crate::identity::IdentityWriter;
+use crate::initial_data::{self, LocalState};
 use crate::machine::{Machine, Member};
 use crate::membership_watcher::{MembershipWatcher, join_cluster};
 use crate::mirror::{self, MirrorStatus};
@@ -100,6 +101,10 @@ impl PeerService for PeerHandler {
             Some(authorizer) => authorizer.authorize(from, &voucher).await,
             None => Ok(()),
         }
+    }
+
+    fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
+        Some(self.service.get()?.upgrade()?.genesis_settings(&agreed))
     }
 
     async fn unclaimed(&self, from: NodeId, response: Bytes) {
@@ -290,6 +295,7 @@ fn build_service(
         info: node_info(options, opened, network),
         pages: PagesState::new(&opened.store, &opened.env),
         loading: Loading::default(),
+        initial_data: LocalState::open(options, opened)?,
         probes: Probes::default(),
         digests: crate::writes::DigestHistory::new(opened.identity.cluster.0 != 0),
         writes: Latency::default(),
@@ -387,6 +393,7 @@ fn run(
     tasks.spawn(watcher.run());
     tasks.spawn(service.feed.clone().run());
     tasks.spawn(extensions::follow(service.clone()));
+    tasks.spawn(initial_data::watch(service.clone()));
     if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
         let (member, status) = (member.clone(), status.clone());

@@ -5,6 +5,7 @@
 //! setting is omitted from the JSON if it is zero or false. That value selects the behavior of
 //! earlier releases, which ignore the setting, so it is also the value in an upgraded cluster.
 
+use crate::initial_data::Record;
 use crate::settings::{differences, unknown_setting};
 use crate::{ClusterSettings, Difference, NodeError};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,9 @@ pub(crate) struct StoredSettings {
     /// Whether the cluster captures the changes of every transaction for the change feed.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) change_feed: bool,
+    /// The progress of loading the initial data. Users can neither see nor change it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_data: Option<Record>,
 }
 
 const fn is_zero(value: &u64) -> bool {
@@ -151,6 +155,7 @@ impl StoredSettings {
             driver_foreign_keys,
             pipelined_transactions,
             change_feed,
+            initial_data: self.initial_data.clone(),
         })
     }
 

@@ -152,6 +152,13 @@ impl DatabaseChunks {
         Ok(self.file.read(offset, image)?)
     }
 
+    /// Returns the checksum of the database.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checksum(&self) -> u64 {
+        self.checksum.0
+    }
+
     /// Returns the total number of pages and the number of pages converted so far.
     #[must_use]
     pub fn progress(&self) -> (u32, u32) {

@@ -21,7 +21,8 @@ pub(crate) const HTTP: &str = "http";
 /// The source of a new cluster's initial database.
 ///
 /// A seed is only fetched and loaded if the cluster has never been written to, so every node can be
-/// given the same seed on every start.
+/// given the same seed on every start. One node loads it, and the clients of all nodes wait. A new
+/// node fails to start if it joins a cluster that has been written to and never had a seed.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Seed {

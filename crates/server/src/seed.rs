@@ -1,31 +1,35 @@
-//! Loads the initial database of a new cluster.
+//! The sources of a new cluster's initial database. `sqlrep_node::initial_data` decides which node
+//! loads its source, and when.
 //!
-//! Several initial members may try to load it at the same time. The load only succeeds on an empty
-//! database, so at most one of them wins.
+//! Invariant: a download is stored in `tmp/` in the data directory, which every start empties.
 
 use crate::error::ServerError;
 use crate::local_file::LocalFile;
 use crate::options::{Seed, ServerOptions};
+use crate::server::LEAVE_TIMEOUT;
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_backup::{BackupError, Destination, Goal, Plan, Restored, restore_goal};
-use sqlrep_core::Retry;
+use sqlrep_backup::{
+    BackupError, Destination, Goal, Owner, Plan, Provenance, Restored, restore_goal,
+};
+use sqlrep_core::ClusterId;
 use sqlrep_node::Node;
-use sqlrep_service::{ByteStream, LoadOptions};
-use std::error::Error;
-use std::io::Read;
-use std::path::Path;
+use sqlrep_node::initial_data::{InitialDataError, Source, SourceError};
+use sqlrep_service::ByteStream;
+use std::convert::Infallible;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Delay between load attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The name from which the temporary file of a restore is derived.
+const RESTORED: &str = "restored.db";
 
-/// Timeout for each wait for the node to become ready. The wait is repeated indefinitely.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between log messages about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads a file in chunks on the blocking thread pool. Holds `None` after the end of the file.
 struct FileChunks(Option<LocalFile>);
@@ -84,7 +88,7 @@ impl Fetched<'_> {
     }
 }
 
-fn seed_error(seed: &Seed, source: impl Into<Box<dyn Error + Send + Sync>>) -> ServerError {
+fn seed_error(seed: &Seed, source: impl Into<SourceError>) -> ServerError {
     let seed = match seed {
         Seed::File(file) => format!("--init-from {}", file.display()),
         Seed::Backup { .. } => "--restore-from".to_owned(),
@@ -94,27 +98,21 @@ fn seed_error(seed: &Seed, source: impl Into<Box<dyn Error + Send + Sync>>) -> S
     ServerError::Seed { seed, source }
 }
 
-/// Makes the seed available as a local file. A continuous backup is restored into `directory`.
-/// Returns `None` if the cluster should start with an empty database.
+/// Makes the seed available as a local file. A backup is downloaded into `directory`. Returns
+/// `None` if the cluster should start with an empty database.
 async fn fetch<'a>(
     seed: &'a Seed,
     node: &Node,
     directory: &Path,
-) -> Result<Option<Fetched<'a>>, ServerError> {
-    match seed {
-        Seed::File(file) => Ok(Some(Fetched::File(file))),
+) -> Result<Option<Fetched<'a>>, SourceError> {
+    Ok(match seed {
+        Seed::File(file) => Some(Fetched::File(file)),
         Seed::Backup {
             source,
             may_be_empty,
-        } => restore_newest(source, *may_be_empty, directory)
-            .await
-            .map_err(|error| seed_error(seed, error)),
-        Seed::AutoRestore(restore) => {
-            let file = restore.fetch(node).await;
-            let file = file.map_err(|error| seed_error(seed, error))?;
-            Ok(file.map(Fetched::Upload))
-        }
-    }
+        } => restore_newest(source, *may_be_empty, directory).await?,
+        Seed::AutoRestore(restore) => restore.fetch(node, directory).await?.map(Fetched::Upload),
+    })
 }
 
 async fn restore_newest(
@@ -130,62 +128,177 @@ async fn restore_newest(
         }
         plan => plan?,
     };
+    let (source, files) = (store.name(), plan.files.len());
+    tracing::warn!(%source, files, "restoring the initial database; clients have to wait");
     let backup = RestoredBackup::read(store.clone()).await?;
-    let to = directory.join("restored.db");
+    let to = directory.join(RESTORED);
     let restored = restore_goal(store, plan, Goal::Newest, to).await?;
     Ok(Some(Fetched::Backup(restored, backup)))
 }
 
-/// Loads the seed if the cluster is empty, and returns once the cluster has a database. Returns
-/// immediately if there is no seed.
-pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<(), ServerError> {
-    let Some(seed) = &options.seed else {
-        return Ok(());
-    };
-    let mut fetched: Option<Fetched<'_>> = None;
-    let mut may_have_loaded = false;
-    loop {
-        node.entered().await?;
-        if node.ready(READY_TIMEOUT).await.is_err() {
-            continue;
+/// Returns the cluster that wrote the backup, if the seed is a cluster's backup.
+async fn find_owner(seed: &Seed) -> Result<Option<ClusterId>, SourceError> {
+    Ok(match seed {
+        Seed::File(_) => None,
+        Seed::Backup { source, .. } => match Provenance::read(&source.open()?).await?.owner {
+            Some(Owner::Cluster(cluster)) => Some(ClusterId(cluster)),
+            _ => None,
+        },
+        Seed::AutoRestore(restore) => {
+            let marker = tokio::time::timeout(restore.timeout, restore.source.marker());
+            marker.await??.map(|marker| ClusterId(marker.cluster))
         }
-        if node.status().sqlite.pages > 0 {
-            if let Some(file) = fetched.as_ref().filter(|_| may_have_loaded) {
-                file.inherit_destination(node, options).await;
-            }
-            return Ok(());
+    })
+}
+
+struct SeedSource<'a> {
+    seed: &'a Seed,
+    node: &'a Node,
+    options: &'a ServerOptions,
+    fetched: Option<Fetched<'a>>,
+    origin: Option<ClusterId>,
+    is_loaded: bool,
+}
+
+#[async_trait(?Send)]
+impl Source for SeedSource<'_> {
+    fn is_optional(&self) -> bool {
+        match self.seed {
+            Seed::File(_) => false,
+            Seed::Backup { may_be_empty, .. } => *may_be_empty,
+            Seed::AutoRestore(restore) => restore.continue_on_failure,
         }
-        if fetched.is_none() {
-            fetched = fetch(seed, node, &options.node.directory).await?;
-        }
-        let Some(file) = &fetched else {
-            return Ok(());
-        };
-        let path = file.path().to_owned();
-        // A container's own temporary directory may be small or read-only.
-        let scratch = options.node.directory.join("tmp");
-        let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
-        let opened = opened.await.map_err(|error| seed_error(seed, error))?;
-        let opened = opened.map_err(|error| seed_error(seed, error))?;
-        let if_empty = LoadOptions {
-            only_if_empty: true,
-            ..LoadOptions::default()
-        };
-        let chunks = Box::new(FileChunks(Some(opened)));
-        match node.admin().load(chunks, if_empty).await {
-            Ok(loaded) => {
-                let path = file.path().display();
-                tracing::info!(file = %path, index = %loaded.index, "loaded the initial database");
-                file.inherit_destination(node, options).await;
-                return Ok(());
-            }
-            Err(error) if error.retry() == Retry::Useless => return Err(seed_error(seed, error)),
-            // Another node may have loaded its seed first. The next iteration finds out.
-            Err(error) => {
-                may_have_loaded |= error.retry() == Retry::Ambiguous;
-                tracing::info!(%error, "failed to load the initial database; retrying");
-            }
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
+
+    async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError> {
+        let scratch = scratch_directory(self.options);
+        if self.fetched.is_none() {
+            self.fetched = tokio::select! {
+                fetched = fetch(self.seed, self.node, &scratch) => fetched?,
+                never = log_download(&scratch) => match never {},
+            };
+        }
+        let Some(fetched) = &self.fetched else {
+            return Ok(None);
+        };
+        if self.origin.is_none() {
+            // The credentials may allow reading the backup, but not the marker next to it.
+            self.origin = find_owner(self.seed).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to determine which cluster wrote the backup");
+                None
+            });
+        }
+        let path = fetched.path().to_owned();
+        let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
+        Ok(Some(Box::new(FileChunks(Some(opened.await??)))))
+    }
+
+    fn origin(&self) -> Option<ClusterId> {
+        self.origin
+    }
+
+    async fn on_loaded(&mut self) {
+        self.is_loaded = true;
+        if let Some(fetched) = self.fetched.take() {
+            tracing::info!(file = %fetched.path().display(), "loaded the initial database");
+            fetched.inherit_destination(self.node, self.options).await;
+        }
+    }
+
+    async fn is_redundant(&self, cluster: ClusterId) -> Result<bool, SourceError> {
+        let is_missing = match self.seed {
+            Seed::Backup {
+                source,
+                may_be_empty: true,
+            } => {
+                let plan = Plan::find(&source.open()?, Goal::Newest).await;
+                matches!(plan, Err(BackupError::Empty { .. }))
+            }
+            Seed::AutoRestore(restore) if restore.continue_on_failure => {
+                let size = tokio::time::timeout(restore.timeout, restore.source.size());
+                !matches!(size.await, Ok(Ok(Some(_))))
+            }
+            _ => false,
+        };
+        Ok(is_missing || find_owner(self.seed).await? == Some(cluster))
+    }
+}
+
+/// A container's own temporary directory may be small or read-only.
+fn scratch_directory(options: &ServerOptions) -> PathBuf {
+    options.node.directory.join("tmp")
+}
+
+/// Logs the progress of a download. These are warnings, so that the default log level shows why
+/// the cluster is unavailable.
+async fn log_download(directory: &Path) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        // A file may be deleted between the listing and the query of its size.
+        let files = directory.read_dir().into_iter().flatten().flatten();
+        let bytes: u64 = files
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
+            .sum();
+        tracing::warn!(bytes, "downloading the initial database");
+    }
+}
+
+async fn log_replication(node: &Node) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let metrics = node.status().metrics;
+        let (done, total) = (metrics["load_replicated_pages"], metrics["load_pages"]);
+        if total > 0.0 {
+            tracing::warn!("replicating the initial database: {done} of {total} pages");
+        }
+    }
+}
+
+/// Deletes the partial restores that earlier releases left outside of `tmp/`.
+fn remove_partial_restores(directory: &Path) -> io::Result<()> {
+    for entry in directory.read_dir()? {
+        let path = entry?.path();
+        let stem = path
+            .file_stem()
+            .and_then(|stem| Path::new(stem).file_stem());
+        if path.extension() == Some("tmp".as_ref()) && stem == Some(RESTORED.as_ref()) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns once the cluster has its initial database. Returns immediately if there is no seed, or
+/// if this node already has the cluster's data. The result is whether this process has supplied
+/// that database.
+pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<bool, ServerError> {
+    let Some(seed) = &options.seed else {
+        return Ok(false);
+    };
+    if let Err(error) = remove_partial_restores(&options.node.directory) {
+        tracing::warn!(%error, "failed to delete the files of an interrupted restore");
+    }
+    let initial = node.initial_data();
+    if initial.is_new_node() {
+        node.entered().await?;
+    }
+    let mut source = SeedSource {
+        seed,
+        node,
+        options,
+        fetched: None,
+        origin: None,
+        is_loaded: false,
+    };
+    let loaded = tokio::select! {
+        loaded = initial.load(&mut source) => loaded,
+        Err(error) = node.entered() => return Err(error.into()),
+        never = log_replication(node) => match never {},
+    };
+    if matches!(loaded, Err(InitialDataError::Preempted)) && initial.is_new_node() {
+        // A voter that has just joined and now exits could cost a working cluster its quorum.
+        node.leave(LEAVE_TIMEOUT).await;
+    }
+    loaded.map_err(|error| seed_error(seed, error))?;
+    Ok(source.is_loaded)
 }

@@ -7,6 +7,8 @@
 //!                                                └─► node failure ─► return immediately
 //! ```
 //!
+//! Health checks and the status are already served while the seed is being loaded.
+//!
 //! Invariant: nothing is flushed or checkpointed after a node failure. Data written since the
 //! failure can't be trusted, so the next start replays the log as it does after a crash.
 
@@ -35,7 +37,7 @@ use tokio::runtime::Handle;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time that a shutdown waits for the cluster to remove this node.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a server, and blocks until it has stopped.
 ///
@@ -223,27 +225,31 @@ async fn serve<E: From<ServerError>>(
         () = wait_for_signal(&mut signals) => return Ok(()),
     };
     maintenance::register_tasks(&node, &options);
+    // Health checks are served from here on, while requests for the database wait.
+    let is_loading = options.seed.is_some() || import.is_some();
+    node.initial_data().hold_clients(is_loading);
+    let server = Server::start(node, sockets, &mut options, clients);
+    let node = &server.node;
     let load = async {
-        seed::load(&node, &options).await?;
+        seed::load(node, &options).await?;
         match import {
-            Some(import) => import.finish(&node, &options.node.directory).await,
+            Some(import) => import.finish(node, &options.node.directory).await,
             None => Ok(()),
         }
     };
     let loaded = tokio::select! {
         loaded = Box::pin(load) => Some(loaded),
         () = wait_for_signal(&mut signals) => None,
+        failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
-    let (mode, is_interrupted) = (mode_to_adopt(&node, &options), loaded.is_none());
-    if mode.is_some() || is_interrupted {
-        Box::pin(node.stop()).await;
-        let mode = mode.filter(|_| !is_interrupted);
-        return mode.map_or(Ok(()), |mode| Err(reset_for(mode, &options).into()));
+    let mode = mode_to_adopt(node, &options).filter(|_| loaded.is_some());
+    if mode.is_some() || !matches!(loaded, Some(Ok(()))) {
+        Box::pin(server.shut_down(false)).await;
+        let reset = mode.map(|mode| Err(reset_for(mode, &options)));
+        return Ok(reset.or(loaded).unwrap_or(Ok(()))?);
     }
-    loaded.transpose()?;
-    mounts.serve(&node, clients)?;
-    let server = Server::start(node, sockets, &mut options, clients);
-    let node = &server.node;
+    mounts.serve(node, clients)?;
+    node.initial_data().hold_clients(false);
     let (http, raft) = (&options.http_address, node.raft_address());
     tracing::info!(node = %node.id(), %http, raft, "serving");
     let result = tokio::select! {
@@ -330,6 +336,7 @@ async fn start_node(
     import: Option<&rqlite_data::Takeover>,
 ) -> Result<Node, ServerError> {
     let mut node = options.node.clone();
+    node.has_initial_data = options.seed.is_some();
     #[cfg(target_os = "linux")]
     if node.clock.is_none() {
         node.clock = Some(Arc::new(crate::timerfd_clock::TimerfdClock::start()));

@@ -31,6 +31,7 @@ mod hrana;
 mod idempotency;
 #[cfg(target_os = "linux")]
 mod idle;
+mod initial_data;
 mod invalid_input;
 mod joining;
 mod large_transactions;

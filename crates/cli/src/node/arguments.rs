@@ -352,12 +352,12 @@ pub(crate) struct NodeArguments {
     pub(crate) auto_backup: Option<PathBuf>,
 
     /// Initialize a new cluster from this SQLite file or SQL script. Ignored once the cluster has
-    /// been written to. Default: none; the database starts empty
+    /// its initial data. Default: none; the database starts empty
     #[arg(long, env = "SQLREP_INIT_FROM", value_name = "FILE", help_heading = BACKUP)]
     pub(crate) init_from: Option<PathBuf>,
 
-    /// Initialize a new cluster from this continuous backup. Ignored once the cluster has been
-    /// written to. Default: none
+    /// Initialize a new cluster from this continuous backup. Ignored once the cluster has its
+    /// initial data. Default: none
     #[arg(long, env = "SQLREP_RESTORE_FROM", value_name = "URL",
           conflicts_with_all = ["init_from", "auto_restore"], help_heading = BACKUP)]
     pub(crate) restore_from: Option<String>,

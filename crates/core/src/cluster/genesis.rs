@@ -9,8 +9,9 @@
 
 use crate::raft::Raft;
 use crate::state::Content;
-use crate::{ClusterId, StateMachine, Term};
+use crate::{ClusterId, PeerService, StateMachine, Term};
 use bytes::Bytes;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between attempts. A newly elected leader may reject the first proposal.
@@ -26,15 +27,23 @@ pub struct Genesis {
 }
 
 /// Proposes the genesis entry if this node becomes the leader before the cluster has an id.
-pub(super) async fn run_genesis<M: StateMachine>(raft: Raft<M>, own: Genesis) {
+pub(super) async fn run_genesis<M: StateMachine>(
+    raft: Raft<M>,
+    own: Genesis,
+    service: Arc<dyn PeerService>,
+) {
     tokio::select! {
         biased;
         () = raft.state().wait_for_cluster_id() => {}
-        () = propose_until_applied(&raft, &own) => {}
+        () = propose_until_applied(&raft, &own, &*service) => {}
     }
 }
 
-async fn propose_until_applied<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
+async fn propose_until_applied<M: StateMachine>(
+    raft: &Raft<M>,
+    own: &Genesis,
+    service: &dyn PeerService,
+) {
     let state = raft.state();
     while let Some(term) = raft.wait_until_leader().await {
         // Once an entry of this term is applied, so are all earlier entries, including any genesis
@@ -50,7 +59,9 @@ async fn propose_until_applied<M: StateMachine>(raft: &Raft<M>, own: &Genesis) {
         if state.metadata.borrow().cluster.0 != 0 {
             return;
         }
-        propose(raft, own, term).await;
+        if let Some(settings) = service.genesis_settings(own.settings.clone()) {
+            propose(raft, &Genesis { settings, ..*own }, term).await;
+        }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

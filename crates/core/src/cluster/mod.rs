@@ -81,7 +81,7 @@ impl<M: StateMachine> Membership<M> {
         tasks: &Tasks,
     ) -> Arc<Self> {
         if let Some(own) = genesis.clone() {
-            tasks.spawn(genesis::run_genesis(raft.clone(), own));
+            tasks.spawn(genesis::run_genesis(raft.clone(), own, service.clone()));
         }
         let membership = Arc::new(Self {
             raft: raft.clone(),

@@ -99,6 +99,13 @@ pub trait PeerService: Send + Sync {
     async fn unclaimed(&self, from: NodeId, response: Bytes) {
         let _ = (from, response);
     }
+
+    /// Returns the settings for the genesis entry, given those that the founding members have
+    /// agreed on. `None` postpones the entry.
+    #[doc(hidden)]
+    fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
+        Some(agreed)
+    }
 }
 
 /// A [`PeerService`] that returns an empty response to every request.

@@ -16,6 +16,7 @@
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, replica_error, request, store_error, validate};
 use crate::Mode;
+use crate::initial_data::Attempt;
 use crate::service::NodeService;
 use flate2::read::MultiGzDecoder;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
@@ -59,6 +60,7 @@ impl NodeService {
         &self,
         mut pieces: Box<dyn ByteStream>,
         options: LoadOptions,
+        initial: Option<&mut Attempt>,
     ) -> Result<(Loaded, Counters), FileError> {
         let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
         let scratch = self.info.scratch.clone();
@@ -109,6 +111,9 @@ impl NodeService {
             statements,
             counters,
         } = ready.await?;
+        if let Some(attempt) = initial {
+            Box::pin(attempt.announce(self, chunks.checksum())).await?;
+        }
         let base = base.or(options.only_if_empty.then_some(EMPTY));
         let index = Box::pin(self.replicate(chunks, base)).await?.index;
         Ok((Loaded { index, statements }, counters))

@@ -99,6 +99,7 @@ impl NodeService {
         level: Level,
         wait_max: Duration,
     ) -> Result<(Arc<Pin>, u64), Failure> {
+        let wait_max = self.admit(wait_max).await.map_err(unavailable)?;
         // After a restart or a repair, this node may lack entries that it has served before.
         let current = &self.pages.current_generation;
         let generation = self.info.store.generation() + 1;

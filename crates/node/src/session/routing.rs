@@ -244,6 +244,7 @@ pub(super) fn unexpected_response(_: SessionResponse) -> SessionError {
 #[async_trait]
 impl Sessions for NodeService {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        self.admit_session(&options).await?;
         self.open_locking(options, None).await
     }
 
@@ -253,8 +254,9 @@ impl Sessions for NodeService {
         wait: WriterWait,
     ) -> Result<SessionId, SessionError> {
         let begin = Begin::Immediate;
-        self.open_locking(SessionOptions { begin, ..options }, Some(wait))
-            .await
+        let options = SessionOptions { begin, ..options };
+        self.admit_session(&options).await?;
+        self.open_locking(options, Some(wait)).await
     }
 
     fn connection_defaults(&self) -> ConnectionDefaults {
@@ -262,6 +264,7 @@ impl Sessions for NodeService {
     }
 
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        self.admit_session(&options).await?;
         self.open_optimistic(&options).await
     }
 

@@ -70,9 +70,9 @@ pub struct AutoBackup {
 /// The full backup from which a new cluster is initialized.
 #[derive(Clone, Debug)]
 pub struct AutoRestore {
-    timeout: Duration,
-    continue_on_failure: bool,
-    source: FullBackup,
+    pub(crate) timeout: Duration,
+    pub(crate) continue_on_failure: bool,
+    pub(crate) source: FullBackup,
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
@@ -216,8 +216,12 @@ impl AutoRestore {
     }
 
     /// Downloads the backup. Returns `None` if that fails and `continue_on_failure` is set.
-    pub(crate) async fn fetch(&self, node: &Node) -> Result<Option<NamedTempFile>, String> {
-        let fetched = tokio::time::timeout(self.timeout, self.source.fetch()).await;
+    pub(crate) async fn fetch(
+        &self,
+        node: &Node,
+        scratch: &Path,
+    ) -> Result<Option<NamedTempFile>, String> {
+        let fetched = tokio::time::timeout(self.timeout, self.source.fetch_in(scratch)).await;
         let late = |_| format!("the download timed out after {:?}", self.timeout);
         let fetched = fetched
             .map_err(late)

@@ -1,8 +1,8 @@
 //! Delays joining nodes until rqlite's database is loaded.
 //!
 //! A node with an empty data directory, such as a read replica on a temporary volume, knows nothing
-//! about the takeover and serves clients as soon as it is a member. A write through it would make
-//! the cluster's database non-empty, and the load would be skipped.
+//! about the takeover. If it runs an earlier release, it serves clients as soon as it is a member,
+//! and a write through it would prevent the load.
 
 use async_trait::async_trait;
 use sqlrep_core::NodeId;

@@ -1,0 +1,167 @@
+//! Delays the requests of clients until the cluster has its initial data.
+
+use super::POLL_INTERVAL;
+use super::record::Phase;
+use crate::service::{NodeService, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
+use sqlrep_core::{ReadBound, ReadError, ReadLevel, Role, WriteError};
+use sqlrep_service::{FileError, SessionError, SessionOptions, WriteOptions};
+use sqlrep_sql::Begin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(crate) struct Gate {
+    is_held: AtomicBool,
+    /// Set once the cluster has a database, after which requests skip the cluster settings.
+    is_established: AtomicBool,
+}
+
+impl Gate {
+    pub(super) fn hold(&self, is_held: bool) {
+        self.is_held.store(is_held, Ordering::Release);
+    }
+}
+
+/// The reason why a request wasn't admitted. The request had no effect, and can be retried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Closed {
+    /// Only the genesis entry shows whether another node has initial data.
+    #[error("leader not found")]
+    NoCluster,
+    #[error("the cluster is waiting for its initial data")]
+    Pending,
+    #[error("the node is stopping")]
+    Stopped,
+}
+
+impl From<Closed> for WriteError {
+    fn from(closed: Closed) -> Self {
+        match closed {
+            Closed::NoCluster => Self::NotLeader { leader: None },
+            Closed::Pending => Self::Failed {
+                what: closed.to_string(),
+            },
+            Closed::Stopped => Self::Stopped,
+        }
+    }
+}
+
+impl From<Closed> for ReadError {
+    fn from(closed: Closed) -> Self {
+        match closed {
+            Closed::NoCluster => Self::NotLeader { leader: None },
+            Closed::Pending => Self::Failed {
+                what: closed.to_string(),
+            },
+            Closed::Stopped => Self::Stopped,
+        }
+    }
+}
+
+impl From<Closed> for FileError {
+    fn from(closed: Closed) -> Self {
+        match closed {
+            Closed::NoCluster => Self::NoLeader,
+            Closed::Pending => Self::Busy,
+            Closed::Stopped => Self::Failed(closed.to_string()),
+        }
+    }
+}
+
+impl NodeService {
+    /// Fails if clients have to wait.
+    pub(crate) fn check_gate(&self) -> Result<(), Closed> {
+        let gate = &self.initial_data.gate;
+        if gate.is_held.load(Ordering::Acquire) {
+            return Err(Closed::Pending);
+        }
+        if gate.is_established.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let has_data = self.data_checksum().is_some();
+        let record = match self.local_view() {
+            Some(view) => view.settings.initial_data,
+            // The log hasn't been replayed yet, but the `identity` file has the settings.
+            None if self.initial_data.was_member => self.shared_settings.get().initial_data.clone(),
+            None => return Err(Closed::NoCluster),
+        };
+        if record.is_some_and(|record| record.phase == Phase::Pending) {
+            return Err(Closed::Pending);
+        }
+        gate.is_established.fetch_or(has_data, Ordering::AcqRel);
+        Ok(())
+    }
+
+    /// Waits until clients may use the database. Returns what is left of `wait_max`.
+    pub(crate) async fn admit(&self, wait_max: Duration) -> Result<Duration, Closed> {
+        if self.check_gate().is_ok() {
+            return Ok(wait_max);
+        }
+        let since = Instant::now();
+        loop {
+            let left = wait_max.saturating_sub(since.elapsed());
+            match self.check_gate() {
+                Ok(()) => return Ok(left),
+                Err(_) if self.member.role() == Role::Stopped => return Err(Closed::Stopped),
+                Err(closed) if left.is_zero() => return Err(closed),
+                Err(_) => Box::pin(tokio::time::sleep(left.min(POLL_INTERVAL))).await,
+            }
+        }
+    }
+
+    /// Admits a read, and subtracts the wait from the timeout in `bound`.
+    pub(crate) async fn admit_read(
+        &self,
+        level: ReadLevel,
+        bound: &mut ReadBound,
+    ) -> Result<(), Closed> {
+        match self.check_gate() {
+            Ok(()) => {}
+            // This level doesn't wait for a leader.
+            Err(Closed::NoCluster) if level == ReadLevel::None => {}
+            Err(_) => {
+                let wait_max = bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
+                bound.wait_max = Some(self.admit(wait_max).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Admits a write, and subtracts the wait from its timeout.
+    pub(crate) async fn admit_write(
+        &self,
+        mut options: WriteOptions,
+    ) -> Result<WriteOptions, Closed> {
+        if self.check_gate().is_err() {
+            let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
+            options.wait_max = Some(self.admit(wait_max).await?);
+        }
+        Ok(options)
+    }
+
+    /// Admits an interactive transaction.
+    pub(crate) async fn admit_session(&self, options: &SessionOptions) -> Result<(), SessionError> {
+        let mut bound = options.bound;
+        if options.begin == Begin::Read {
+            let admitted = self.admit_read(options.level, &mut bound).await;
+            return admitted.map_err(|closed| SessionError::Read(closed.into()));
+        }
+        let admitted = self.admit(bound.wait_max.unwrap_or(QUERY_WAIT_MAX)).await;
+        admitted
+            .map(drop)
+            .map_err(|closed| SessionError::Write(closed.into()))
+    }
+
+    /// Admits a batch of queued writes.
+    pub(crate) async fn admit_batch(&self) -> Result<(), WriteError> {
+        let admitted = self.admit(WRITE_WAIT_MAX).await;
+        admitted.map(drop).map_err(|closed| match closed {
+            // The queue drops a write that has failed repeatedly, but not a write that has expired.
+            Closed::Pending => WriteError::Expired {
+                waited: WRITE_WAIT_MAX,
+            },
+            other => other.into(),
+        })
+    }
+}

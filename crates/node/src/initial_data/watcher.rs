@@ -1,0 +1,128 @@
+//! Keeps the record in line with the sources that the members were started with.
+
+use super::record::{Phase, Record};
+use super::{RETRY_INTERVAL, View};
+use crate::service::NodeService;
+use crate::stored_settings::StoredSettings;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use sqlrep_core::NodeId;
+use sqlrep_sql::Rules;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Announced in the handshake by a node that has a source of initial data.
+pub(crate) const MARK: &str = "+seed";
+
+/// Timeout for contacting another member.
+const CONTACT_MAX: Duration = Duration::from_secs(2);
+
+/// Interval between log messages about a wait for the loader.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+impl NodeService {
+    /// Returns whether `node` had a source at its last handshake, if there has been one.
+    fn announces_source(&self, node: NodeId) -> Option<bool> {
+        if node == self.info.node {
+            return Some(self.initial_data.has_source);
+        }
+        Some(self.info.tcp.as_ref()?.release_of(node)?.contains(MARK))
+    }
+
+    /// Returns whether the member `node` is running and may have a source.
+    pub(super) async fn can_load(&self, node: NodeId) -> bool {
+        self.describe(node, CONTACT_MAX).await.is_ok() && self.announces_source(node) != Some(false)
+    }
+
+    /// Adds the record to the settings of a new cluster. The founders have all probed each other.
+    pub(crate) fn genesis_settings(&self, agreed: &[u8]) -> Bytes {
+        let mut settings = StoredSettings::decode(agreed).expect("this node encoded the settings");
+        let members = self.member.status().members.into_keys();
+        let mut nodes = [self.info.node].into_iter().chain(members);
+        let loader = nodes.find(|node| self.announces_source(*node) == Some(true));
+        settings.initial_data = match loader {
+            Some(loader) => Some(Record::default().claimed_by(loader)),
+            // The first release joins only a cluster whose settings equal its own byte for byte.
+            None => settings.requires(Rules::V6).then(Record::default),
+        };
+        settings.encode().into()
+    }
+
+    /// Ends the wait for this node, which was restarted without its source, unless another member
+    /// is going to take over.
+    async fn withdraw(&self) -> Result<(), String> {
+        let members = self.member.status().members.into_keys();
+        let others = members.filter(|node| *node != self.info.node);
+        let able = join_all(others.map(|node| self.can_load(node))).await;
+        let view = self.current_view().await.ok_or("there is no leader")?;
+        if able.contains(&true) || !view.record().is_pending_on(self.info.node) {
+            return Ok(());
+        }
+        if let Some(checksum) = view.checksum {
+            return self
+                .replace_record(&view, view.record().settled(checksum))
+                .await;
+        }
+        self.replace_record(&view, Record::default()).await?;
+        tracing::warn!(
+            "this node was restarted without its initial data; the cluster starts with an empty \
+             database"
+        );
+        Ok(())
+    }
+
+    /// Records that this member was given a source after the cluster had been written to, so that
+    /// the same options also work on a new disk.
+    async fn ignore_source(&self, view: &View) -> Result<(), String> {
+        if view.checksum.is_none() || self.initial_data.is_requesting() {
+            return Ok(());
+        }
+        self.replace_record(view, view.record().with_phase(Phase::Ignored))
+            .await
+    }
+}
+
+/// Runs until Raft stops.
+pub(crate) async fn watch(service: Arc<NodeService>) {
+    let (node, has_source) = (service.info.node, service.initial_data.has_source);
+    let (mut cluster, mut reported) = (service.member.membership(), Instant::now());
+    loop {
+        let settings = StoredSettings::decode(&cluster.borrow_and_update().settings);
+        let record = settings.ok().and_then(|settings| settings.initial_data);
+        let updated = match record {
+            Some(record) if record.is_pending_on(node) && !has_source => {
+                Box::pin(service.withdraw()).await
+            }
+            Some(record) if record.phase == Phase::Pending && !record.is_pending_on(node) => {
+                if reported.elapsed() >= REPORT_INTERVAL
+                    && let Some(loader) = record.loader()
+                {
+                    reported = Instant::now();
+                    tracing::warn!(
+                        "waiting for node {loader} to load the cluster's initial data; if that \
+                         node has failed, restart it, or start another node with the data"
+                    );
+                }
+                Ok(())
+            }
+            Some(record) if record.phase == Phase::Unrequested && has_source => {
+                match service.local_view() {
+                    Some(view) if view.record() == record => service.ignore_source(&view).await,
+                    _ => Ok(()),
+                }
+            }
+            _ => {
+                if cluster.changed().await.is_err() {
+                    return;
+                }
+                reported = Instant::now();
+                continue;
+            }
+        };
+        if let Err(error) = updated {
+            tracing::info!(%error, "failed to update the record of the initial data; retrying");
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
