@@ -41,6 +41,7 @@
 //! - Every read of the bank shows balances that match exactly the transfers it lists, including
 //!   transfers made in sessions.
 //! - A counter that sessions read and increment takes each value once.
+//! - Initial data that races with writes is loaded, or its node fails at every start.
 //! - No term has two leaders.
 //! - All nodes have the same checksum at the same index, and identical files at the same position.
 //! - After all faults end, every node serves writes and linearizable reads within a time limit.
@@ -65,6 +66,7 @@ mod deprecated;
 mod differential;
 mod faults;
 mod history;
+mod initial_data;
 mod machine;
 mod random;
 mod scratch;
@@ -97,6 +99,7 @@ pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
     &bucket::EFFECTS,
+    &initial_data::COUNTERS,
     &client::journal::COUNTERS,
     &check::restores::COUNTERS,
     &check::feed::COUNTERS,

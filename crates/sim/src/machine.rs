@@ -364,7 +364,12 @@ impl Machine {
         }
     }
 
-    fn options(&self, boot: u64, disk: SimulatedDisk, sampler: Arc<Sampler>) -> NodeOptions {
+    pub(crate) fn options(
+        &self,
+        boot: u64,
+        disk: SimulatedDisk,
+        sampler: Arc<Sampler>,
+    ) -> NodeOptions {
         let mut options = NodeOptions::new(name(self.number));
         options.mode = Some(self.shape.mode);
         options.node_id = NodeId::new(self.number);

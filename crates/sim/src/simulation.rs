@@ -78,10 +78,10 @@ pub fn run(seed: u64) -> Report {
         sim,
     };
     simulation.run();
-    simulation.report()
+    crate::initial_data::append_to(simulation.report(), seed)
 }
 
-fn network(seed: u64) -> Sim<'static> {
+pub(crate) fn network(seed: u64) -> Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(TICK)
