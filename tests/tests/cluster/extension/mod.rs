@@ -7,6 +7,7 @@ mod compatibility;
 mod failures;
 mod history;
 mod limits;
+mod markers;
 mod mounted;
 mod replacement;
 #[path = "../../../../crates/extension/tests/extension/semantics.rs"]

@@ -1,0 +1,329 @@
+//! An application gets the database that its marker stands for, or an error.
+
+use super::application::Application::Bundled;
+use super::application::Library;
+use super::mounted::Mounted;
+use crate::backups::write_durably;
+use crate::cluster::Cluster;
+use crate::command::sqlrep;
+use crate::process::NodeProcess;
+use crate::waiting::until;
+use rusqlite::ffi::SQLITE_CANTOPEN;
+use serde_json::json;
+use sqlrep_pages_wire::Marker;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const CREATE: &str = "CREATE TABLE t AS SELECT 'kept' v";
+const READ: &str = "SELECT v FROM t";
+const REMEDY: &str = "delete the marker";
+
+fn path(node: &NodeProcess) -> PathBuf {
+    node.directory.with_extension("db")
+}
+
+fn flag(name: &str, value: &Path) -> String {
+    format!("--{name}={}", value.display())
+}
+
+fn marker(node: &NodeProcess) -> Marker {
+    Marker::parse(&fs::read(path(node)).unwrap()).unwrap()
+}
+
+fn set_wait(node: &NodeProcess, wait: Duration) {
+    let mut marker = marker(node);
+    marker.wait = wait;
+    fs::write(path(node), marker.to_text().unwrap()).unwrap();
+}
+
+fn spawn(node: &mut NodeProcess, more: &[String]) {
+    let flags = ["--mode=page".to_owned(), flag("mount", &path(node))];
+    node.spawn(&[&flags, more].concat());
+}
+
+fn wait_until_mounted(node: &mut NodeProcess) {
+    until("the marker names the node's cluster", || {
+        node.assert_running();
+        (node.is_ready() && node.status()["sqlrep"]["cluster"] == marker(node).cluster)
+            .then_some(())
+    });
+}
+
+fn start(node: &mut NodeProcess, more: &[String]) {
+    spawn(node, more);
+    wait_until_mounted(node);
+}
+
+/// Returns the last line that a node logs before it fails.
+fn failed_start(node: &mut NodeProcess, more: &[String]) -> String {
+    spawn(node, more);
+    assert!(!node.wait_for_exit().success());
+    node.stderr().lines().last().unwrap().to_owned()
+}
+
+fn lose_data(node: &mut NodeProcess) {
+    node.kill();
+    fs::remove_dir_all(&node.directory).unwrap();
+}
+
+/// Waits until the status, the metrics and the log report a problem.
+fn wait_for_report(node: &NodeProcess, problem: &str) {
+    until(problem, || {
+        let status = node.status();
+        let failing = status["sqlrep"]["tasks"]["mount_check"]["failing"].as_str()?;
+        (failing.contains(problem) && node.stderr().contains(problem)).then_some(())
+    });
+    let (_, metrics) = node.get("/metrics").unwrap();
+    assert!(metrics.contains("\nsqlrep_mount_check_failing 1\n"));
+}
+
+#[test]
+fn lost_marker_is_never_replaced_by_a_local_database() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let (path, local) = (path(node), node.directory.with_extension("local"));
+    Bundled.open(&local).run(CREATE);
+    start(node, &[]);
+    let assert_guarded = || {
+        fs::remove_file(&path).unwrap();
+        assert_eq!(Bundled.try_open(&path).err(), Some(SQLITE_CANTOPEN));
+        assert!(!path.exists());
+        fs::copy(&local, &path).unwrap();
+        assert_eq!(Bundled.try_open(&path).err(), Some(SQLITE_CANTOPEN));
+    };
+    assert_guarded();
+    assert!(node.stop().success());
+    assert_guarded();
+}
+
+#[test]
+fn moved_out_database_is_an_ordinary_file() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    start(node, &[]);
+    Bundled.open(path(node)).run(CREATE);
+    let address = format!("--addr=http://{}", node.http);
+    let run = sqlrep(&["backup", path(node).to_str().unwrap(), &address], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert!(node.stop().success());
+    assert_eq!(Bundled.open(path(node)).run(READ), "kept");
+}
+
+/// PHP-FPM clears the environment of its workers.
+#[test]
+fn listed_path_stays_guarded_after_the_environment_is_cleared() {
+    let (library, directory) = (Library::new(), tempfile::tempdir().unwrap());
+    let path = directory.path().join("absent.db");
+    let program = "import os, sqlite3, sys; os.environ.clear(); sqlite3.connect(sys.argv[1])";
+    let mut python = library.preloaded("python3");
+    python.args(["-c", program]).arg(&path);
+    let output = python.env("SQLREP_MARKERS", &path).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("unable to open database file"));
+    assert!(!path.exists());
+}
+
+#[test]
+fn node_reports_lost_files_until_they_are_back() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    start(node, &[]);
+    let (marker, renamed) = (marker(node), node.directory.with_extension("corrupt"));
+    fs::rename(&marker.path, &renamed).unwrap();
+    wait_for_report(node, ".db is missing");
+    fs::write(&marker.path, "SQLite format 3\0").unwrap();
+    wait_for_report(node, "has been replaced");
+    fs::rename(&renamed, &marker.path).unwrap();
+    until("the report ends", || {
+        (node.status()["sqlrep"]["metrics"]["mount_check_failing"] == 0.0).then_some(())
+    });
+    fs::remove_file(&marker.socket).unwrap();
+    wait_for_report(node, "-socket is missing");
+}
+
+#[test]
+fn new_cluster_takes_a_marker_only_after_it_is_deleted() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    Bundled.open(path(node)).run(CREATE);
+    let moving_in = [flag("init-from", &path(node))];
+    start(node, &moving_in);
+    let before = marker(node);
+    lose_data(node);
+    for flags in [&[][..], &moving_in, &[]] {
+        let error = failed_start(node, flags);
+        assert!(error.contains(&before.cluster), "{error}");
+        assert!(error.contains(REMEDY), "{error}");
+        assert_eq!(marker(node), before);
+    }
+    fs::remove_file(path(node)).unwrap();
+    start(node, &[]);
+    let tables = "SELECT count(*) FROM sqlite_schema";
+    assert_eq!(Bundled.open(path(node)).run(tables), "0");
+}
+
+#[test]
+fn new_cluster_of_several_nodes_serves_no_application() {
+    let mut cluster = Mounted::start(&[]);
+    cluster.nodes.iter_mut().for_each(wait_until_mounted);
+    cluster.nodes.iter_mut().for_each(lose_data);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok(CREATE);
+    for node in &cluster.nodes {
+        set_wait(node, Duration::ZERO);
+        let connection = Bundled.open(path(node));
+        assert!(connection.try_run(READ).is_err());
+        wait_for_report(node, REMEDY);
+        until("the application is given the remedy", || {
+            assert!(connection.try_run(READ).is_err());
+            connection.status().contains(REMEDY).then_some(())
+        });
+    }
+}
+
+#[test]
+fn restore_through_one_node_takes_the_markers_of_all_nodes() {
+    let backup = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new(3);
+    let with = |name| [cluster.bootstrap_flags(), vec![flag(name, backup.path())]].concat();
+    let (backing_up, restoring) = (with("backup"), with("restore-from"));
+    let (plain, nodes) = (cluster.bootstrap_flags(), &mut cluster.nodes);
+    nodes.iter_mut().for_each(|node| spawn(node, &backing_up));
+    nodes.iter_mut().for_each(wait_until_mounted);
+    write_durably(&nodes[0], CREATE);
+    nodes.iter_mut().for_each(lose_data);
+
+    let early = Bundled.open(path(&nodes[1]));
+    for (node, flags) in nodes.iter_mut().zip([&restoring, &plain, &plain]) {
+        spawn(node, flags);
+    }
+    for node in nodes.iter_mut() {
+        wait_until_mounted(node);
+        assert_eq!(Bundled.open(path(node)).run(READ), "kept");
+    }
+    assert_eq!(early.run(READ), "kept");
+
+    // The restored cluster made no backups, so the backup is outdated for its markers.
+    nodes.iter_mut().for_each(lose_data);
+    let error = failed_start(&mut nodes[0], &[flag("restore-from", backup.path())]);
+    assert!(error.contains(REMEDY), "{error}");
+}
+
+#[test]
+fn restored_upload_takes_the_marker() {
+    let (directory, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1));
+    let (directory, node) = (directory.path(), &mut cluster.nodes[0]);
+    let file = directory.join("config.json");
+    let restore = json!({ "type": "file", "sub": { "dir": directory, "name": "app.gz" } });
+    let mut backup = restore.clone();
+    backup["interval"] = json!("100ms");
+    fs::write(&file, backup.to_string()).unwrap();
+    Bundled.open(path(node)).run(CREATE);
+    let flags = [flag("auto-backup", &file), flag("init-from", &path(node))];
+    start(node, &flags);
+    until("the database is uploaded", || {
+        node.status()["sqlrep"]["tasks"]["auto_backup"]["succeeded_unix_ms"].as_u64()
+    });
+    lose_data(node);
+    fs::write(&file, restore.to_string()).unwrap();
+    start(node, &[flag("auto-restore", &file)]);
+    assert_eq!(Bundled.open(path(node)).run(READ), "kept");
+}
+
+#[test]
+fn recovered_cluster_takes_the_markers() {
+    let mut cluster = Mounted::start(&[]);
+    cluster.nodes.iter_mut().for_each(wait_until_mounted);
+    cluster.nodes[0].execute_ok(CREATE);
+    cluster.assert_same_checksums();
+    assert!(cluster.nodes[0].stop().success());
+    cluster.nodes[1..].iter_mut().for_each(lose_data);
+    let directory = cluster.nodes[0].directory.clone();
+    let run = sqlrep(
+        &["recover", "--new-cluster", directory.to_str().unwrap()],
+        "",
+    );
+    assert_eq!(run.code, Some(0), "{run:?}");
+    let restart = |cluster: &mut Mounted, node| {
+        let before = marker(&cluster.nodes[node]);
+        cluster.spawn(node);
+        wait_until_mounted(&mut cluster.nodes[node]);
+        assert_ne!(marker(&cluster.nodes[node]), before);
+        assert_eq!(Bundled.open(&before.path).run(READ), "kept");
+    };
+    restart(&mut cluster, 0);
+    restart(&mut cluster, 1);
+
+    cluster.nodes[..2].iter_mut().for_each(NodeProcess::kill);
+    let peers = json!([{ "id": "1", "address": cluster.nodes[0].raft }]);
+    fs::create_dir(directory.join("raft")).unwrap();
+    fs::write(directory.join("raft/peers.json"), peers.to_string()).unwrap();
+    restart(&mut cluster, 0);
+    restart(&mut cluster, 2);
+}
+
+#[test]
+fn removed_node_serves_no_reads_and_the_health_check_needs_a_quorum() {
+    let mut cluster = Mounted::start(&["--mount-reads=local"]);
+    let (leader, removed) = cluster.leader_and_follower();
+    let connection = Bundled.open(cluster.marker(removed));
+    connection.run(CREATE);
+    let body = json!({ "id": cluster.nodes[removed].id.to_string() });
+    let response = cluster.nodes[leader].delete("/remove", &body);
+    assert_eq!(response.unwrap().status, 200);
+    until("reads fail", || connection.try_run(READ).err());
+    assert!(connection.status().contains("was removed"));
+
+    let check = "/readyz?sync&timeout=2s";
+    assert!(include_str!("../../../../docs/applications.md").contains(check));
+    until("the check passes", || {
+        (cluster.nodes[leader].get(check)?.0 == 200).then_some(())
+    });
+    cluster.nodes[3 - leader - removed].kill();
+    assert_eq!(cluster.nodes[leader].get(check).unwrap().0, 503);
+}
+
+#[test]
+fn failed_move_leaves_the_database_in_place_and_can_be_repeated() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let (path, moving_in) = (path(node), [flag("init-from", &path(node))]);
+    Bundled.open(&path).run(CREATE);
+    let intact = fs::read(&path).unwrap();
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2..].fill(0xff);
+    fs::write(&path, &damaged).unwrap();
+    failed_start(node, &moving_in);
+    assert!(fs::read(&path).unwrap() == damaged, "the file has changed");
+
+    fs::write(&path, intact).unwrap();
+    assert_eq!(Bundled.open(&path).run(READ), "kept");
+    start(node, &moving_in);
+    assert_eq!(node.rows(READ, "strong"), Ok(json!([["kept"]])));
+}
+
+#[test]
+fn interrupted_move_into_a_cluster_with_other_data_is_undone() {
+    let mut cluster = Cluster::new(2);
+    let join = format!("--join={}", cluster.nodes[0].raft);
+    let [first, node] = &mut cluster.nodes[..] else {
+        unreachable!()
+    };
+    let (path, moving_in) = (path(node), [flag("init-from", &path(node)), join]);
+    Bundled
+        .open(&path)
+        .run(&format!("PRAGMA journal_mode=WAL; {CREATE}"));
+    spawn(node, &moving_in);
+    until("the marker is written", || {
+        Marker::parse(&fs::read(&path).ok()?).ok()
+    });
+    node.kill();
+    start(first, &[]);
+    first.execute_ok("CREATE TABLE t AS SELECT 'other' v");
+    let error = failed_start(node, &moving_in);
+    assert!(error.contains("sqlrep load"), "{error}");
+    let connection = Bundled.open(&path);
+    assert_eq!(connection.run(READ), "kept");
+    assert_eq!(connection.run("PRAGMA journal_mode"), "wal");
+}
