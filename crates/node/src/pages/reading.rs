@@ -102,6 +102,13 @@ impl NodeService {
         let wait_max = self.admit(wait_max).await.map_err(unavailable)?;
         // After a restart or a repair, this node may lack entries that it has served before.
         let current = &self.pages.current_generation;
+        if self.member.status().removed {
+            // The node forgets its removal when it can no longer reach the cluster.
+            current.store(0, Ordering::Release);
+            let message = "the node was removed from its cluster, so its database is outdated; \
+                           start it with an empty data directory and --join";
+            return Err(Failure::new(FailureKind::Rejected, message));
+        }
         let generation = self.info.store.generation() + 1;
         let level = match level {
             Level::Local if current.load(Ordering::Acquire) == generation => ReadLevel::None,
