@@ -92,8 +92,17 @@ impl Client {
         if self.link().is_some() {
             return Ok(());
         }
+        let wants_slot = self.marker.level == Level::Local;
+        let mut greeted = self.greet(wants_slot);
+        // Only a connection that has seen no data may follow the marker to another cluster.
+        if matches!(greeted, Err(Error::Rejected(_)))
+            && self.welcome.is_none()
+            && crate::markers::refresh_cluster(&mut self.marker)
+        {
+            greeted = self.greet(wants_slot);
+        }
         // The board is only an optimization, and the process may lack permission to write to it.
-        if !self.greet(self.marker.level == Level::Local)? {
+        if !greeted? {
             self.greet(false)?;
         }
         Ok(())

@@ -1,17 +1,35 @@
 //! Decides which files are markers, and which files belong to an open marker.
 
 use std::ffi::OsStr;
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::{env, fs};
 
-use sqlrep_pages_wire::Marker;
+use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use crate::error::{Error, Result};
 use crate::process;
 
 /// The variable that lists the paths that must be markers.
 const REQUIRED: &str = "SQLREP_MARKERS";
+
+/// The paths that the variable listed when the library was loaded.
+static LISTED_AT_LOAD: OnceLock<Vec<PathBuf>> = OnceLock::new();
+
+fn listed_now() -> Vec<PathBuf> {
+    let listed = env::var_os(REQUIRED).unwrap_or_default();
+    // An empty entry has no absolute path.
+    let absolute = |entry| std::path::absolute(entry).ok();
+    env::split_paths(&listed).filter_map(absolute).collect()
+}
+
+/// Keeps the listed paths for programs that clear their environment, as PHP-FPM's workers do.
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+pub(crate) fn remember_listed() {
+    LISTED_AT_LOAD.get_or_init(listed_now);
+}
 
 /// Resolves symbolic links in as much of `path` as exists.
 fn resolve(path: &Path) -> PathBuf {
@@ -25,19 +43,40 @@ fn resolve(path: &Path) -> PathBuf {
 /// Returns why `path` must not be opened as an ordinary database, if there is a reason. If a volume
 /// isn't mounted or a framework has deleted the marker, SQLite would silently create a local one.
 pub(crate) fn requirement(path: &Path) -> Option<Error> {
-    let listed = env::var_os(REQUIRED).unwrap_or_default();
-    let mut listed = env::split_paths(&listed).filter(|entry| !entry.as_os_str().is_empty());
+    let (now, guard) = (listed_now(), Marker::guard_path(path));
+    let mut listed = LISTED_AT_LOAD.get().into_iter().flatten().chain(&now);
     let was_marker = (process::lock().markers.iter()).any(|(known, _)| known == path);
-    let reason = if listed.any(|entry| resolve(&entry) == resolve(path)) {
-        format!("{REQUIRED} lists it")
+    let reason = if listed.any(|entry| resolve(entry) == resolve(path)) {
+        format!("{REQUIRED} lists it; start the node with --mount")
+    } else if guard.exists() {
+        format!(
+            "a node has mounted this path; move any other file away and restart the node, or \
+             delete {} to use a local database",
+            guard.display()
+        )
     } else if was_marker && !path.exists() {
-        "it was one earlier".to_owned()
+        "it was one earlier; start the node with --mount".to_owned()
     } else {
         return None;
     };
     Some(Error::Rejected(format!(
-        "the file is missing or isn't a marker, but {reason}; start the node with --mount"
+        "the file is missing, can't be read or isn't a marker, but {reason}"
     )))
+}
+
+/// Reads the marker's cluster ID again, and returns whether it has changed. An application may open
+/// the marker before a restored or recovered cluster has written its own ID.
+pub(crate) fn refresh_cluster(marker: &mut Marker) -> bool {
+    let mut contents = Vec::new();
+    let file = fs::File::open(&marker.path).map(|file| file.take(MARKER_BYTES_MAX as u64));
+    let read = file.and_then(|mut file| file.read_to_end(&mut contents));
+    match read.map(|_| Marker::parse(&contents)) {
+        Ok(Ok(new)) if !new.cluster.is_empty() && new.cluster != marker.cluster => {
+            marker.cluster = new.cluster;
+            true
+        }
+        _ => false,
+    }
 }
 
 /// Parses the marker at `path`.

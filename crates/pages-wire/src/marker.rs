@@ -76,6 +76,17 @@ impl Marker {
         without_bom(contents).starts_with(MARKER_PREFIX)
     }
 
+    /// Returns the path of the guard file, whose existence means that `path` must be a marker. The
+    /// name starts with a dot, so that a pattern for the database's files doesn't match it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guard_path(path: &Path) -> PathBuf {
+        let mut name = std::ffi::OsString::from(".");
+        name.push(path.file_name().unwrap_or_default());
+        name.push("-sqlrep");
+        path.with_file_name(name)
+    }
+
     fn parse_lines(contents: &[u8]) -> Result<Self, String> {
         if contents.len() > MARKER_BYTES_MAX {
             return Err(format!("it is larger than {MARKER_BYTES_MAX} bytes"));

@@ -196,6 +196,7 @@ wrapper!(sqlite3_open_v2, c"sqlite3_open_v2", flags: c_int, vfs_name: Text);
 /// because `sqlite3_config` fails once SQLite is initialized.
 extern "C" fn register_eagerly() {
     catching((), || {
+        crate::markers::remember_listed();
         let is_eager = match std::env::var_os("SQLREP_LIBRARY_EAGER") {
             Some(value) => value == "1",
             None => std::env::current_exe().is_ok_and(|program| {
