@@ -40,6 +40,11 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} and another node have different extensions; see /status"
+      - alert: SqlrepMountLost
+        expr: sqlrep_mount_check_failing == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has lost its mount's marker or rejects it; see /status"
       - alert: SqlrepQueuedWritesFail
         expr: increase(sqlrep_queue_failures_total[5m]) > 0
         annotations:

@@ -33,6 +33,7 @@
 
 mod admin;
 mod advertised;
+mod ancestry;
 mod authorize;
 mod backup;
 mod builder;
@@ -72,6 +73,8 @@ mod start;
 mod stored_settings;
 mod writes;
 
+#[doc(hidden)]
+pub use ancestry::Ancestry;
 pub use backup::{ContinuousBackup, Lineage};
 pub use builder::NodeBuilder;
 #[allow(deprecated, reason = "the old names stay exported")]

@@ -188,6 +188,7 @@ impl Source for SeedSource<'_> {
                 None
             });
         }
+        crate::mount::admit_seed(self.node, self.options, self.origin)?;
         let path = fetched.path().to_owned();
         let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
         Ok(Some(Box::new(FileChunks(Some(opened.await??)))))

@@ -209,7 +209,7 @@ async fn serve<E: From<ServerError>>(
     let signals = options.stop_on_signal.then(Signals::listen);
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
     let sockets = Sockets::bind(&mut options, clients).await?;
-    move_in(&mut options)?;
+    let mut moving = move_in(&mut options)?;
     let mut mounts = Mounts::bind(&options)?;
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
@@ -231,7 +231,8 @@ async fn serve<E: From<ServerError>>(
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let load = async {
-        seed::load(node, &options).await?;
+        let is_loaded = seed::load(node, &options).await?;
+        moving.finish(node, is_loaded).await?;
         match import {
             Some(import) => import.finish(node, &options.node.directory).await,
             None => Ok(()),
@@ -256,6 +257,7 @@ async fn serve<E: From<ServerError>>(
         result = application(&server) => result,
         () = wait_for_signal(&mut signals) => Ok(()),
         () = Box::pin(server.run_scheduled_tasks(&options)) => Ok(()),
+        error = Box::pin(mounts.watch(node, &options)) => Err(error.into()),
         error = wait_for_join_error(node) => {
             let Some(mode) = mode_to_adopt(node, &options) else {
                 return Err(ServerError::Node(error).into());

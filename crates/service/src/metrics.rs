@@ -33,7 +33,7 @@ pub enum MetricValue {
     Times(Histogram),
 }
 
-/// Name and help text of each metric. The names omit the `sqlrep_` prefix.
+/// Names and help texts of metrics, without the `sqlrep_` prefix. [`metric_help`] knows them all.
 #[rustfmt::skip]
 pub const METRICS: [(&str, &str); 101] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
@@ -139,6 +139,14 @@ pub const METRICS: [(&str, &str); 101] = [
     ("queue_failures_total", "Queued statements and requests that failed; the node logs their errors"),
 ];
 
+/// Further metrics. The length of [`METRICS`] is part of its public type, so it can't grow.
+#[rustfmt::skip]
+const ADDED_METRICS: &[(&str, &str)] = &[
+    ("mount_check_failing", "1 while a mount has lost one of its files, or its marker belongs to another cluster; /status shows the cause"),
+    ("mount_check_failures_total", "Failed checks of this node's mounts"),
+    ("mount_check_successes_total", "Successful checks of this node's mounts"),
+];
+
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.
 pub const RENAMED_METRICS: [(&str, &str); 5] = [
     ("gathered_requests_max", "batch_requests_max"),
@@ -161,7 +169,8 @@ pub fn metric_help(name: &str) -> Option<String> {
         Some((start, end)) => name.starts_with(start) && name.ends_with(end),
         None => name == known,
     };
-    let known = METRICS.iter().find(|(known, _)| matches_name(known));
+    let mut all = METRICS.iter().chain(ADDED_METRICS);
+    let known = all.find(|(known, _)| matches_name(known));
     known.map(|(_, help)| (*help).to_owned())
 }
 
@@ -173,7 +182,7 @@ mod tests {
     fn documentation_lists_the_same_metrics() {
         let page = include_str!("../../../docs/monitoring.md");
         let row = |(name, help): &(&str, &str)| format!("| `sqlrep_{name}` | {help} |");
-        let rows: Vec<String> = METRICS.iter().map(row).collect();
+        let rows: Vec<String> = METRICS.iter().chain(ADDED_METRICS).map(row).collect();
         assert!(
             page.ends_with(&(rows.join("\n") + "\n")),
             "{}",

@@ -20,6 +20,8 @@ pub enum Task {
     BackupCompaction,
     /// The deletion of the continuous backup's expired files.
     BackupRetention,
+    /// The periodic check that applications reach the cluster through the mounts.
+    MountCheck,
 }
 
 impl Task {
@@ -34,6 +36,7 @@ impl Task {
             Self::BackupSnapshot => "backup_snapshot",
             Self::BackupCompaction => "backup_compaction",
             Self::BackupRetention => "backup_retention",
+            Self::MountCheck => "mount_check",
         }
     }
 }

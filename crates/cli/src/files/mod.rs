@@ -15,7 +15,7 @@ use crate::remote::NodeAddress;
 use crate::terminal;
 use clap::Args;
 use paced::Paced;
-use sqlrep_server::LocalFile;
+use sqlrep_server::{LocalFile, Mount};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -125,6 +125,8 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     new.as_file().sync_all().map_err(file_error(file))?;
     let persisted = new.persist(file);
     persisted.map_err(|error| file_error(file)(error.error))?;
+    // Replacing a marker moves the database out of its cluster.
+    Mount::remove_guard(file).map_err(file_error(file))?;
     sync_directory(directory).map_err(file_error(directory))
 }
 

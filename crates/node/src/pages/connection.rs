@@ -171,6 +171,10 @@ impl Connection {
             return Err(super::unavailable("the node hasn't joined its cluster yet").into());
         }
         if ours.to_string() != *expected {
+            // A recovered cluster has its former ID until the log has been replayed.
+            if !self.service.is_caught_up() {
+                return Err(super::unavailable("the node hasn't caught up yet").into());
+            }
             return Err(incompatible(format!(
                 "the database was opened in cluster {expected}, but the node now belongs to \
                  cluster {ours}; reopen the database"

@@ -1,18 +1,25 @@
-//! Creates the marker, the socket and the board of a mount.
+//! Creates and checks the marker, the guard, the socket and the board of a mount.
 //!
 //! Each file is completed in a private directory and then moved into place, so that it never has
 //! partial contents or the wrong permissions.
 
 use super::Mount;
+use super::admission::named_cluster;
+use super::inspect::{at, file_type, read_start};
+use sqlrep_core::ClusterId;
 use sqlrep_node::BoardFile;
-use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker, board};
+use sqlrep_pages_wire::{Marker, board};
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
+
+/// The contents of the guard, for someone who finds the file.
+const GUARD_TEXT: &str =
+    "While this file exists, libsqlrep opens no local database at the path of the mount.\n";
 
 /// The files of one mount.
 #[derive(Clone)]
@@ -20,6 +27,8 @@ pub(super) struct MountFiles {
     /// The canonical path of the directory.
     directory: PathBuf,
     marker: Marker,
+    /// The cluster that the marker names.
+    cluster: Option<ClusterId>,
     permissions: u32,
 }
 
@@ -35,37 +44,9 @@ impl BoardFile for Board {
     }
 }
 
-/// Adds the path to an error.
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
 fn in_the_way(path: &Path, kind: &str) -> io::Error {
     let path = path.display();
     io::Error::other(format!("{path} exists and is not {kind}; move it away"))
-}
-
-fn file_type(path: &Path) -> io::Result<Option<fs::FileType>> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) => Ok(Some(metadata.file_type())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(at(path)(error)),
-    }
-}
-
-/// Returns the start of the file at `path`, or `None` if there is nothing at that path. Anything
-/// but a regular file counts as empty.
-fn read_start(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let mut start = Vec::new();
-    match file_type(path)? {
-        None => return Ok(None),
-        Some(kind) if kind.is_file() => {
-            let mut file = File::open(path)?.take(MARKER_BYTES_MAX as u64);
-            file.read_to_end(&mut start)?;
-        }
-        Some(_) => {}
-    }
-    Ok(Some(start))
 }
 
 /// Returns the contents of the marker at `path`, if there is one. Fails for any other file.
@@ -110,22 +91,64 @@ impl MountFiles {
         let mut socket = path.clone().into_os_string();
         socket.push("-socket");
         let mut marker = Marker::new(&path, socket);
+        let old = read_marker(&path)?.unwrap_or_default();
+        let cluster = named_cluster(&String::from_utf8_lossy(&old));
         // Keep the options that have no flag, which an operator may have edited.
-        if let Some(Ok(old)) = read_marker(&path)?.map(|old| Marker::parse(&old)) {
-            (marker.cluster, marker.wait, marker.cache_mib) =
-                (old.cluster, old.wait, old.cache_mib);
+        if let Ok(old) = Marker::parse(&old) {
+            (marker.wait, marker.cache_mib) = (old.wait, old.cache_mib);
         }
         (marker.level, marker.begin) = (mount.reads, mount.begin);
         marker.to_text().map_err(io::Error::other)?;
         Ok(Self {
             directory,
             marker,
+            cluster,
             permissions: mount.permissions,
         })
     }
 
     pub(super) fn socket_path(&self) -> &Path {
         &self.marker.socket
+    }
+
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
+    }
+
+    /// Fails if a file has been deleted, or if the marker no longer leads to this node.
+    pub(super) fn check(&self) -> io::Result<()> {
+        let path = &self.marker.path;
+        let lost = |file: &Path, what: &str| {
+            let file = file.display();
+            Err(io::Error::other(format!("{file} {what}")))
+        };
+        let is_ours = |found: Marker| {
+            (&found.path, &found.socket) == (path, &self.marker.socket)
+                && (found.cluster.is_empty() || found.cluster == self.marker.cluster)
+        };
+        if let Some(start) = read_start(path).map_err(at(path))?
+            && !Marker::parse(&start).is_ok_and(is_ours)
+        {
+            let what = "has been replaced and is no longer this node's marker, so writes to it \
+                        aren't replicated; move it away and restart the node";
+            return lost(path, what);
+        }
+        for file in [path, &self.marker.socket, &Marker::guard_path(path)] {
+            if file_type(file)?.is_none() {
+                return lost(file, "is missing; restart the node to create it again");
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the guard, unless it exists. The library doesn't read its contents.
+    pub(super) fn create_guard(&self) -> io::Result<()> {
+        let path = Marker::guard_path(&self.marker.path);
+        match File::create_new(&path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+            file => file.map_err(at(&path))?.write_all(GUARD_TEXT.as_bytes())?,
+        }
+        File::open(&self.directory)?.sync_all()
     }
 
     /// Returns a private directory, and the path for a new file in it.
@@ -172,10 +195,9 @@ impl MountFiles {
     }
 
     /// Writes the marker, with a new cluster ID if one is given.
-    pub(super) fn write_marker(&mut self, cluster: Option<String>) -> io::Result<()> {
-        if let Some(cluster) = cluster {
-            self.marker.cluster = cluster;
-        }
+    pub(super) fn write_marker(&mut self, cluster: Option<ClusterId>) -> io::Result<()> {
+        self.cluster = cluster.or(self.cluster);
+        self.marker.cluster = self.cluster.map(|id| id.to_string()).unwrap_or_default();
         let (path, text) = (&self.marker.path, self.marker.to_text());
         let text = text.map_err(io::Error::other)?;
         let old = read_marker(path)?;

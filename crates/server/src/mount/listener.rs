@@ -1,25 +1,31 @@
 //! Accepts the connections of applications on the sockets of a server's mounts.
 
 use super::files::MountFiles;
+use super::watcher::{self, WatchedMarker};
 use super::{Mount, MountReads};
 use crate::{ServerError, ServerOptions};
-use sqlrep_core::ClusterId;
 use sqlrep_node::{Node, PageService, PageServiceOptions};
-use sqlrep_service::Admin;
+use sqlrep_pages_wire::{Failure, FailureKind, HEADER_BYTES, Message, Response, body_length};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::UnixListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-/// Delay before accepting connections again after an error, and between checks of the cluster ID.
+/// Delay before accepting connections again after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Maximum time to spend on a connection that is rejected.
+const REJECTION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The mounts of a server. Dropping them closes all connections and removes the sockets.
 pub(crate) struct Mounts {
     bound: Vec<Bound>,
+    markers: Vec<WatchedMarker>,
     connections_max: usize,
     tasks: JoinSet<()>,
 }
@@ -41,6 +47,7 @@ impl Bound {
         };
         bound.files.remove_board()?;
         bound.files.write_marker(None)?;
+        bound.files.create_guard()?;
         Ok(bound)
     }
 }
@@ -63,6 +70,7 @@ impl Mounts {
             bound: options.mounts.iter().map(bind).collect::<Result<_, _>>()?,
             connections_max: options.http.connections_max,
             tasks: JoinSet::new(),
+            markers: Vec::new(),
         })
     }
 
@@ -73,7 +81,7 @@ impl Mounts {
             let Some(listener) = bound.listener.take() else {
                 continue;
             };
-            let (mount, files) = (&bound.mount, &mut bound.files);
+            let (mount, files) = (&bound.mount, &bound.files);
             let failed = |error| mount.error(error);
             let mut options = PageServiceOptions::default();
             options.read_only = mount.read_only;
@@ -84,37 +92,58 @@ impl Mounts {
             }
             let service = node.page_service(options);
             let service = service.map_err(|error| mount.error(error))?;
-            let cluster = known_cluster(&*node.admin());
-            // An ID from an earlier run may belong to another cluster.
-            let written = files.write_marker(Some(cluster.clone().unwrap_or_default()));
-            written.map_err(failed)?;
-            if cluster.is_none() {
-                self.tasks
-                    .spawn(record_cluster(node.admin(), files.clone()));
-            }
+            let marker = WatchedMarker::new(mount, files.clone(), node)?;
+            let obstacle = marker.obstacle();
+            self.markers.push(marker);
             let listener = UnixListener::from_std(listener).map_err(failed)?;
-            self.tasks.spawn(accept(listener, service));
+            self.tasks.spawn(async move {
+                reject_until_admitted(&listener, obstacle).await;
+                accept(listener, service).await;
+            });
             tracing::info!(path = %mount.path.display(), mount.read_only, "mounted the database");
         }
         Ok(())
     }
+
+    /// Watches the markers. Returns only if the server must stop.
+    pub(crate) async fn watch(&mut self, node: &Node, options: &ServerOptions) -> ServerError {
+        watcher::run(&mut self.markers, node, &options.node.directory).await
+    }
 }
 
-fn known_cluster(admin: &dyn Admin) -> Option<String> {
-    let cluster = admin.cluster();
-    (cluster != ClusterId(0)).then(|| cluster.to_string())
+/// Gives each application the reason why it isn't served, for as long as there is one.
+async fn reject_until_admitted(
+    listener: &UnixListener,
+    mut obstacle: watch::Receiver<Option<String>>,
+) {
+    loop {
+        let Some(reason) = obstacle.borrow_and_update().clone() else {
+            return;
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = obstacle.changed() => {}
+            accepted = listener.accept() => match accepted {
+                // The application retries whether or not it receives the reason.
+                Ok((stream, _)) => drop(timeout(REJECTION_TIMEOUT, reject(stream, reason)).await),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection to a mount");
+                    sleep(RETRY_DELAY).await;
+                }
+            },
+        }
+    }
 }
 
-/// Writes the cluster's ID to the marker once the node has joined its cluster.
-async fn record_cluster(admin: Arc<dyn Admin>, mut files: MountFiles) {
-    let mut cluster = None;
-    while cluster.is_none() {
-        sleep(RETRY_DELAY).await;
-        cluster = known_cluster(&*admin);
-    }
-    if let Err(error) = files.write_marker(cluster) {
-        tracing::warn!(%error, "failed to write the cluster's ID to a mount's marker");
-    }
+async fn reject(mut stream: UnixStream, reason: String) -> io::Result<()> {
+    // A client that fails to send its first request wouldn't read the response.
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let mut request = vec![0; body_length(header).map_err(io::Error::other)?];
+    stream.read_exact(&mut request).await?;
+    let mut response = Vec::new();
+    Response::Failed(Failure::new(FailureKind::Unavailable, reason)).encode(&mut response);
+    stream.write_all(&response).await
 }
 
 async fn accept(listener: UnixListener, service: PageService) {

@@ -4,24 +4,32 @@
 //!   PATH                the marker, which the application opens
 //!   PATH-socket         the socket, on which `sqlrep_node::PageService` serves the pages
 //!   PATH-socket.board   the board, if reads are local
+//!   .NAME-sqlrep        the guard, which makes the library reject any other file at PATH
 //! ```
 //!
-//! Invariant: a mount replaces only its own kinds of files, and the marker stays when the server
-//! stops. An application would otherwise create an empty local database in its place.
+//! Invariant: a mount replaces only its own kinds of files, and the marker and the guard stay when
+//! the server stops. An application would otherwise create an empty local database.
 
+mod admission;
 #[cfg(unix)]
 mod files;
+mod inspect;
 #[cfg(unix)]
 mod listener;
 mod move_in;
+#[cfg(unix)]
+mod watcher;
 
+pub(crate) use admission::admit_seed;
 #[cfg(unix)]
 pub(crate) use listener::Mounts;
 pub(crate) use move_in::move_in;
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 
 use crate::{Mode, ServerError, ServerOptions};
-use std::path::PathBuf;
+use sqlrep_pages_wire::Marker;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A path at which applications with `libsqlrep` open the cluster's database. It requires page
@@ -59,6 +67,16 @@ impl Mount {
         }
     }
 
+    /// Lets applications with `libsqlrep` open an ordinary database at `path` again.
+    #[doc(hidden)]
+    pub fn remove_guard(path: &Path) -> io::Result<()> {
+        let guard = Marker::guard_path(path);
+        match guard.exists() {
+            true => std::fs::remove_file(guard),
+            false => Ok(()),
+        }
+    }
+
     fn error(&self, why: impl std::fmt::Display) -> ServerError {
         ServerError::Options(format!("failed to mount {}: {why}", self.path.display()))
     }
@@ -87,6 +105,10 @@ impl Mounts {
     pub(crate) fn bind(options: &ServerOptions) -> Result<Self, ServerError> {
         let checked = options.mounts.iter().try_for_each(|it| it.check(options));
         checked.map(|()| Self)
+    }
+
+    pub(crate) async fn watch(&mut self, _: &sqlrep_node::Node, _: &ServerOptions) -> ServerError {
+        std::future::pending().await
     }
 
     pub(crate) fn serve(

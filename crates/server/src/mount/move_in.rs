@@ -2,56 +2,186 @@
 //! database of a new cluster.
 //!
 //! Invariant: the file is renamed, never deleted or overwritten, and it contains all transactions
-//! of its write-ahead log by then.
+//! of its write-ahead log by then. It gets its name back unless the cluster has loaded it.
 
+use super::Mount;
+use super::admission::named_cluster;
+use super::inspect::read_start;
 use crate::local_file::is_database;
 use crate::rqlite_data::is_initialized;
+use crate::server::LEAVE_TIMEOUT;
 use crate::{Seed, ServerError, ServerOptions};
 use rusqlite::{Connection, OpenFlags};
+use sqlrep_node::Node;
+use sqlrep_pages_wire::Marker;
 use std::error::Error;
-use std::fs::File;
-use std::io::ErrorKind;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The suffix of the name under which the original file is kept.
 const SUFFIX: &str = ".before-sqlrep";
 
+/// The file in the data directory that exists from the start of a move until the node serves
+/// applications. It allows another attempt, although the node belongs to a cluster by then.
+const RECORD: &str = "moving-in";
+
+/// The contents of the record if the database was in WAL mode. Otherwise the record is empty.
+const WAL: &[u8] = b"wal\n";
+
+/// A move that may be in progress. Dropping it before [`finish`](Self::finish) undoes the move.
+#[must_use]
+pub(crate) struct MoveIn {
+    record: PathBuf,
+    pending: Option<Pending>,
+}
+
+struct Pending {
+    mount: Mount,
+    kept: PathBuf,
+    /// The record, which is locked so that a second process doesn't undo this move.
+    record: File,
+}
+
 /// Does nothing unless the seed is the file at a mount's path. The seed then becomes the renamed
 /// file, so the same options also work after a restart.
-pub(crate) fn move_in(options: &mut ServerOptions) -> Result<(), ServerError> {
+pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError> {
+    let mut moving = MoveIn {
+        record: options.node.directory.join(RECORD),
+        pending: None,
+    };
     let Some(Seed::File(file)) = &options.seed else {
-        return Ok(());
+        return Ok(moving);
     };
     let place = locate(file);
     let mut mounts = options.mounts.iter();
     let Some(mount) = mounts.find(|mount| place.is_some() && locate(&mount.path) == place) else {
-        return Ok(());
+        return Ok(moving);
     };
     mount.check(options)?;
     let mut kept = file.clone().into_os_string();
     kept.push(SUFFIX);
     let kept = PathBuf::from(kept);
-    let is_database = match File::open(file).and_then(|mut file| is_database(&mut file)) {
-        // The previous start was interrupted after the rename.
-        Err(error) if error.kind() == ErrorKind::NotFound => false,
-        result => result.map_err(|error| mount.error(error))?,
-    };
-    if is_database {
-        if is_initialized(&options.node.directory) {
-            return Err(mount.error(
-                "the file is a SQLite database, but this node already belongs to a cluster; move \
-                 the file away, and use sqlrep load if it should replace the cluster's database",
+    let begun = moving.begin(mount, &kept, &options.node.directory);
+    begun.map_err(|error| mount.error(error))?;
+    options.seed = Some(Seed::File(kept));
+    Ok(moving)
+}
+
+impl MoveIn {
+    fn begin(
+        &mut self,
+        mount: &Mount,
+        kept: &Path,
+        directory: &Path,
+    ) -> Result<(), Box<dyn Error>> {
+        let is_database = match File::open(&mount.path).and_then(|mut it| is_database(&mut it)) {
+            // The previous start was interrupted after the rename.
+            Err(error) if error.kind() == ErrorKind::NotFound => false,
+            result => result?,
+        };
+        let (is_retry, is_kept) = (self.record.try_exists()?, kept.symlink_metadata().is_ok());
+        if !(is_database || is_retry && is_kept) {
+            return Ok(());
+        }
+        // An earlier release may have completed the move without deleting the record.
+        let marker = read_start(&mount.path)?.filter(|start| Marker::is_marker(start));
+        if marker.is_some_and(|marker| named_cluster(&String::from_utf8_lossy(&marker)).is_some()) {
+            return Ok(());
+        }
+        if !is_retry && is_initialized(directory) {
+            let why = "the file is a SQLite database, but this node already belongs to a cluster; \
+                       move the file away, and use sqlrep load if it should replace the cluster's \
+                       database";
+            return Err(why.into());
+        }
+        if is_database && is_kept {
+            return Err(format!("{} exists already; move it away", kept.display()).into());
+        }
+        let mut record = lock_record(directory)
+            .map_err(|error| format!("failed to lock {}: {error}", self.record.display()))?;
+        if is_database {
+            rename_database(&mount.path, kept, &mut record)?;
+            tracing::info!(file = %kept.display(), "renamed the application's database");
+        }
+        self.pending = Some(Pending {
+            mount: mount.clone(),
+            kept: kept.to_owned(),
+            record,
+        });
+        Ok(sync_parent(kept)?)
+    }
+
+    /// Makes the move final. `is_loaded` is whether this process has loaded its seed.
+    pub(crate) async fn finish(&mut self, node: &Node, is_loaded: bool) -> Result<(), ServerError> {
+        if let Some(pending) = self.pending.as_ref().filter(|_| !is_loaded) {
+            if node.initial_data().is_new_node() {
+                // The cluster must not depend on the vote of a node that is about to exit.
+                node.leave(LEAVE_TIMEOUT).await;
+            }
+            return Err(pending.mount.error(
+                "the database wasn't moved in, because the cluster already has data; move the file \
+                 away, start the node without --init-from, and use sqlrep load if the file should \
+                 replace the cluster's database",
             ));
         }
-        rename_database(file, &kept).map_err(|error| mount.error(error))?;
-        tracing::info!(
-            file = %kept.display(),
-            "renamed the application's database, which is loaded if the cluster is empty"
-        );
+        if self.record.exists() {
+            let removed = fs::remove_file(&self.record).and_then(|()| sync_parent(&self.record));
+            removed.map_err(|error| {
+                let record = self.record.display();
+                ServerError::Options(format!("failed to delete {record}: {error}"))
+            })?;
+        }
+        self.pending = None;
+        Ok(())
     }
-    options.seed = Some(Seed::File(kept));
-    Ok(())
+}
+
+impl Drop for MoveIn {
+    fn drop(&mut self) {
+        let Some(pending) = &self.pending else { return };
+        let (path, kept) = (pending.mount.path.display(), pending.kept.display());
+        match pending.undo() {
+            Ok(()) => tracing::warn!(%path, "the database wasn't moved in, and is back in place"),
+            Err(error) => tracing::error!(%path, %kept, %error, "failed to move the database back"),
+        }
+    }
+}
+
+impl Pending {
+    fn undo(&self) -> Result<(), Box<dyn Error>> {
+        let path = &self.mount.path;
+        if read_start(path)?.is_some_and(|start| !Marker::is_marker(&start)) {
+            return Err("another file has taken its place".into());
+        }
+        Mount::remove_guard(path)?;
+        fs::rename(&self.kept, path)?;
+        sync_parent(path)?;
+        if self.record.metadata()?.len() > 0
+            && let Err(error) = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)
+                .and_then(|sqlite| sqlite.execute_batch("PRAGMA journal_mode = WAL"))
+        {
+            tracing::warn!(%error, "failed to return the database to WAL mode");
+        }
+        Ok(())
+    }
+}
+
+fn lock_record(directory: &Path) -> io::Result<File> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(directory)?;
+    let path = directory.join(RECORD);
+    let record = File::options().append(true).create(true).open(&path)?;
+    record.try_lock()?;
+    sync_parent(&path)?;
+    Ok(record)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(std::path::absolute(path)?.with_file_name("."))?.sync_all()
 }
 
 /// Returns `path` with a canonical directory, or `None` if that directory doesn't exist.
@@ -60,19 +190,19 @@ fn locate(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn rename_database(from: &Path, to: &Path) -> Result<(), Box<dyn Error>> {
-    if to.symlink_metadata().is_ok() {
-        return Err(format!("{} exists already; move it away", to.display()).into());
-    }
+fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<dyn Error>> {
     let sqlite = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
+    let failed =
+        |error| format!("failed to lock the database: {error}; stop the programs that use it");
+    let mode = sqlite.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
+    record.set_len(0)?;
+    if mode.map_err(failed)? == "wal" {
+        record.write_all(WAL)?;
+    }
     // Leaving WAL mode checkpoints the log, and fails while any other connection is open. In
     // rollback mode, SQLite rejects the later writes of an idle connection to a renamed file.
     let locked = sqlite.execute_batch("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
-    locked.map_err(|error| {
-        format!("failed to lock the database: {error}; stop the programs that use it")
-    })?;
-    std::fs::rename(from, to)?;
-    let directory = std::path::absolute(to)?.with_file_name(".");
-    Ok(File::open(directory)?.sync_all()?)
+    locked.map_err(failed)?;
+    Ok(fs::rename(from, to)?)
 }

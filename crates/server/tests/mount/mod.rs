@@ -66,9 +66,10 @@ fn mount_in_a_long_path_is_private_and_survives_a_restart() {
     }
     assert_eq!(
         fs::read_dir(&long).unwrap().count(),
-        2,
-        "the marker and the board"
+        3,
+        "the marker, the guard and the board"
     );
+    assert!(long.join(".app.db-sqlrep").exists());
 }
 
 #[test]
@@ -125,7 +126,11 @@ fn database_is_moved_in_with_its_wal_once_it_is_no_longer_open() {
     for name in ["app.db", "app.db-wal"] {
         fs::copy(running.join(name), killed.join(name)).unwrap();
     }
-    for _start in 0..2 {
+    for start in 0..3 {
+        if start == 2 {
+            // A leftover record must not bring back the outdated file.
+            fs::write(killed.join("data/moving-in"), "").unwrap();
+        }
         with_server(moving_in(killed), async |server| {
             assert_value(server, 7).await;
             assert!(Marker::is_marker(&fs::read(killed.join("app.db")).unwrap()));

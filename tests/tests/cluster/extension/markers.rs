@@ -319,11 +319,19 @@ fn interrupted_move_into_a_cluster_with_other_data_is_undone() {
         Marker::parse(&fs::read(&path).ok()?).ok()
     });
     node.kill();
-    start(first, &[]);
-    first.execute_ok("CREATE TABLE t AS SELECT 'other' v");
+    assert_eq!(
+        fs::read(node.directory.join("moving-in")).unwrap(),
+        b"wal\n"
+    );
+    let other = first.directory.with_extension("other");
+    Bundled
+        .open(&other)
+        .run("CREATE TABLE t AS SELECT 'other' v");
+    start(first, &[flag("init-from", &other)]);
     let error = failed_start(node, &moving_in);
     assert!(error.contains("sqlrep load"), "{error}");
     let connection = Bundled.open(&path);
     assert_eq!(connection.run(READ), "kept");
     assert_eq!(connection.run("PRAGMA journal_mode"), "wal");
+    first.execute_ok("DELETE FROM t");
 }

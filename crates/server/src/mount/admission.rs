@@ -1,0 +1,57 @@
+//! Decides whether a cluster may serve the applications of an existing marker.
+//!
+//! Invariant: the cluster ID in a marker changes only to that of a cluster that was recovered or
+//! restored from it. A node that has lost its data directory would otherwise give the applications
+//! an empty database, or the initial data of long ago.
+
+use super::Mount;
+use crate::{ServerError, ServerOptions};
+use sqlrep_core::ClusterId;
+use sqlrep_node::{Ancestry, Node};
+use sqlrep_pages_wire::MARKER_BYTES_MAX;
+use std::path::Path;
+
+/// Returns the cluster that a marker names, even if another of its lines is invalid.
+pub(super) fn named_cluster(marker: &str) -> Option<ClusterId> {
+    let mut options = marker.lines().filter_map(|line| line.split_once('='));
+    let (_, id) = options.find(|(name, _)| name.trim() == "cluster")?;
+    u64::from_str_radix(id.trim(), 16).ok().map(ClusterId)
+}
+
+/// Returns the error for a marker of the cluster `named`, which the node in `directory` can't take.
+pub(super) fn rejection(
+    mount: &Mount,
+    named: ClusterId,
+    directory: &Path,
+    cause: &str,
+) -> ServerError {
+    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    mount.error(format!(
+        "the marker belongs to cluster {named}, but the data directory {} {cause}; start the node \
+         with its former --data-dir, or with an empty one and --join or --restore-from for cluster \
+         {named}; to give the applications another database, delete the marker and start the node \
+         again",
+        directory.display()
+    ))
+}
+
+/// Must be called before the seed is loaded. `origin` is the cluster whose backup the seed is.
+/// Fails if a marker belongs to any other cluster.
+pub(crate) fn admit_seed(
+    node: &Node,
+    options: &ServerOptions,
+    origin: Option<ClusterId>,
+) -> Result<(), ServerError> {
+    let ancestry = Ancestry::new(node.admin().cluster(), origin);
+    for mount in &options.mounts {
+        let marker = sqlrep_access::read_text(&mount.path, MARKER_BYTES_MAX as u64);
+        if let Some(named) = named_cluster(&marker.map_err(|error| mount.error(error))?)
+            && !ancestry.continues(named)
+        {
+            let cause = "has a new cluster, whose initial data isn't known to be that cluster's \
+                         backup";
+            return Err(rejection(mount, named, &options.node.directory, cause));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Keeps the cluster ID in the markers current, and reports mounts that applications can't use.
+//!
+//! A lost marker isn't written again while the node runs. A program that has deleted its database
+//! expects an empty one, and an operator may be moving the database out.
+
+use super::Mount;
+use super::admission::rejection;
+use super::files::MountFiles;
+use crate::ServerError;
+use sqlrep_core::ClusterId;
+use sqlrep_node::{Ancestry, Node};
+use sqlrep_service::{Task, TaskOutcome};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Interval between checks of the mounts.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval at which a node is polled while applications wait for its cluster or its data.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The marker of a mount that is being served.
+pub(super) struct WatchedMarker {
+    mount: Mount,
+    files: MountFiles,
+    /// The reason why applications aren't served yet.
+    obstacle: watch::Sender<Option<String>>,
+    /// The problem that was last logged.
+    problem: Option<String>,
+}
+
+impl WatchedMarker {
+    /// Takes the marker at once if that needs no other node, as after an ordinary restart.
+    pub(super) fn new(
+        mount: &Mount,
+        mut files: MountFiles,
+        node: &Node,
+    ) -> Result<Self, ServerError> {
+        let named = files.cluster();
+        let obstacle = match Ancestry::current(node).or(Ancestry::stored(node)?) {
+            Some(ancestry) if named.is_none_or(|named| ancestry.continues(named)) => {
+                let written = files.write_marker(Some(ancestry.cluster));
+                written.map_err(|error| mount.error(error))?;
+                None
+            }
+            _ => named.map(|named| format!("the node is waiting for the data of cluster {named}")),
+        };
+        Ok(Self {
+            mount: mount.clone(),
+            files,
+            obstacle: watch::Sender::new(obstacle),
+            problem: None,
+        })
+    }
+
+    pub(super) fn obstacle(&self) -> watch::Receiver<Option<String>> {
+        self.obstacle.subscribe()
+    }
+
+    /// Fails if the marker belongs to a cluster that the node's cluster doesn't continue.
+    fn admit(&self, ancestry: Option<Ancestry>, directory: &Path) -> Result<(), ServerError> {
+        if let (Some(ancestry), Some(named)) = (ancestry, self.files.cluster())
+            && !ancestry.continues(named)
+        {
+            let cluster = ancestry.cluster;
+            let cause = format!("belongs to cluster {cluster}, which hasn't been restored from it");
+            let error = rejection(&self.mount, named, directory, &cause);
+            self.obstacle.send_replace(Some(error.to_string()));
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// Writes an admitted `cluster` to the marker, and checks the mount's files.
+    async fn check(&mut self, cluster: Option<ClusterId>) -> io::Result<()> {
+        if cluster.is_some() {
+            if cluster != self.files.cluster() {
+                let mut files = self.files.clone();
+                let write = move || files.write_marker(cluster).map(|()| files);
+                self.files = tokio::task::spawn_blocking(write).await??;
+            }
+            self.obstacle.send_replace(None);
+        }
+        let files = self.files.clone();
+        tokio::task::spawn_blocking(move || files.check()).await?
+    }
+
+    fn log_change(&mut self, problem: Option<String>) {
+        let path = self.mount.path.display();
+        match &problem {
+            _ if problem == self.problem => {}
+            Some(problem) => tracing::error!(%path, %problem, "the check of a mount failed"),
+            None => tracing::warn!(%path, "the check of a mount passes again"),
+        }
+        self.problem = problem;
+    }
+}
+
+/// Watches the markers of the node in `directory`. Returns only if a marker belongs to another
+/// cluster and the node is alone. Other members may need this node's vote, for example to restore
+/// the marker's cluster.
+pub(super) async fn run(
+    markers: &mut [WatchedMarker],
+    node: &Node,
+    directory: &Path,
+) -> ServerError {
+    if markers.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        let ancestry = Ancestry::current(node);
+        let cluster = ancestry.map(|ancestry| ancestry.cluster);
+        for marker in &mut *markers {
+            let checked = match marker.admit(ancestry, directory) {
+                Ok(()) => (marker.check(cluster).await).map_err(|error| error.to_string()),
+                Err(error) if node.status().members.len() == 1 => return error,
+                Err(error) => Err(error.to_string()),
+            };
+            marker.log_change(checked.err());
+        }
+        let problem = markers.iter().find_map(|marker| marker.problem.clone());
+        let outcome = problem.map_or(TaskOutcome::Succeeded, TaskOutcome::Failed);
+        node.report_task(Task::MountCheck, outcome);
+        if cluster.is_some() && markers.iter().all(|it| it.files.cluster() == cluster) {
+            sleep(CHECK_INTERVAL).await;
+            continue;
+        }
+        let changed = async {
+            while Ancestry::current(node) == ancestry {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // The next check is due in either case.
+        timeout(CHECK_INTERVAL, changed).await.ok();
+    }
+}
