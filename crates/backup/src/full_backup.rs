@@ -4,7 +4,7 @@
 use crate::destination::Destination;
 use crate::error::{BackupError, local, settings};
 use crate::owner::Owner;
-use crate::store::{Content, NamedFiles};
+use crate::store::{Content, NamedFiles, Store};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::Path;
@@ -124,6 +124,12 @@ impl FullBackup {
         let note = json!({ "cluster": cluster, "index": marker.index }).to_string();
         let store = self.destination.open()?;
         store.set_note(&self.marker_name(), Some(note.into())).await
+    }
+
+    /// Returns the store of the backup's metadata files, and the prefix of their names.
+    #[doc(hidden)]
+    pub fn metadata(&self) -> Result<(Arc<dyn Store>, String), BackupError> {
+        Ok((self.destination.open()?, format!(".{}.", self.name)))
     }
 
     fn marker_name(&self) -> String {

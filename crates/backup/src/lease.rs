@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
 
 /// Name of the lease file. Litestream's library uses the same name.
 const LEASE_FILE: &str = "lock.json";
@@ -24,11 +25,12 @@ const LEASE_DURATION: Duration = Duration::from_secs(30);
 /// Delay before a failed renewal is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+/// Interval at which a waiting writer checks whether the lease was released.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// An acquired write lease.
 pub struct Lease {
-    store: Arc<dyn Store>,
-    clock: Arc<dyn Clock>,
-    owner: String,
+    file: LeaseFile,
     generation: u64,
     tenure: watch::Sender<Tenure>,
 }
@@ -44,17 +46,20 @@ struct Tenure {
 impl fmt::Debug for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lease")
-            .field("owner", &self.owner)
+            .field("owner", &self.file.owner)
             .finish_non_exhaustive()
     }
 }
 
 /// The contents of the lease file.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct LeaseRecord {
+pub struct LeaseRecord {
     owner: String,
     generation: u64,
     until_ms: i64,
+    /// The Raft term of the leader that wrote the record, if the owner is a cluster.
+    term: Option<u64>,
 }
 
 impl LeaseRecord {
@@ -69,7 +74,190 @@ impl LeaseRecord {
                 .and_then(Value::as_u64)
                 .unwrap_or_default(),
             until_ms: until.as_millisecond(),
+            term: note.get("term").and_then(Value::as_u64),
         })
+    }
+
+    fn encode(&self) -> String {
+        let until = Timestamp::from_millisecond(self.until_ms).unwrap_or(Timestamp::UNIX_EPOCH);
+        let mut note = json!({
+            "expires_at": format!("{until:.3}"),
+            "generation": self.generation,
+            "owner": self.owner,
+        });
+        if let Some(term) = self.term {
+            note["term"] = term.into();
+        }
+        note.to_string()
+    }
+}
+
+/// A writer's access to a lease file, whether or not that writer holds the lease.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct LeaseFile {
+    store: Arc<dyn Store>,
+    clock: Arc<dyn Clock>,
+    name: String,
+    duration: Duration,
+    owner: String,
+    term: Option<u64>,
+}
+
+#[doc(hidden)]
+impl LeaseFile {
+    pub(crate) fn new(store: Arc<dyn Store>, clock: Arc<dyn Clock>, owner: String) -> Self {
+        Self {
+            store,
+            clock,
+            name: LEASE_FILE.to_owned(),
+            duration: LEASE_DURATION,
+            owner,
+            term: None,
+        }
+    }
+
+    /// Refers to the lease of a continuous backup on behalf of a cluster's leader in `term`.
+    #[must_use]
+    pub fn of_cluster(
+        store: Arc<dyn Store>,
+        clock: Arc<dyn Clock>,
+        cluster: u64,
+        term: u64,
+    ) -> Self {
+        Self {
+            term: Some(term),
+            ..Self::new(store, clock, format!("cluster {cluster:016x}"))
+        }
+    }
+
+    /// Refers to the lease of another backup in the same directory, whose metadata files start with
+    /// `prefix`.
+    #[must_use]
+    pub fn with_prefix(self, prefix: &str, duration: Duration) -> Self {
+        let name = format!("{prefix}{LEASE_FILE}");
+        Self {
+            name,
+            duration,
+            ..self
+        }
+    }
+
+    /// Returns the unexpired lease of another writer, if there is one.
+    pub async fn rival(&self) -> Result<Option<LeaseRecord>, BackupError> {
+        Ok(self.read().await?.filter(|record| self.is_rival(record)))
+    }
+
+    /// Acquires the lease as soon as another writer's lease is released or expires. Fails with
+    /// [`BackupError::Taken`] if that lease was extended instead.
+    pub async fn take(self) -> Result<Lease, BackupError> {
+        let mut record = self.read().await?;
+        if let Some(first) = record.clone().filter(|record| self.is_rival(record)) {
+            let is_free = |now: Option<&LeaseRecord>| now.is_none_or(|now| !self.is_rival(now));
+            record = self.watch(&first, is_free).await?;
+            if let Some(now) = record
+                .as_ref()
+                .filter(|now| **now != first && self.is_rival(now))
+            {
+                return Err(self.conflict_error(now));
+            }
+        }
+        self.hold(record).await
+    }
+
+    /// Acquires the lease if the writer of `rival` has crashed, which is known once that lease
+    /// expires untouched. Returns `None` if the writer renews or releases it, and so was running
+    /// when `rival` was read.
+    pub async fn outlast(self, rival: Option<LeaseRecord>) -> Result<Option<Lease>, BackupError> {
+        let Some(rival) = rival else {
+            return self.take().await.map(Some);
+        };
+        match self.watch(&rival, |now| now != Some(&rival)).await? {
+            Some(now) if now == rival || now.owner == self.owner => {
+                self.hold(Some(now)).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Writes the lease regardless of its holder.
+    pub async fn overwrite(self) -> Result<Lease, BackupError> {
+        self.hold(None).await
+    }
+
+    /// Releases a cluster's lease, unless a leader of a later term has written it. The file
+    /// remains, because it identifies the cluster if the backup's own files are damaged.
+    pub async fn release(&self) -> Result<(), BackupError> {
+        let is_ours = |record: &LeaseRecord| {
+            record.owner == self.owner && record.term.is_some() && record.term <= self.term
+        };
+        match self.read().await?.filter(is_ours) {
+            Some(record) => {
+                self.write(&LeaseRecord {
+                    until_ms: 0,
+                    ..record
+                })
+                .await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the error for a lease that another writer holds.
+    #[must_use]
+    pub fn conflict_error(&self, record: &LeaseRecord) -> BackupError {
+        BackupError::Taken {
+            place: self.store.name(),
+            what: format!("{} holds the lease", record.owner),
+        }
+    }
+
+    /// Polls the file until `is_done` accepts it or `first` expires, and returns its last contents.
+    async fn watch(
+        &self,
+        first: &LeaseRecord,
+        is_done: impl Fn(Option<&LeaseRecord>) -> bool,
+    ) -> Result<Option<LeaseRecord>, BackupError> {
+        let left = u64::try_from(first.until_ms - self.now_ms()).unwrap_or_default();
+        // The other host's clock may differ from ours, so never wait longer than a full lease.
+        let deadline = Instant::now() + Duration::from_millis(left).min(LEASE_DURATION);
+        loop {
+            let next = deadline.min(Instant::now() + POLL_INTERVAL);
+            sleep_until(next).await;
+            let record = self.read().await?;
+            if next == deadline || is_done(record.as_ref()) {
+                return Ok(record);
+            }
+        }
+    }
+
+    async fn hold(self, previous: Option<LeaseRecord>) -> Result<Lease, BackupError> {
+        let mut lease = Lease {
+            file: self,
+            generation: previous.map_or(0, |record| record.generation),
+            tenure: watch::Sender::default(),
+        };
+        lease.write_record().await?;
+        Ok(lease)
+    }
+
+    fn is_rival(&self, record: &LeaseRecord) -> bool {
+        record.owner != self.owner && record.until_ms > self.now_ms()
+    }
+
+    async fn read(&self) -> Result<Option<LeaseRecord>, BackupError> {
+        let note = self.store.note(&self.name).await?;
+        Ok(note.and_then(|text| LeaseRecord::parse(&text)))
+    }
+
+    async fn write(&self, record: &LeaseRecord) -> Result<(), BackupError> {
+        self.store
+            .set_note(&self.name, Some(record.encode().into()))
+            .await
+    }
+
+    fn now_ms(&self) -> i64 {
+        i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
     }
 }
 
@@ -79,9 +267,9 @@ impl Lease {
 
     /// Acquires the lease for `owner`.
     ///
-    /// If another owner holds the lease, this waits until the lease would expire; an active writer
-    /// renews it during that time. Writers that may run concurrently, such as the nodes of a
-    /// cluster, use the same `owner`.
+    /// If another owner holds the lease, this waits until the lease is released or would expire; an
+    /// active writer renews it during that time. Writers that may run concurrently, such as the
+    /// nodes of a cluster, use the same `owner`.
     ///
     /// # Errors
     ///
@@ -92,28 +280,7 @@ impl Lease {
         clock: Arc<dyn Clock>,
         owner: String,
     ) -> Result<Self, BackupError> {
-        let mut lease = Self {
-            store,
-            clock,
-            owner,
-            generation: 0,
-            tenure: watch::Sender::default(),
-        };
-        if let Some(record) = lease.read_record().await? {
-            lease.generation = record.generation;
-            if record.owner == lease.owner {
-                lease.write_record().await?;
-                return Ok(lease);
-            }
-            let left = u64::try_from(record.until_ms - lease.now_ms()).unwrap_or_default();
-            // The other host's clock may differ from ours, so never wait longer than a full lease.
-            tokio::time::sleep(Duration::from_millis(left).min(LEASE_DURATION)).await;
-            if lease.read_record().await?.is_some_and(|now| now != record) {
-                return Err(lease.conflict_error(&record));
-            }
-        }
-        lease.write_record().await?;
-        Ok(lease)
+        LeaseFile::new(store, clock, owner).take().await
     }
 
     /// Extends the lease.
@@ -123,8 +290,10 @@ impl Lease {
     /// Returns [`BackupError::Taken`] if another writer has acquired the lease, or an error if a
     /// request to the destination fails.
     pub async fn renew(&mut self) -> Result<(), BackupError> {
-        match self.read_record().await? {
-            Some(record) if record.owner != self.owner => Err(self.conflict_error(&record)),
+        match self.file.read().await? {
+            Some(record) if record.owner != self.file.owner => {
+                Err(self.file.conflict_error(&record))
+            }
             _ => self.write_record().await,
         }
     }
@@ -134,7 +303,7 @@ impl Lease {
     #[must_use]
     pub fn keep_alive(mut self) -> LeaseGuard {
         let (stop, mut stopped) = oneshot::channel();
-        let (tenure, clock) = (self.tenure.subscribe(), self.clock.clone());
+        let (tenure, clock) = (self.tenure.subscribe(), self.file.clock.clone());
         let task = tokio::spawn(async move {
             let mut delay = Self::RENEW;
             // A renewal is never cancelled: its write could arrive after the lease was released.
@@ -162,17 +331,16 @@ impl Lease {
 
     async fn write_record(&mut self) -> Result<(), BackupError> {
         self.generation += 1;
-        let duration_ms = i64::try_from(LEASE_DURATION.as_millis()).unwrap_or_default();
-        let until_ms = self.now_ms() + duration_ms;
-        let until = Timestamp::from_millisecond(until_ms).unwrap_or(Timestamp::UNIX_EPOCH);
-        let note = json!({
-            "generation": self.generation,
-            "expires_at": format!("{until:.3}"),
-            "owner": self.owner,
-        });
-        let note = note.to_string().into();
-        self.store.set_note(LEASE_FILE, Some(note)).await?;
-        let now_ms = self.now_ms();
+        let file = &self.file;
+        let until_ms = file.now_ms() + i64::try_from(file.duration.as_millis()).unwrap_or_default();
+        let record = LeaseRecord {
+            owner: file.owner.clone(),
+            generation: self.generation,
+            until_ms,
+            term: file.term,
+        };
+        file.write(&record).await?;
+        let now_ms = file.now_ms();
         self.tenure.send_modify(|tenure| {
             tenure.number += u64::from(now_ms >= tenure.until_ms);
             tenure.until_ms = until_ms;
@@ -186,28 +354,13 @@ impl Lease {
     ///
     /// Fails if a request to the destination fails. The lease then expires by itself.
     pub async fn end(self) -> Result<(), BackupError> {
-        match self.read_record().await? {
-            Some(record) if record.owner == self.owner => {
-                self.store.set_note(LEASE_FILE, None).await
+        let file = self.file;
+        match file.read().await? {
+            Some(record) if record.owner == file.owner => {
+                file.store.set_note(&file.name, None).await
             }
             _ => Ok(()),
         }
-    }
-
-    async fn read_record(&self) -> Result<Option<LeaseRecord>, BackupError> {
-        let note = self.store.note(LEASE_FILE).await?;
-        Ok(note.and_then(|text| LeaseRecord::parse(&text)))
-    }
-
-    fn conflict_error(&self, record: &LeaseRecord) -> BackupError {
-        BackupError::Taken {
-            place: self.store.name(),
-            what: format!("{} holds the lease", record.owner),
-        }
-    }
-
-    fn now_ms(&self) -> i64 {
-        i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
     }
 }
 
@@ -276,5 +429,50 @@ impl LeaseGuard {
         joined.map_err(|error| BackupError::Source {
             source: error.into(),
         })?
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "places")]
+mod tests {
+    use super::*;
+    use crate::Destination;
+    use sqlrep_env::Env;
+    use tempfile::TempDir;
+
+    fn file(directory: &TempDir, cluster: u64, term: u64) -> LeaseFile {
+        let place = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+        LeaseFile::of_cluster(place.open().unwrap(), Env::real().clock, cluster, term)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_latest_leader_releases_a_lease() {
+        let directory = TempDir::new().unwrap();
+        file(&directory, 1, 5).take().await.unwrap();
+        for (cluster, term) in [(1, 4), (2, 9), (1, 5)] {
+            assert!(file(&directory, 2, 1).rival().await.unwrap().is_some());
+            file(&directory, cluster, term).release().await.unwrap();
+        }
+        assert_eq!(
+            std::fs::read_to_string(directory.path().join("lock.json")).unwrap(),
+            r#"{"expires_at":"1970-01-01T00:00:00.000Z","generation":1,"owner":"cluster 0000000000000001","term":5}"#
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_release_ends_the_wait_and_proves_that_the_owner_was_running() {
+        let directory = TempDir::new().unwrap();
+        let [first, second, third] = [1, 2, 3].map(|cluster| file(&directory, cluster, 1));
+        first.clone().take().await.unwrap();
+        let (began, running) = (Instant::now(), third.rival().await.unwrap());
+        let release = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            first.release().await
+        };
+        let outlast = third.clone().outlast(running);
+        let (_, outlasted, ()) = tokio::try_join!(second.take(), outlast, release).unwrap();
+        assert!(outlasted.is_none() && began.elapsed() < Lease::RENEW);
+        let crashed = third.rival().await.unwrap();
+        assert!(third.outlast(crashed).await.unwrap().is_some());
     }
 }

@@ -51,6 +51,7 @@ mod restore;
 mod sqlite;
 mod stamp;
 mod store;
+mod succession;
 mod verify;
 mod writer;
 
@@ -67,6 +68,8 @@ pub use full_backup::{FullBackup, Marker};
 #[cfg(feature = "places")]
 pub use heartbeat::Heartbeat;
 pub use lease::{Lease, LeaseGuard};
+#[doc(hidden)]
+pub use lease::{LeaseFile, LeaseRecord};
 pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
 pub use monitor::{Damage, Monitor};
@@ -77,10 +80,14 @@ pub use restore::{Restored, restore, restore_goal};
 pub use sqlite::{
     ReplicateControl, ReplicateOptions, ReplicateStatus, Tuning, replicate, replicate_with,
 };
+#[doc(hidden)]
+pub use sqlite::{record_empty_restore, record_restore};
 pub use sqlrep_ltx::{Header, PageSize, Txid, Wal};
 pub use stamp::{Stamp, newest_stamp, stamp_at};
 #[doc(hidden)]
 pub use store::create_temp_file;
 pub use store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
+#[doc(hidden)]
+pub use succession::{Rejection, RestoreFile, RestoreRecord};
 pub use verify::{VerifyError, read_back};
 pub use writer::{Origin, PageSource, Writer};

@@ -8,6 +8,7 @@ use crate::error::{BackupError, settings};
 use crate::plan::{Goal, Plan, header};
 use crate::stamp::Stamp;
 use crate::store::{Level, Store};
+use crate::succession::RestoreRecord;
 use serde_json::{Value, json};
 use sqlrep_env::Retry;
 use sqlrep_ltx::Txid;
@@ -109,9 +110,21 @@ impl Provenance {
         };
         Ok(Self { owner, stamp: None })
     }
+
+    /// Describes a restore of transaction `txid` from this backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restore_of(&self, txid: Txid) -> RestoreRecord {
+        let owner = self.owner.unwrap_or(Owner::Unknown);
+        let stamp = self.stamp.filter(|(stamped, _)| *stamped == txid);
+        RestoreRecord::new(
+            format!("{owner} {txid}"),
+            stamp.map(|(_, stamp)| stamp.checksum),
+        )
+    }
 }
 
-/// A cluster never releases its lease, so the lease identifies the cluster when no file does.
+/// A cluster never deletes its lease file, so the lease identifies the cluster when no file does.
 async fn last_lease_holder(store: &dyn Store) -> Result<Owner, BackupError> {
     let holder = read_field(store, "lock.json", "owner").await?;
     let cluster = holder.and_then(|holder| holder.strip_prefix("cluster ")?.parse().ok());

@@ -75,6 +75,8 @@ mod writes;
 
 #[doc(hidden)]
 pub use ancestry::Ancestry;
+#[doc(hidden)]
+pub use backup::LastNode;
 pub use backup::{ContinuousBackup, Lineage};
 pub use builder::NodeBuilder;
 #[allow(deprecated, reason = "the old names stay exported")]

@@ -15,7 +15,7 @@
 //! that awaits it. Calls into Raft are therefore wrapped in functions that return a boxed future,
 //! so that they are compiled only once, in this crate.
 
-use crate::backup::BackupThread;
+use crate::backup::{BackupThread, LastNode};
 use crate::locked_disk::DirectoryLock;
 use crate::machine::Machine;
 use crate::pages::PagesStop;
@@ -35,14 +35,11 @@ use sqlrep_service::{
 };
 use sqlrep_sql::Request;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-
-/// Maximum time that a stopping leader spends uploading its remaining changes to the backup.
-const BACKUP_MAX: Duration = Duration::from_secs(5);
 
 /// The progress of a node in forming or joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +69,8 @@ pub struct Node {
     pub(crate) tasks: JoinSet<()>,
     pub(crate) pages_stop: PagesStop,
     pub(crate) backup: Option<BackupThread>,
+    /// Set when Raft stops. Holds `None` if another node continues the backups.
+    pub(crate) last_node: OnceLock<Option<LastNode>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) _lock: DirectoryLock,
     /// Whether the node has left its cluster. If so, stopping the node empties the data directory.
@@ -267,8 +266,7 @@ impl Node {
         Box::pin(async {
             self.service.sessions.stop();
             self.pages_stop.drain().await;
-            self.service.complete_backup(BACKUP_MAX).await;
-            self.service.member.stop().await;
+            self.stop_member().await;
             self.service.sessions.wait_until_empty().await;
         })
     }
@@ -311,8 +309,8 @@ impl Node {
     pub async fn stop(mut self) {
         self.retire().await;
         let trusted = self.service.member.status().out_of_service.is_none();
-        if let Some(backup) = self.backup.take() {
-            backup.end().await;
+        if let Err(error) = self.finish_backup().await {
+            tracing::error!(%error, "the backup is incomplete");
         }
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}

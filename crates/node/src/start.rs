@@ -433,6 +433,7 @@ fn run(
         tasks,
         pages_stop: PagesStop::new(),
         backup,
+        last_node: Default::default(),
         disk,
         _lock: lock,
         left: AtomicBool::new(false),

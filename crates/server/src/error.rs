@@ -58,6 +58,10 @@ pub enum ServerError {
         /// The cause.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// The server has shut down, but a backup lacks some of its data and no other node continues
+    /// that backup.
+    #[error("the node has stopped, but its backup is incomplete, so keep its data directory: {0}")]
+    BackupIncomplete(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The node failed to start or to join a cluster.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -71,7 +75,7 @@ impl ServerError {
     #[must_use]
     pub fn retry(&self) -> Retry {
         match self {
-            Self::Runtime(_) | Self::Listen { .. } => Retry::Safe,
+            Self::Runtime(_) | Self::Listen { .. } | Self::BackupIncomplete(_) => Retry::Safe,
             // A retry is safe, because the initial database is only ever loaded into an empty
             // cluster.
             Self::Seed { .. } => Retry::Safe,

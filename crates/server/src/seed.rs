@@ -133,6 +133,7 @@ async fn restore_newest(
     let backup = RestoredBackup::read(store.clone()).await?;
     let to = directory.join(RESTORED);
     let restored = restore_goal(store, plan, Goal::Newest, to).await?;
+    let backup = backup.at(restored.txid);
     Ok(Some(Fetched::Backup(restored, backup)))
 }
 

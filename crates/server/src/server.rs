@@ -19,7 +19,7 @@ use crate::options::{HTTP, ServerOptions};
 use crate::protocol::ProtocolContext;
 use crate::runtimes::Runtimes;
 use crate::signals::Signals;
-use crate::{maintenance, rqlite_data, seed, webhook};
+use crate::{maintenance, rqlite_data, seed, succession, webhook};
 use futures_util::future::join_all;
 use sqlrep_http_api::Api;
 use sqlrep_node::{Mode, Node, NodeError};
@@ -180,7 +180,7 @@ impl Server {
         }
     }
 
-    async fn shut_down(self, leave: bool) {
+    async fn shut_down(self, leave: bool, options: &ServerOptions) -> Result<(), ServerError> {
         self.http.end_queue(DRAIN_TIMEOUT).await;
         // The next leader must know what has been delivered before it takes over.
         if let Some(delivery) = self.webhook {
@@ -197,7 +197,7 @@ impl Server {
         tokio::join!(self.http.stop(DRAIN_TIMEOUT), protocols);
         // The node stops last, so that no request reads its files after it has released the data
         // directory.
-        Box::pin(self.node.stop()).await;
+        Box::pin(succession::stop(self.node, options)).await
     }
 }
 
@@ -245,9 +245,9 @@ async fn serve<E: From<ServerError>>(
     };
     let mode = mode_to_adopt(node, &options).filter(|_| loaded.is_some());
     if mode.is_some() || !matches!(loaded, Some(Ok(()))) {
-        Box::pin(server.shut_down(false)).await;
+        let stopped = Box::pin(server.shut_down(false, &options)).await;
         let reset = mode.map(|mode| Err(reset_for(mode, &options)));
-        return Ok(reset.or(loaded).unwrap_or(Ok(()))?);
+        return Ok(reset.or(loaded).unwrap_or(stopped)?);
     }
     mounts.serve(node, clients)?;
     node.initial_data().hold_clients(false);
@@ -262,13 +262,14 @@ async fn serve<E: From<ServerError>>(
             let Some(mode) = mode_to_adopt(node, &options) else {
                 return Err(ServerError::Node(error).into());
             };
-            Box::pin(server.shut_down(false)).await;
+            Box::pin(server.shut_down(false, &options)).await?;
             return Err(reset_for(mode, &options).into());
         }
         failure = node.failed() => return Err(ServerError::Failure(failure).into()),
     };
-    Box::pin(server.shut_down(options.leave_on_stop && result.is_ok())).await;
-    result
+    let leave = options.leave_on_stop && result.is_ok();
+    let stopped = Box::pin(server.shut_down(leave, &options)).await;
+    result.and(stopped.map_err(E::from))
 }
 
 /// Returns the mode in which to start again, if the node has guessed its cluster's mode wrongly.

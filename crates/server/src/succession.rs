@@ -1,16 +1,31 @@
-//! Allows a cluster that has just been restored from a backup to write its own backups to the same
-//! destination.
+//! Passes backup destinations from one cluster to the next. A cluster that stops completes its
+//! backups, and a cluster that was restored records the state that it may continue.
 
-use crate::auto_backup::AutoBackup;
+use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
-use sqlrep_backup::{BackupError, Grant, Level, Owner, Provenance, Store};
+use sqlrep_backup::{BackupError, Level, Provenance, RestoreFile, Store, Txid};
 use sqlrep_core::ClusterId;
+use sqlrep_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Stops the node. Fails unless each backup is complete or another node continues it.
+pub(crate) async fn stop(mut node: Node, options: &ServerOptions) -> Result<(), ServerError> {
+    let mut finished = node.finish_backup().await.map_err(Into::into);
+    if let (Some(uploads), Some(last)) = (&options.auto_backup, node.last_node()) {
+        finished = finished.and(
+            Box::pin(uploads.finish(&node, last))
+                .await
+                .map_err(Into::into),
+        );
+    }
+    Box::pin(node.stop()).await;
+    finished.map_err(ServerError::BackupIncomplete)
+}
 
 /// Records the cluster as the successor at every backup destination that it was restored from. With
 /// `--restore-from`, `source` holds the backup and its owner at the time of the restore. With
@@ -33,9 +48,8 @@ pub(crate) async fn record(
 
 async fn inherit_upload(cluster: ClusterId, options: &ServerOptions) -> Result<(), BackupError> {
     if let (Some(backup), Some(Seed::AutoRestore(restore))) = (&options.auto_backup, &options.seed)
-        && backup.replaces(restore)?
     {
-        backup.take_ownership(cluster).await?;
+        backup.record_restore(cluster, restore).await?;
     }
     Ok(())
 }
@@ -44,12 +58,23 @@ async fn inherit_upload(cluster: ClusterId, options: &ServerOptions) -> Result<(
 pub(crate) struct RestoredBackup {
     store: Arc<dyn Store>,
     provenance: Provenance,
+    /// The last restored transaction.
+    txid: Txid,
 }
 
 impl RestoredBackup {
     pub(crate) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let provenance = Provenance::read(&store).await?;
-        Ok(Self { store, provenance })
+        Ok(Self {
+            store,
+            provenance,
+            txid: Txid(0),
+        })
+    }
+
+    /// Sets the last transaction that was restored.
+    pub(crate) fn at(self, txid: Txid) -> Self {
+        Self { txid, ..self }
     }
 
     async fn grant_destinations(
@@ -57,20 +82,16 @@ impl RestoredBackup {
         cluster: ClusterId,
         options: &ServerOptions,
     ) -> Result<(), BackupError> {
-        let Some(predecessor) = self.provenance.owner else {
-            return Ok(());
-        };
         if let Some(backup) = &options.node.backup
             && self.is_same_backup(&backup.store).await?
         {
-            let grant = Grant {
-                successor: cluster.0,
-                predecessor,
-            };
-            grant.store(&*backup.store).await?;
+            let file = RestoreFile::new(backup.store.clone(), cluster.0);
+            file.create(&self.provenance.restore_of(self.txid)).await?;
         }
-        if let Some(uploads) = &options.auto_backup {
-            inherit_if_owned(uploads, predecessor, cluster).await?;
+        if let (Some(uploads), Some((txid, stamp))) = (&options.auto_backup, self.provenance.stamp)
+            && txid <= self.txid
+        {
+            uploads.record_continuous_restore(cluster, stamp).await?;
         }
         Ok(())
     }
@@ -88,17 +109,4 @@ impl RestoredBackup {
         let newest = newest_snapshot(&*self.store).await?;
         Ok(newest.is_some() && newest == newest_snapshot(&**other).await?)
     }
-}
-
-/// Takes over the predecessor's full backups too. This loses nothing, because they are no newer
-/// than the continuous backup that was restored.
-async fn inherit_if_owned(
-    uploads: &AutoBackup,
-    predecessor: Owner,
-    cluster: ClusterId,
-) -> Result<(), BackupError> {
-    if uploads.owner().await? == Some(predecessor) {
-        uploads.take_ownership(cluster).await?;
-    }
-    Ok(())
 }

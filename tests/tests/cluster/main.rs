@@ -66,6 +66,7 @@ mod shell;
 mod single_node;
 mod snapshot;
 mod subcommands;
+mod succession;
 mod survivor;
 mod terminal;
 mod time_zones;

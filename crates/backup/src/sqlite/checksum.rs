@@ -38,6 +38,17 @@ pub(super) fn decode(header: &Header) -> Option<u64> {
     Some(u64::from_be_bytes(*checksum))
 }
 
+/// Adds the id of the writer to the result of [`encode`].
+pub(super) fn set_writer(reserved: &mut [u8; 20], writer: u64) {
+    reserved[12..].copy_from_slice(&writer.to_be_bytes());
+}
+
+/// Returns the id of a file's writer; `None` if another program or release wrote the file.
+pub(super) fn writer(header: &Header) -> Option<u64> {
+    let writer = header.reserved.strip_prefix(&MARK)?.last_chunk()?;
+    Some(u64::from_be_bytes(*writer)).filter(|writer| *writer != 0)
+}
+
 /// The hash of every page of one state of the database: 8 bytes of memory per page.
 #[derive(Default)]
 pub(super) struct PageHashes {
@@ -160,6 +171,13 @@ mod tests {
             b"sqd1\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\0"
         );
         assert_eq!(decode(&header), Some(0x0102));
+        assert_eq!(writer(&header), None);
+        set_writer(&mut header.reserved, 0x0304);
+        assert_eq!(
+            &header.reserved,
+            b"sqd1\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\x03\x04"
+        );
+        assert_eq!(writer(&header), Some(0x0304));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::Tuning;
 use crate::compactor::Job;
 use crate::error::BackupError;
+use crate::owner::Owner;
 use sqlrep_ltx::Txid;
 use tokio::sync::watch;
 
@@ -17,6 +18,9 @@ pub struct ReplicateControl {
     /// Whether to retry even the errors at startup that normally need an operator: an unreadable
     /// database, or a lease that another writer holds. Set this if nothing restarts the caller.
     pub keep_trying: bool,
+    /// The owners whose backup may be replaced, as a rejection names them.
+    #[doc(hidden)]
+    pub takeover: Vec<Owner>,
     /// Limits and intervals.
     pub tuning: Tuning,
     /// The channel on which the status is published.

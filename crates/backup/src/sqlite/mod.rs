@@ -17,6 +17,8 @@ mod capture;
 mod checksum;
 mod control;
 mod files;
+mod identity;
+mod ownership;
 mod pages;
 mod replicator;
 mod retry;
@@ -26,21 +28,23 @@ mod wal;
 mod watcher;
 
 pub use control::{ReplicateControl, ReplicateStatus};
+pub use identity::{record_empty_restore, record_restore};
 pub use tuning::Tuning;
 
 use crate::error::BackupError;
-use crate::lease::{Lease, LeaseGuard};
+use crate::lease::{LeaseFile, LeaseGuard};
 use crate::levels::Levels;
 use crate::store::Store;
 use crate::writer::Writer;
 use abandoned::Abandoned;
 use capture::{Capture, is_open_elsewhere, source_error};
 use files::Version;
+use ownership::{Admission, Ownership};
 use replicator::{Interrupt, Replicator};
 use retry::{Backoff, RETRY_DELAY_MIN, is_unusable_database};
 use sqlrep_env::{Env, Retry};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -82,6 +86,7 @@ struct Run {
     /// See `LeaseGuard::tenure`.
     tenure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     abandoned: Abandoned,
+    ownership: Mutex<Ownership>,
 }
 
 /// A writer and a database that were opened again.
@@ -133,6 +138,7 @@ pub async fn replicate_with(
         store,
         tenure: Box::new(|| None),
         abandoned: Abandoned::default(),
+        ownership: Mutex::default(),
     };
     let done = Box::pin(run.start_and_replicate()).await;
     done.inspect_err(|error| run.control.report_error(error))
@@ -154,7 +160,8 @@ async fn wait_for_database(path: &Path, mut stop: watch::Receiver<bool>) -> bool
     };
     tokio::select! {
         () = created => true,
-        () = wait_for_shutdown(&mut stop) => false,
+        // A short-lived application may have created the database since the last poll.
+        () = wait_for_shutdown(&mut stop) => path.exists(),
     }
 }
 
@@ -190,8 +197,8 @@ impl Run {
         }
     }
 
-    /// Opens the database and takes the lease. Returns `None` if shutdown is requested before a
-    /// database exists.
+    /// Opens the database and takes the lease. Returns `None` if shutdown is requested before
+    /// there is anything to upload.
     async fn start(&self) -> Result<Option<(Capture, LeaseGuard)>, BackupError> {
         let (process, random) = (std::process::id(), self.env.entropy.next());
         let path = self.path.display();
@@ -203,10 +210,16 @@ impl Run {
             }
             // The database is closed between attempts, so that its WAL can restart.
             let (error, can_pass) = match Capture::open(&self.path, &self.control.tuning) {
-                Ok(capture) => {
+                Ok(mut capture) => {
                     let (store, clock) = (self.store.clone(), self.env.clock.clone());
-                    match Lease::take(store, clock, owner.clone()).await {
-                        Ok(lease) => return Ok(Some((capture, lease.keep_alive()))),
+                    let lease = LeaseFile::new(store, clock, owner.clone());
+                    match Box::pin(self.acquire(&mut capture, lease)).await {
+                        Ok(Admission::Leased(lease)) => {
+                            return Ok(Some((capture, lease.keep_alive())));
+                        }
+                        Ok(Admission::Complete) => return Ok(None),
+                        Ok(Admission::Reopen) => continue,
+                        Ok(Admission::Rejected(error)) => return Err(error),
                         Err(error) => {
                             let can_pass = error.retry() == Retry::Safe;
                             (error, can_pass)

@@ -5,7 +5,7 @@
 
 use super::audit::Auditor;
 use super::capture::{self, Capture, origin, source_error};
-use super::checksum::Verified;
+use super::checksum::{Verified, set_writer};
 use super::pages::{Changes, FirstPage};
 use super::retry::Backoff;
 use super::validation::Validator;
@@ -67,6 +67,8 @@ pub(super) struct Replicator<'a> {
     run: &'a Run,
     capture: &'a mut Capture,
     writer: Writer,
+    /// The id in the uploaded files, which is known once the database has been admitted.
+    writer_id: u64,
     /// The lease tenure for which it was confirmed that no other writer has added a file.
     confirmed: Option<u64>,
     /// Whether the removal of the WAL was detected and the earlier commits have been uploaded.
@@ -92,6 +94,7 @@ impl<'a> Replicator<'a> {
             run,
             capture,
             writer,
+            writer_id: 0,
             confirmed: tenure,
             is_log_removed: false,
             has_skipped_change: false,
@@ -153,6 +156,7 @@ impl<'a> Replicator<'a> {
             (None, Some(last)) => self.capture.resume(last).await?,
             (None, None) => {}
         }
+        self.writer_id = self.run.admit(self.writer.last(), !self.capture.is_new())?;
         let (mut poll_interval, mut is_due) = (POLL_MIN, true);
         loop {
             if self.run.is_ending() {
@@ -402,8 +406,9 @@ impl<'a> Replicator<'a> {
         &mut self,
         level: Level,
         source: impl Fn() -> Box<dyn PageSource>,
-        from: Origin,
+        mut from: Origin,
     ) -> Result<(), Interrupt> {
+        set_writer(&mut from.reserved, self.writer_id);
         let (unix_ms, max) = (self.now_ms(), self.writer.newest().next());
         let is_snapshot = level == Level::SNAPSHOTS;
         let min = if is_snapshot { Txid(1) } else { max };
@@ -426,6 +431,7 @@ impl<'a> Replicator<'a> {
                 Ok(()) => {
                     tracing::debug!(last = ?self.writer.last(), "stored");
                     self.stored = self.run.env.clock.now();
+                    self.run.finish_succession();
                     return Ok(());
                 }
                 Err(error) => backoff.wait(error).await?,

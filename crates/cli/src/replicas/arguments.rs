@@ -3,7 +3,7 @@
 use crate::units::{Delay, Period};
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
-use sqlrep_backup::{Txid, redact_url};
+use sqlrep_backup::{Owner, Txid, redact_url};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -200,6 +200,11 @@ pub(crate) struct ReplicateArguments {
     /// First restore each database that doesn't exist, if it has a backup
     #[arg(long)]
     pub(crate) restore_if_db_not_exists: bool,
+
+    /// Replace the backup of this owner even if it has newer data. The error message names the
+    /// owner
+    #[arg(long, value_name = "OWNER")]
+    pub(crate) backup_takeover: Vec<Owner>,
 
     /// Log level: error, warn, info or debug. Default: LOG_LEVEL, the configuration file, or warn
     #[arg(long, value_name = "LEVEL")]

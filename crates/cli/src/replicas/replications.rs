@@ -122,6 +122,7 @@ impl<'a> Replications<'a> {
         control.keep_trying = outlives_failure;
         control.force_snapshot = arguments.force_snapshot;
         control.enforce_retention = arguments.enforce_retention;
+        control.takeover.clone_from(&arguments.backup_takeover);
         control.tuning = entry.tuning;
         let health = DatabaseHealth {
             status: control.status.subscribe(),

@@ -10,8 +10,8 @@ use clap::ValueEnum;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::json;
 use sqlrep_backup::{
-    BackupError, Database, Destination, Goal, Plan, Store, Txid, log_index_warning, redact_url,
-    restore_goal,
+    BackupError, Database, Destination, Goal, Plan, Store, Txid, log_index_warning,
+    record_empty_restore, record_restore, redact_url, restore_goal,
 };
 use sqlrep_env::Env;
 use std::fs::DirBuilder;
@@ -130,6 +130,7 @@ async fn restore_once(
     warn_if_before_index(&*store, arguments, restored.txid).await?;
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
+    record_restore(&restored, to)?;
     restored.persist(arguments.force)?;
     if arguments.json {
         let check = arguments.integrity_check.to_possible_value();
@@ -172,13 +173,15 @@ pub(super) async fn restore_if_missing(database: &Database) -> Result<(), Backup
     let plan = match Plan::find(&store, Goal::Newest).await {
         Err(BackupError::Empty { .. }) => {
             tracing::info!(%path, "there is no backup to restore");
-            return Ok(());
+            create_parent(to)?;
+            return record_empty_restore(to, &Env::real());
         }
         plan => plan?,
     };
     create_parent(to)?;
     let restored = restore_goal(store, plan, Goal::Newest, to.clone()).await?;
     let txid = restored.txid;
+    record_restore(&restored, to)?;
     restored.persist(false)?;
     tracing::info!(%path, %txid, "restored the database");
     Ok(())

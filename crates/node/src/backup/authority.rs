@@ -4,7 +4,9 @@
 use super::lineage::Lineage;
 use super::{BACKOFF_MAX, BackupManager};
 use crate::machine::Member;
-use sqlrep_backup::{BackupError, Grant, Owner, Provenance, Store};
+use sqlrep_backup::{
+    BackupError, Grant, Owner, Provenance, Rejection, RestoreFile, RestoreRecord, Store, list_files,
+};
 use sqlrep_core::{ClusterId, ReadBound, ReadLevel, Role, Term};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,19 +90,37 @@ pub(super) async fn publish_takeover(member: Member, store: Arc<dyn Store>, owne
     }
 }
 
+/// The reason why a cluster may write to a destination.
+pub(super) enum Authority {
+    /// The destination is empty or belongs to the cluster.
+    Owner,
+    /// The operator has allowed the cluster to replace the owner.
+    Takeover(Owner),
+    /// The cluster was restored from the owner's newest state.
+    Restore(Owner, RestoreRecord),
+}
+
+impl Authority {
+    pub(super) fn predecessor(&self) -> Option<Owner> {
+        match self {
+            Self::Owner => None,
+            Self::Takeover(owner) | Self::Restore(owner, _) => Some(*owner),
+        }
+    }
+}
+
 impl BackupManager {
-    /// Checks that `cluster` may write to a destination with this provenance. Returns the
-    /// applicable grant if the destination still belongs to a predecessor.
+    /// Checks that `cluster` may write to a destination with this provenance.
     pub(super) async fn authorize(
         &self,
         cluster: ClusterId,
         provenance: &Provenance,
-    ) -> Result<Option<Grant>, BackupError> {
+    ) -> Result<Authority, BackupError> {
         let predecessor = match provenance.owner {
-            None => return Ok(None),
-            Some(Owner::Cluster(id)) if id == cluster.0 => return Ok(None),
+            None => return Ok(Authority::Owner),
+            Some(Owner::Cluster(id)) if id == cluster.0 => return Ok(Authority::Owner),
             // The files that identified this cluster have been deleted or damaged.
-            Some(Owner::Unknown) if self.shared.has_owned() => return Ok(None),
+            Some(Owner::Unknown) if self.shared.has_owned() => return Ok(Authority::Owner),
             Some(owner) => owner,
         };
         let grant = Grant {
@@ -111,24 +131,57 @@ impl BackupManager {
         let is_survivor = matches!(predecessor, Owner::Cluster(id)
             if Lineage(cluster).is_survivor_of(ClusterId(id)));
         if is_survivor || self.takeover.contains(&predecessor) || grant.is_stored(store).await? {
-            return Ok(Some(grant));
+            return Ok(Authority::Takeover(predecessor));
         }
+        if self.is_empty() {
+            return Err(self.reject(predecessor, Rejection::Empty));
+        }
+        let newest = list_files(store)
+            .await?
+            .iter()
+            .map(|file| file.id.max)
+            .max();
+        let newest = provenance.restore_of(newest.unwrap_or_default());
+        let file = self.restore_file(cluster);
+        let recorded = file.read().await?.ok_or(Rejection::Unrelated);
+        let reason = match recorded.and_then(|record| record.check(&newest.state, newest.checksum))
+        {
+            Ok(()) => return Ok(Authority::Restore(predecessor, newest)),
+            Err(reason) => reason,
+        };
         // The backup's newest state was restored to a file and loaded into this cluster. This fact
-        // is recorded only in memory, so store a grant to make it durable.
-        let stamp = provenance.stamp;
-        if stamp.is_some_and(|(_, stamp)| self.tracker.had_checksum(stamp.checksum)) {
-            grant.store(store).await?;
-            return Ok(Some(grant));
+        // is known only in memory, so store it. A fork must have discarded its own changes.
+        let is_loaded = newest.checksum.is_some_and(|checksum| match reason {
+            Rejection::Forked => self.checksum() == checksum,
+            _ => self.tracker.had_checksum(checksum),
+        });
+        if !is_loaded {
+            return Err(self.reject(predecessor, reason));
         }
+        file.write(&newest).await?;
+        Ok(Authority::Restore(predecessor, newest))
+    }
+
+    /// Returns the checksum of the newest applied state.
+    pub(super) fn checksum(&self) -> u64 {
+        self.tracker.since(None).0.end().checksum.0
+    }
+
+    pub(super) fn restore_file(&self, cluster: ClusterId) -> RestoreFile {
+        RestoreFile::new(self.backup.store.clone(), cluster.0)
+    }
+
+    /// Withdraws the backed-up index, and returns the error for a destination of another owner.
+    pub(super) fn reject(&self, owner: Owner, reason: Rejection) -> BackupError {
         self.shared.change(|status| status.index = None);
-        Err(BackupError::Taken {
-            place: store.name(),
+        BackupError::Taken {
+            place: self.backup.store.name(),
             what: format!(
-                "refusing to overwrite the backup of {}, because this cluster wasn't restored from \
-                 it. Start a new cluster with --restore-from, choose another destination, or \
-                 replace the backup with --backup-takeover={predecessor}",
-                predecessor.describe()
+                "refusing to overwrite the backup of {}, because {reason}. Start a new cluster \
+                 with --restore-from, choose another destination, or replace the backup with \
+                 --backup-takeover={owner}",
+                owner.describe()
             ),
-        })
+        }
     }
 }

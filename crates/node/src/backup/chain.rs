@@ -135,6 +135,11 @@ impl BackupChain {
         Ok(any)
     }
 
+    /// Returns whether the next upload extends the chain, rather than starting a new one.
+    pub(super) fn can_append(&self, tracker: &Tracker) -> bool {
+        tracker.since(self.index).1.is_some()
+    }
+
     /// Uploads a snapshot of the whole database.
     pub(super) async fn put_whole(
         &mut self,

@@ -21,11 +21,13 @@
 //!
 //! All backup work runs on a dedicated thread.
 
+mod acquire;
 mod authority;
 mod chain;
 mod changes;
 mod lineage;
 mod scheduled;
+mod shutdown;
 mod status;
 mod tracker;
 mod upload;
@@ -33,12 +35,13 @@ mod verify;
 mod wait;
 
 pub use lineage::Lineage;
+pub use shutdown::LastNode;
 pub(crate) use status::BackupState;
 pub(crate) use tracker::Tracker;
 
 use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse};
-use sqlrep_backup::{Levels, Owner, Store};
+use sqlrep_backup::{BackupError, Levels, Owner, Store};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Actor, Clock, Env};
 use sqlrep_service::{Task, TaskOutcome, TaskStatus};
@@ -91,8 +94,8 @@ pub(crate) struct BackupManager {
 
 /// A handle to the backup thread. Dropping it stops the thread shortly afterwards.
 pub(crate) struct BackupThread {
-    stop: oneshot::Sender<()>,
-    ended: oneshot::Receiver<()>,
+    stop: oneshot::Sender<Option<LastNode>>,
+    ended: oneshot::Receiver<Result<(), BackupError>>,
 }
 
 impl BackupThread {
@@ -102,45 +105,56 @@ impl BackupThread {
         let (end, ended) = oneshot::channel();
         if manager.backup.store.is_inline() {
             tokio::spawn(async move {
-                tokio::select! {
-                    _ = stopped => {}
-                    _ = manager.run() => {}
-                }
                 // The receiver is gone if the node was dropped.
-                end.send(()).ok();
+                end.send(manager.run_until(stopped).await).ok();
             });
             return Self { stop, ended };
         }
         let worker = Actor::start(&*manager.env.executor.clone(), "backup", 1, ());
         let queued = worker.send(move |()| {
-            match Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(async {
-                    tokio::select! {
-                        _ = stopped => {}
-                        _ = manager.run() => {}
-                    }
-                }),
-                Err(error) => tracing::error!(
-                    %error,
-                    "failed to start the backup runtime; this node will not upload backups"
-                ),
-            }
+            let result = match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime.block_on(manager.run_until(stopped)),
+                Err(error) => {
+                    let what = format!("failed to start the backup runtime: {error}");
+                    tracing::error!("{what}; this node will not upload backups");
+                    Err(BackupError::Unknown { what })
+                }
+            };
             // The receiver is gone if the node was dropped.
-            end.send(()).ok();
+            end.send(result).ok();
         });
         assert_eq!(queued, Ok(()), "the queue of a new worker cannot be full");
         Self { stop, ended }
     }
 
     /// Stops the backup, and waits until it no longer reads the node's data.
-    pub(crate) async fn end(self) {
-        drop(self.stop);
-        self.ended.await.ok();
+    /// The `last` node of a cluster first completes the backup.
+    pub(crate) async fn end(self, last: Option<LastNode>) -> Result<(), BackupError> {
+        // If the thread has ended already, its result says why.
+        self.stop.send(last).ok();
+        self.ended.await.map_err(|_| BackupError::Unknown {
+            what: "the backup thread ended unexpectedly".to_owned(),
+        })?
     }
 }
 
 impl BackupManager {
-    async fn run(self) -> Infallible {
+    async fn run_until(
+        self,
+        stopped: oneshot::Receiver<Option<LastNode>>,
+    ) -> Result<(), BackupError> {
+        let last = tokio::select! {
+            biased;
+            last = stopped => last,
+            never = self.run() => match never {},
+        };
+        match last {
+            Ok(Some(last)) => self.finish(last).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn run(&self) -> Infallible {
         let follow = follow(
             self.member.clone(),
             self.tracker.clone(),

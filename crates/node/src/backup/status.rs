@@ -31,6 +31,10 @@ pub(crate) struct BackupState {
     status: watch::Sender<BackupStatus>,
     applied: Mutex<Applied>,
     urgent: Notify,
+    /// Asks a paused upload loop for one more attempt before the node stops.
+    shutdown: Notify,
+    /// Signals that the upload loop has paused.
+    paused: Notify,
     damage: Mutex<Option<PendingRepair>>,
     /// Whether this node has maintained the destination since it started.
     has_owned: AtomicBool,
@@ -46,6 +50,8 @@ impl BackupState {
             status: watch::Sender::new(status),
             applied: Mutex::default(),
             urgent: Notify::new(),
+            shutdown: Notify::new(),
+            paused: Notify::new(),
             damage: Mutex::default(),
             has_owned: AtomicBool::new(false),
         }
@@ -163,6 +169,38 @@ impl BackupState {
             status.index = index;
             status.stored_unix_ms = stored_unix_ms.or(status.stored_unix_ms);
         });
+    }
+
+    /// Publishes the error that prevents uploads, and logs it unless it is the same as before.
+    pub(super) fn report_failure(&self, error: &dyn Display) {
+        self.change(|status| {
+            let failing = Some(error.to_string());
+            if status.failing != failing {
+                tracing::warn!(%error, "backup failed; retrying");
+                status.failing = failing;
+            }
+        });
+    }
+
+    /// Records that the upload loop can do nothing more for now.
+    pub(super) fn end_attempt(&self) {
+        self.paused.notify_waiters();
+    }
+
+    /// Waits until [`attempt_last_upload`](Self::attempt_last_upload) is called.
+    pub(super) async fn wait_for_shutdown_request(&self) {
+        self.shutdown.notified().await;
+    }
+
+    /// Waits up to `wait_max` until `index` is backed up or one more attempt has ended.
+    pub(super) async fn attempt_last_upload(&self, index: LogIndex, wait_max: Duration) {
+        let paused = self.paused.notified();
+        self.shutdown.notify_one();
+        tokio::select! {
+            biased;
+            _ = self.wait_until_stored(index, true, wait_max) => {}
+            () = paused => {}
+        }
     }
 
     /// Modifies the status, and wakes waiters if it changed.

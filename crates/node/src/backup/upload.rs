@@ -5,7 +5,7 @@ use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN, BackupManager};
-use sqlrep_backup::{BackupError, Compactor, Grant, Job, Lease, Provenance, Writer};
+use sqlrep_backup::{BackupError, Compactor, Grant, Job, Owner, Provenance, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use sqlrep_service::{Task, TaskOutcome};
@@ -22,34 +22,34 @@ const TICK: Duration = Duration::from_secs(5);
 /// Time between two checks that the newest file at the destination belongs to this history.
 const AUDIT: Duration = Duration::from_secs(20);
 
+/// A new cluster reports a foreign destination only once the backoff has reached this value. Until
+/// then, a node may be about to load the backup and record that restore.
+const RESTORE_GRACE: Duration = Duration::from_millis(800);
+
 impl BackupManager {
     /// Keeps the backup up to date, and retries after any error.
     pub(super) async fn lead(&self) -> Infallible {
-        let mut backoff = BACKOFF_MIN;
+        let (mut backoff, is_new) = (BACKOFF_MIN, self.is_empty());
         loop {
+            let was_empty = self.is_empty();
             let Err(error) = Box::pin(self.acquire_and_upload(&mut backoff)).await;
-            self.shared.change(|status| {
-                let failing = Some(error.to_string());
-                if status.failing != failing {
-                    tracing::warn!(%error, "backup failed; retrying");
-                    status.failing = failing;
-                }
-            });
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            let may_be_restoring = is_new && backoff < RESTORE_GRACE && !self.shared.has_owned();
+            if !(may_be_restoring && matches!(error, BackupError::Taken { .. })) {
+                self.shared.report_failure(&error);
+            }
+            self.shared.end_attempt();
+            backoff = match self.back_off(backoff, was_empty).await {
+                true => BACKOFF_MIN,
+                false => (backoff * 2).min(BACKOFF_MAX),
+            };
         }
     }
 
     async fn acquire_and_upload(&self, backoff: &mut Duration) -> Result<Infallible, BackupError> {
-        let (store, clock) = (&self.backup.store, &self.env.clock);
         // The ID of a recovered cluster is in its log, so it is final only once the log is applied.
-        confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
+        let term = confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         let cluster = cluster_id(&self.member).await;
-        // Authorize first, because even taking the lease writes to the destination.
-        self.authorize(cluster, &Provenance::read(store).await?)
-            .await?;
-        let lease = Lease::take(store.clone(), clock.clone(), format!("cluster {cluster}")).await?;
-        let mut lease = lease.keep_alive();
+        let mut lease = self.acquire(cluster, term).await?.keep_alive();
         tokio::select! {
             biased;
             error = lease.lost() => Err(error),
@@ -57,16 +57,17 @@ impl BackupManager {
         }
     }
 
-    /// Inspects the destination and decides how to continue the backup chain.
-    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Option<Grant>), BackupError> {
+    /// Inspects the destination and decides how to continue the backup chain. Also returns the
+    /// owner that the first upload replaces.
+    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Option<Owner>), BackupError> {
         let store = &self.backup.store;
         let writer = Writer::resume(store.clone()).await?;
         let provenance = Provenance::read(store).await?;
-        let grant = self.authorize(cluster, &provenance).await?;
+        let predecessor = self.authorize(cluster, &provenance).await?.predecessor();
         // The order matters. Leadership is confirmed after the files were listed, so a listed file
         // that is ahead of this node's state can't have come from a newer leader.
         confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
-        if let Some(damage) = writer.damage().filter(|_| grant.is_none()) {
+        if let Some(damage) = writer.damage().filter(|_| predecessor.is_none()) {
             self.shared.report_damage(damage, None);
         }
         let mut chain = BackupChain::resume(writer, cluster, &provenance, &self.tracker);
@@ -78,7 +79,7 @@ impl BackupManager {
             // A barrier entry provides an unused TXID without changing the offset.
             confirm_leadership(&self.member, ReadLevel::Strong).await?;
         }
-        Ok((chain, grant))
+        Ok((chain, predecessor))
     }
 
     async fn upload(
@@ -89,7 +90,7 @@ impl BackupManager {
         let clock = &self.env.clock;
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
-        let (mut chain, mut grant) = self.open(cluster).await?;
+        let (mut chain, mut predecessor) = self.open(cluster).await?;
         let mut compactor = self.compactor();
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         loop {
@@ -106,7 +107,7 @@ impl BackupManager {
                     stored = clock.now();
                 }
                 if has_stored && !was_current {
-                    self.finish_new_chain(grant.take()).await;
+                    self.finish_new_chain(cluster, predecessor.take()).await;
                 }
                 self.shared
                     .report_progress(chain.index(), has_stored.then(|| clock.wall().0));
@@ -171,15 +172,19 @@ impl BackupManager {
     }
 
     /// Cleans up after a snapshot that has started a new chain.
-    async fn finish_new_chain(&self, grant: Option<Grant>) {
+    async fn finish_new_chain(&self, cluster: ClusterId, predecessor: Option<Owner>) {
         let store = &*self.backup.store;
         if let Some(file) = self.shared.take_damage().and_then(|damage| damage.file)
             && let Err(error) = store.delete(file).await
         {
             tracing::warn!(%error, %file, "failed to delete a damaged backup file");
         }
-        if let Some(grant) = grant {
-            let previous = grant.predecessor.describe();
+        if let Some(predecessor) = predecessor {
+            let grant = Grant {
+                successor: cluster.0,
+                predecessor,
+            };
+            let previous = predecessor.describe();
             tracing::warn!(
                 destination = store.name(),
                 %previous,
@@ -188,6 +193,7 @@ impl BackupManager {
             if let Err(error) = grant.remove(store).await {
                 tracing::warn!(%error, "failed to delete the takeover permission after use");
             }
+            self.restore_file(cluster).remove().await;
         }
     }
 
@@ -206,7 +212,7 @@ impl BackupManager {
         })
     }
 
-    fn is_trusted(&self) -> bool {
+    pub(super) fn is_trusted(&self) -> bool {
         let status = self.member.status();
         status.out_of_service.is_none() && status.in_doubt.is_none()
     }
@@ -241,7 +247,7 @@ impl BackupManager {
         }
     }
 
-    fn now_ms(&self) -> i64 {
+    pub(super) fn now_ms(&self) -> i64 {
         i64::try_from(self.env.clock.wall().0).unwrap_or(i64::MAX)
     }
 }

@@ -31,18 +31,6 @@ impl NodeService {
         PeerResponse::BackedUp(shared.wait_until_stored(index, urgent, wait_max).await)
     }
 
-    /// Waits for a stopping leader to upload everything that it has applied. Changed pages are
-    /// tracked only in memory, so they would be unknown after a shutdown of the whole cluster.
-    pub(crate) async fn complete_backup(&self, wait_max: Duration) {
-        let applied = self.member.status().applied.map(|applied| applied.index);
-        if let (Some(shared), Some(applied)) = (&self.info.backup, applied)
-            && self.member.role() == Role::Leader
-            && !shared.is_failing()
-        {
-            shared.wait_until_stored(applied, true, wait_max).await;
-        }
-    }
-
     /// Waits until the backup contains the log entry at `index`.
     pub(crate) async fn await_backup(
         &self,

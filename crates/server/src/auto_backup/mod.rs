@@ -3,7 +3,9 @@
 //!
 //! Only the leader uploads, and only if the database has changed since its last upload.
 
+mod content;
 mod overlap;
+mod ownership;
 mod upload;
 
 use crate::error::ServerError;
@@ -16,6 +18,7 @@ use sqlrep_http_api::duration;
 use sqlrep_node::Node;
 use sqlrep_service::{Task, TaskOutcome};
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
@@ -65,6 +68,10 @@ pub struct AutoBackup {
     destination: FullBackup,
     /// Owners whose upload the operator allows this cluster to replace.
     takeover: Vec<Owner>,
+    /// The last comparison with another owner's upload. The lock also serializes claims.
+    compared: Arc<tokio::sync::Mutex<Option<ownership::Compared>>>,
+    /// This node's last upload.
+    uploaded: Arc<tokio::sync::Mutex<Option<upload::Uploaded>>>,
 }
 
 /// The full backup from which a new cluster is initialized.
@@ -73,6 +80,8 @@ pub struct AutoRestore {
     pub(crate) timeout: Duration,
     pub(crate) continue_on_failure: bool,
     pub(crate) source: FullBackup,
+    /// The fingerprint of the last download.
+    fetched: Arc<Mutex<Option<String>>>,
 }
 
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T, String> {
@@ -171,23 +180,26 @@ impl AutoBackup {
             vacuum: file.vacuum,
             destination: parse_location(file.version, &file.kind, file.sub).map_err(invalid)?,
             takeover: Vec::new(),
+            compared: Arc::default(),
+            uploaded: Arc::default(),
         })
     }
 
     /// Allows this cluster to replace the uploads of these owners.
     pub(crate) fn with_takeover(self, takeover: Vec<Owner>) -> Self {
-        Self { takeover, ..self }
+        // Options may be cloned for several servers, which must not share any state.
+        let (compared, uploaded) = Default::default();
+        Self {
+            takeover,
+            compared,
+            uploaded,
+            ..self
+        }
     }
 
     /// Returns whether uploads replace the file that `restore` reads.
-    pub(crate) fn replaces(&self, restore: &AutoRestore) -> Result<bool, BackupError> {
+    fn replaces(&self, restore: &AutoRestore) -> Result<bool, BackupError> {
         Ok(!self.timestamp && self.destination.location()? == restore.source.location()?)
-    }
-
-    /// Returns the owner that is recorded in the marker at the destination.
-    pub(crate) async fn owner(&self) -> Result<Option<Owner>, BackupError> {
-        let marker = self.destination.marker().await?;
-        Ok(marker.map(|marker| Owner::Cluster(marker.cluster)))
     }
 }
 
@@ -211,6 +223,7 @@ impl AutoRestore {
                 .map_err(invalid)?
                 .unwrap_or(DEFAULT_RESTORE_TIMEOUT),
             continue_on_failure: file.continue_on_failure,
+            fetched: Arc::default(),
             source: parse_location(file.version, &file.kind, file.sub).map_err(invalid)?,
         })
     }
@@ -232,7 +245,12 @@ impl AutoRestore {
         };
         node.report_task(Task::Restore, outcome);
         match fetched {
-            Ok(file) => Ok(Some(file)),
+            Ok(file) => {
+                let fingerprint = content::fingerprint(file.path()).await;
+                let fingerprint = fingerprint.map_err(|error| error.to_string())?;
+                *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(fingerprint);
+                Ok(Some(file))
+            }
             Err(why) if self.continue_on_failure => {
                 tracing::warn!(%why, "failed to download the backup; starting with an empty database");
                 Ok(None)

@@ -1,54 +1,57 @@
-//! The uploads of `--auto-backup`, and the rules for replacing an existing file.
-//!
-//! A marker next to the file names the cluster that owns the file. Any node writes the marker once
-//! it finds that its cluster is entitled to the destination, so the ownership applies to every
-//! future leader and survives restarts.
+//! The uploads of `--auto-backup`: one per interval, and one when the cluster stops.
 
 use super::AutoBackup;
-use super::overlap::Overlap;
-use sqlrep_backup::{BackupError, Content, Marker, Owner};
-use sqlrep_core::{ClusterId, Term};
+use super::ownership::Claim;
+use sqlrep_backup::{BackupError, Content, Marker, Owner, Rejection};
+use sqlrep_core::Term;
 use sqlrep_env::Env;
-use sqlrep_node::{Lineage, Node};
+use sqlrep_node::{LastNode, Node};
 use sqlrep_service::{
     AutoBackupStatus, Backup, BackupFormat, BackupOptions, Role, Task, TaskOutcome,
 };
-use std::io::Write;
 use std::time::Duration;
-use tempfile::NamedTempFile;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Timeout for reading the local state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval between checks for whether the cluster has any data yet.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The last upload may take this long, plus the time to send the database at the given rate.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(40);
+const FINISH_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Delay between attempts to claim an unreachable destination.
-const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Timeout for releasing the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
-enum UploadError {
+pub(crate) enum UploadError {
     #[error(
-        "refusing to overwrite {location}: it is the backup of {}, and this cluster wasn't \
-         restored from it. Start a new cluster with --auto-restore, choose another destination, \
-         or replace the backup with --backup-takeover={owner}",
+        "refusing to overwrite {location}: it is the backup of {}, and {reason}. Start a new \
+         cluster with --auto-restore, choose another destination, or replace the backup with \
+         --backup-takeover={owner}",
         owner.describe()
     )]
-    Foreign { location: String, owner: Owner },
+    Foreign {
+        location: String,
+        owner: Owner,
+        reason: Rejection,
+    },
+    #[error("the --auto-backup destination may have newer data than this node")]
+    Superseded,
+    #[error("the --auto-backup destination timed out after {0:?}")]
+    Timeout(Duration),
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error("failed to copy the database: {0}")]
     Copy(String),
 }
 
-fn copy_failed(error: impl ToString) -> UploadError {
+pub(super) fn copy_failed(error: impl ToString) -> UploadError {
     UploadError::Copy(error.to_string())
 }
 
 /// This node's last successful upload.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Uploaded {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Uploaded {
     term: Term,
     checksum: u64,
     marker: Option<Marker>,
@@ -59,42 +62,88 @@ struct Uploaded {
 impl AutoBackup {
     /// Uploads once per interval while this node is the leader. Never returns.
     pub(crate) async fn run(&self, node: &Node) {
-        tokio::join!(self.claim_early(node), self.upload_periodically(node));
+        let own = async {
+            if !self.timestamp {
+                tokio::join!(self.claim_early(node), self.keep_lease(node));
+            }
+        };
+        tokio::join!(Box::pin(own), Box::pin(self.upload_periodically(node)));
     }
 
-    /// Claims the destination as soon as the cluster has data, before later writes make the data
-    /// differ from the upload that the cluster was restored from.
-    async fn claim_early(&self, node: &Node) {
-        if self.timestamp {
-            return;
-        }
-        let is_due = || {
-            let status = node.status();
-            status.cluster != ClusterId(0) && (status.sqlite.pages > 0 || !self.takeover.is_empty())
+    /// Uploads the final state of a cluster that has stopped, and releases the lease.
+    pub(crate) async fn finish(&self, node: &Node, last: LastNode) -> Result<(), UploadError> {
+        let status = node.status();
+        let bytes = u64::from(status.sqlite.pages) * u64::from(status.sqlite.page_bytes);
+        let limit = FINISH_TIMEOUT + Duration::from_secs(bytes / FINISH_BYTES_PER_SECOND);
+        let uploaded = within(limit, Box::pin(self.upload_final_state(node, last))).await;
+        let release = async {
+            Ok(self
+                .lease_file(status.cluster, last.ended_term)?
+                .release()
+                .await?)
         };
-        while !is_due() {
-            sleep(POLL_INTERVAL).await;
+        if !self.timestamp
+            && let Err(error) = within(RELEASE_TIMEOUT, release).await
+        {
+            tracing::warn!(%error, "failed to release the --auto-backup lease; it will expire");
         }
-        loop {
-            match self.claim(node).await {
-                // If another cluster owns the destination, the leader logs that at every interval.
-                Ok(_) | Err(UploadError::Foreign { .. }) => return,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to check the --auto-backup destination; retrying")
-                }
+        uploaded
+    }
+
+    /// No majority can confirm this node's state, so the marker's index decides which is newer.
+    async fn upload_final_state(&self, node: &Node, last: LastNode) -> Result<(), UploadError> {
+        let status = node.status();
+        let uploaded = *self.uploaded.lock().await;
+        let uploaded = uploaded.filter(|upload| upload.checksum == status.sqlite.checksum);
+        if status.sqlite.pages == 0 {
+            return Ok(());
+        }
+        if self.timestamp {
+            if uploaded.is_none() && last.was_leader {
+                self.upload(node, async { Ok(()) }).await?;
             }
-            sleep(RETRY_DELAY).await;
+            return Ok(());
         }
+        let marker = match self.claim(node).await {
+            Ok(Claim::Owned(marker)) => marker,
+            Ok(Claim::Unneeded) => return Ok(()),
+            // An outage doesn't matter if everything was stored before it.
+            Err(UploadError::Backup(BackupError::Store { .. })) if uploaded.is_some() => {
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        let bytes = self.destination.size().await?;
+        let applied = status.log.applied.map_or(0, |applied| applied.index.0);
+        if uploaded.is_some_and(|upload| (upload.marker, upload.bytes) == (Some(marker), bytes))
+            || (!last.was_leader && bytes.is_some() && marker.index >= applied)
+        {
+            return Ok(());
+        }
+        let is_older = |now: Marker| {
+            now.cluster == marker.cluster && (last.is_sole_voter || now.index <= applied)
+        };
+        let confirm = async {
+            let now = self.destination.marker().await?;
+            now.is_some_and(is_older)
+                .then_some(())
+                .ok_or(UploadError::Superseded)
+        };
+        let index = self.upload(node, confirm).await?;
+        Ok(self
+            .destination
+            .set_marker(Marker { index, ..marker })
+            .await?)
     }
 
     async fn upload_periodically(&self, node: &Node) {
         let mut status = AutoBackupStatus::default();
-        let mut uploaded = None;
         // Invalid settings are reported by the first upload.
         status.destination = self.destination.location().unwrap_or_default();
         loop {
             node.report_auto_backup(status.clone());
             sleep(self.interval).await;
+            let uploaded = *self.uploaded.lock().await;
             let result = match node.admin().role() {
                 Role::Leader => Some(self.upload_if_changed(node, uploaded).await),
                 _ => None,
@@ -105,7 +154,7 @@ impl AutoBackup {
                 Some(Ok(None)) => TaskOutcome::Skipped,
                 Some(Ok(newer)) => {
                     tracing::info!("the database was uploaded");
-                    uploaded = newer;
+                    *self.uploaded.lock().await = newer;
                     status.stored_unix_ms = Some(Env::real().clock.wall().0);
                     TaskOutcome::Succeeded
                 }
@@ -130,7 +179,10 @@ impl AutoBackup {
         // An upload with a timestamp in its name never replaces another file, so it needs no claim.
         let (marker, bytes) = match self.timestamp {
             true => (None, None),
-            false => (self.claim(node).await?, self.destination.size().await?),
+            false => match self.claim(node).await? {
+                Claim::Owned(marker) => (Some(marker), self.destination.size().await?),
+                Claim::Unneeded => return Ok(None),
+            },
         };
         let status = node.status();
         let mut current = Uploaded {
@@ -145,7 +197,18 @@ impl AutoBackup {
         if status.sqlite.pages == 0 || last == Some(current) {
             return Ok(None);
         }
-        let index = self.upload(node, term).await?;
+        // A newer leader or a new owner may have uploaded while this upload was in progress.
+        let confirm = async {
+            if node.confirm_leadership().await? != term {
+                return Err(copy_failed("leadership changed during the upload"));
+            }
+            let is_foreign = |marker: Marker| marker.cluster != status.cluster.0;
+            if !self.timestamp && self.destination.marker().await?.is_some_and(is_foreign) {
+                return Err(UploadError::Superseded);
+            }
+            Ok(())
+        };
+        let index = self.upload(node, confirm).await?;
         if !self.timestamp {
             let cluster = status.cluster.0;
             current.marker = Some(Marker { cluster, index });
@@ -157,52 +220,13 @@ impl AutoBackup {
         Ok(Some(current))
     }
 
-    /// Makes this cluster the owner of the destination if it is entitled to it, and returns the
-    /// marker. An empty cluster leaves an unused destination unclaimed.
-    async fn claim(&self, node: &Node) -> Result<Option<Marker>, UploadError> {
-        let status = node.status();
-        let (cluster, has_data) = (status.cluster, status.sqlite.pages > 0);
-        let marker = self.destination.marker().await?;
-        let owner = match marker {
-            Some(marker) if marker.cluster == cluster.0 => return Ok(Some(marker)),
-            Some(marker) => Owner::Cluster(marker.cluster),
-            None => Owner::Unknown,
-        };
-        let is_survivor =
-            marker.is_some_and(|marker| Lineage(cluster).is_survivor_of(ClusterId(marker.cluster)));
-        if !is_survivor && !self.takeover.contains(&owner) {
-            // Earlier releases uploaded an empty database as a file of zero bytes.
-            let is_unused = self
-                .destination
-                .size()
-                .await?
-                .is_none_or(|bytes| bytes == 0);
-            if is_unused && !has_data {
-                return Ok(None);
-            }
-            let is_entitled = is_unused
-                || (has_data
-                    && descends_from(node, self.destination.fetch().await?, owner).await?);
-            if !is_entitled {
-                let location = self.destination.location()?;
-                return Err(UploadError::Foreign { location, owner });
-            }
-        }
-        Ok(Some(self.take_ownership(cluster).await?))
-    }
-
-    /// Records `cluster` as the owner in the marker.
-    pub(crate) async fn take_ownership(&self, cluster: ClusterId) -> Result<Marker, BackupError> {
-        let marker = Marker {
-            cluster: cluster.0,
-            index: 0,
-        };
-        self.destination.set_marker(marker).await?;
-        Ok(marker)
-    }
-
-    /// Uploads the current state, and returns its log index.
-    async fn upload(&self, node: &Node, term: Term) -> Result<u64, UploadError> {
+    /// Uploads the current state, and returns its log index. The upload is completed only if
+    /// `confirm` succeeds after the last byte was sent.
+    async fn upload(
+        &self,
+        node: &Node,
+        confirm: impl Future<Output = Result<(), UploadError>>,
+    ) -> Result<u64, UploadError> {
         let mut backup = read_database(node, self.vacuum, self.compress).await?;
         let now = i64::try_from(Env::real().clock.wall().0).unwrap_or(i64::MAX);
         let prefix = match jiff::Timestamp::from_millisecond(now) {
@@ -221,12 +245,9 @@ impl AutoBackup {
                     return Ok(());
                 }
             }
-            // A newer leader may have uploaded newer data while this upload was in progress.
-            if node.confirm_leadership().await? != term {
-                return Err(copy_failed("leadership changed during the upload"));
-            }
+            confirm.await?;
             writer.end().await;
-            Ok(())
+            Ok::<_, UploadError>(())
         };
         let (sent, stored) = tokio::join!(send, self.destination.put(&prefix, content));
         sent?;
@@ -235,7 +256,11 @@ impl AutoBackup {
     }
 }
 
-async fn read_database(node: &Node, vacuum: bool, compress: bool) -> Result<Backup, UploadError> {
+pub(super) async fn read_database(
+    node: &Node,
+    vacuum: bool,
+    compress: bool,
+) -> Result<Backup, UploadError> {
     let options = BackupOptions {
         format: BackupFormat::Sqlite,
         tables: Vec::new(),
@@ -247,37 +272,13 @@ async fn read_database(node: &Node, vacuum: bool, compress: bool) -> Result<Back
     node.admin().backup(options).await.map_err(copy_failed)
 }
 
-/// Returns whether the cluster's data equals or descends from `upload`, which belongs to `owner`.
-async fn descends_from(
-    node: &Node,
-    upload: NamedTempFile,
-    owner: Owner,
-) -> Result<bool, UploadError> {
-    let is_unmarked = owner == Owner::Unknown;
-    // If the cluster was upgraded from a release without markers, it wrote the unmarked upload
-    // itself, no matter how much its data has changed since.
-    let is_upgraded = is_unmarked && Lineage(node.status().cluster).is_legacy();
-    let mut backup = read_database(node, false, false).await?;
-    let mut copy =
-        sqlrep_backup::create_temp_file(&std::env::temp_dir(), "copy").map_err(copy_failed)?;
-    while let Some(chunk) = backup.pieces.next().await.map_err(copy_failed)? {
-        // This future shares its thread with the server's other background work, which must not
-        // wait for the disk.
-        let write = tokio::task::spawn_blocking(move || copy.write_all(&chunk).map(|()| copy));
-        copy = write.await.map_err(copy_failed)?.map_err(copy_failed)?;
-    }
-    let measure = tokio::task::spawn_blocking(move || Overlap::measure(upload.path(), copy.path()));
-    Ok(match measure.await.map_err(copy_failed)? {
-        Ok(overlap) => {
-            overlap.is_complete()
-                || (is_unmarked && overlap.is_majority())
-                || (is_upgraded && overlap.shares_a_table())
-        }
-        Err(error) => {
-            tracing::warn!(%error, "failed to compare the existing upload with the database");
-            is_upgraded
-        }
-    })
+async fn within(
+    limit: Duration,
+    work: impl Future<Output = Result<(), UploadError>>,
+) -> Result<(), UploadError> {
+    timeout(limit, work)
+        .await
+        .map_err(|_| UploadError::Timeout(limit))?
 }
 
 #[cfg(test)]
@@ -302,6 +303,8 @@ mod tests {
             vacuum: false,
             destination: FullBackup::new(place, "app.db").unwrap(),
             takeover: Vec::new(),
+            compared: Default::default(),
+            uploaded: Default::default(),
         }
     }
 
@@ -363,8 +366,14 @@ mod tests {
         // Another leader of the same cluster doesn't need the flag.
         let replaced = backup.upload_if_changed(&second, None).await.unwrap();
         assert!(replaced.is_some());
+        let former = std::fs::read_to_string(directory.path().join(".app.db.former.json"));
+        assert_eq!(former.unwrap(), format!(r#"["{owner}"]"#));
         let owner = Owner::Cluster(second.status().cluster.0);
         assert_refused(&takeover, &first, &file, owner).await;
+        // The former owner now has every row of the upload, but lacks the deletion.
+        execute(&second, "DELETE FROM t WHERE v > 1").await;
+        backup.upload_if_changed(&second, None).await.unwrap();
+        assert_refused(&backup, &first, &file, owner).await;
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }

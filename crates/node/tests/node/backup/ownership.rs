@@ -62,11 +62,19 @@ impl Fixture {
         node
     }
 
-    /// Stops a node and deletes its lease, so that a successor doesn't wait 30 seconds for the
-    /// lease to expire.
+    /// Stops a node, and checks that a successor doesn't have to wait for its lease.
     async fn stop(&self, node: Node) {
         Box::pin(node.stop()).await;
-        self.store.set_note("lock.json", None).await.unwrap();
+        self.assert_no_lease().await;
+    }
+
+    async fn assert_no_lease(&self) {
+        if let Some(lease) = self.store.note("lock.json").await.unwrap() {
+            assert!(
+                String::from_utf8_lossy(&lease).contains("1970-"),
+                "{lease:?}"
+            );
+        }
     }
 
     /// Backs up a cluster that contains the rows 1 and 2, stops it, and returns its identity as the
@@ -179,7 +187,7 @@ async fn assert_rejected(fixture: &Fixture, node: &Node, owner: Owner) {
     assert!(durable.unwrap_err().to_string().contains("refusing"));
     assert_eq!(node.status().metrics["backup_failing"], 1.0);
     assert_eq!(list_files(&*fixture.store).await.unwrap(), before);
-    assert_eq!(fixture.store.note("lock.json").await.unwrap(), None);
+    fixture.assert_no_lease().await;
 }
 
 fn copy_directory(from: &Path, to: &Path) {

@@ -1,0 +1,104 @@
+//! Acquires the destination's lease. A restored cluster does so only once it has changes of its
+//! own, and only if the owner isn't running then, so that a restore drill is harmless.
+
+use super::authority::Authority;
+use super::tracker::index;
+use super::{BackupManager, POLL_INTERVAL};
+use sqlrep_backup::{BackupError, Goal, Lease, LeaseFile, Plan, Provenance, Rejection};
+use sqlrep_core::{ClusterId, LogIndex, Term};
+use sqlrep_env::Retry;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Interval at which an unchanged successor inspects the destination.
+const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
+
+impl BackupManager {
+    pub(super) fn lease_file(&self, cluster: ClusterId, term: Term) -> LeaseFile {
+        let (store, clock) = (self.backup.store.clone(), self.env.clock.clone());
+        LeaseFile::of_cluster(store, clock, cluster.0, term.0)
+    }
+
+    pub(super) async fn acquire(
+        &self,
+        cluster: ClusterId,
+        term: Term,
+    ) -> Result<Lease, BackupError> {
+        let lease = self.lease_file(cluster, term);
+        loop {
+            // Authorize first, because even taking the lease writes to the destination.
+            let provenance = Provenance::read(&self.backup.store).await?;
+            let authority = self.authorize(cluster, &provenance).await?;
+            let Authority::Restore(owner, mut restore) = authority else {
+                return lease.take().await;
+            };
+            let checksum = self.checksum();
+            let rival = lease.rival().await?;
+            if let Some(rival) = &rival {
+                self.shared.change(|status| status.index = None);
+                self.shared.report_failure(&lease.conflict_error(rival));
+            }
+            if restore.checksum != Some(checksum) {
+                if let Some(lease) = lease.outlast(rival).await? {
+                    return Ok(lease);
+                }
+                restore.is_fork = true;
+                self.restore_file(cluster).write(&restore).await?;
+                return Err(self.reject(owner, Rejection::Forked));
+            }
+            match Plan::find(&self.backup.store, Goal::Newest).await {
+                Ok(_) => {}
+                Err(error) if error.retry() == Retry::Safe => return Err(error),
+                // Files were lost, and this cluster has the data to repair the backup.
+                Err(_) => return lease.take().await,
+            }
+            // After the timeout, the destination is inspected again too.
+            timeout(INSPECT_INTERVAL, self.stand_by(checksum, rival.is_none()))
+                .await
+                .ok();
+        }
+    }
+
+    /// Waits until the database no longer has `checksum`, which is that of the backup.
+    async fn stand_by(&self, checksum: u64, is_backed_up: bool) {
+        let mut applied = self.member.applied();
+        loop {
+            let (state, _) = self.tracker.since(None);
+            if state.end().checksum.0 != checksum {
+                return;
+            }
+            if is_backed_up {
+                let index = Some(LogIndex(index(&state)));
+                self.shared
+                    .change(|status| (status.index, status.failing) = (index, None));
+            }
+            drop(state);
+            self.shared.end_attempt();
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => {}
+                () = self.shared.wait_for_shutdown_request() => return,
+            }
+        }
+    }
+
+    /// Sleeps for `backoff`, but only until a shutdown or the load of an empty cluster. Returns
+    /// whether the cluster was loaded, which may entitle it to the destination.
+    pub(super) async fn back_off(&self, backoff: Duration, was_empty: bool) -> bool {
+        let loaded = async {
+            while self.is_empty() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = loaded, if was_empty => true,
+            () = self.shared.wait_for_shutdown_request() => false,
+            () = sleep(backoff) => false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.tracker.since(None).0.end().pages.0 == 0
+    }
+}

@@ -1,0 +1,185 @@
+//! Completes the backup during a graceful shutdown.
+//!
+//! ```text
+//!   a leader uploads what it has applied ─► leadership transfer, Raft stops
+//!     ├─► another node is the leader: it continues the backup
+//!     └─► otherwise: append the last changes ─► release the lease ─► report the result
+//! ```
+//!
+//! The last node to stop usually has no majority. It may still append to its cluster's chain,
+//! because committed changes are the same on every node, but it never starts a new chain.
+
+use super::chain::BackupChain;
+use super::tracker::index;
+use super::{BACKOFF_MIN, BackupManager};
+use crate::Node;
+use sqlrep_backup::{BackupError, Provenance, Writer};
+use sqlrep_core::{Role, Term};
+use sqlrep_env::Retry;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Maximum time that a leader spends on uploads before it transfers its leadership.
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
+
+/// The same limit for the only voter, which may have to outlast the lease of a crashed predecessor.
+const SOLE_VOTER_MAX: Duration = Duration::from_secs(35);
+
+/// Timeouts for the steps after Raft has stopped.
+const APPEND_MAX: Duration = Duration::from_secs(8);
+const RELEASE_MAX: Duration = Duration::from_secs(2);
+
+/// Number of retries of the last upload, which can collide with a cancelled upload.
+const APPEND_RETRIES: u32 = 2;
+
+/// The position of a node that has stopped without leaving a leader behind.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LastNode {
+    /// Whether the node was the leader in the latest term that it knows.
+    pub was_leader: bool,
+    /// Whether no other node can have newer data.
+    pub is_sole_voter: bool,
+    /// The latest term whose leader is known to be gone. A follower may merely be partitioned from
+    /// the leader of its current term.
+    pub ended_term: Term,
+}
+
+impl Node {
+    /// Stops Raft. A leader first uploads what it has applied, because changed pages are tracked
+    /// only in memory.
+    pub(crate) async fn stop_member(&self) {
+        let (member, info) = (&self.service.member, &self.service.info);
+        let before = member.status();
+        let leads = before.role == Role::Leader;
+        let voters = before.members.values().filter(|member| member.voter);
+        let is_sole_voter = leads && voters.count() == 1;
+        if let (Some(shared), Some(applied)) = (&info.backup, before.applied)
+            && leads
+            && (is_sole_voter || !shared.is_failing())
+            && member.distrust_reason().is_none()
+            && self.status().sqlite.pages > 0
+        {
+            let wait_max = if is_sole_voter {
+                SOLE_VOTER_MAX
+            } else {
+                HANDOVER_MAX
+            };
+            shared.attempt_last_upload(applied.index, wait_max).await;
+        }
+        member.stop().await;
+        self.last_node.get_or_init(|| {
+            let after = member.status();
+            let has_left = after.removed || self.left.load(Ordering::Acquire);
+            let is_continued = has_left || after.leader.is_some_and(|leader| leader != after.node);
+            let was_leader = after.leader.is_some() || (leads && after.term == before.term);
+            (!is_continued).then_some(LastNode {
+                was_leader,
+                is_sole_voter,
+                ended_term: Term(after.term.0.saturating_sub(u64::from(!was_leader))),
+            })
+        });
+    }
+
+    /// Returns this node's position if it has retired and no other node continues the backups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_node(&self) -> Option<LastNode> {
+        self.last_node.get().copied().flatten()
+    }
+
+    /// Retires the node and ends its continuous backup. Fails unless the backup is complete or
+    /// another node continues it.
+    #[doc(hidden)]
+    pub async fn finish_backup(&mut self) -> Result<(), BackupError> {
+        self.retire().await;
+        match self.backup.take() {
+            Some(backup) => backup.end(self.last_node()).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl BackupManager {
+    /// Stores the last changes and releases the lease.
+    pub(super) async fn finish(&self, last: LastNode) -> Result<(), BackupError> {
+        let append = async {
+            for _ in 0..APPEND_RETRIES {
+                match self.append_last_changes(last).await {
+                    Ok(()) => return Ok(()),
+                    Err(_) => sleep(BACKOFF_MIN).await,
+                }
+            }
+            self.append_last_changes(last).await
+        };
+        let appended = self.within(APPEND_MAX, Box::pin(append)).await;
+        let lease = self.lease_file(self.member.cluster(), last.ended_term);
+        if let Err(error) = self.within(RELEASE_MAX, lease.release()).await {
+            tracing::warn!(%error, "failed to release the backup lease; it will expire");
+        }
+        match appended {
+            // An outage doesn't matter if everything was stored before it.
+            Err(error) if error.retry() == Retry::Safe && self.was_complete() => Ok(()),
+            appended => appended,
+        }
+    }
+
+    async fn append_last_changes(&self, last: LastNode) -> Result<(), BackupError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let (store, cluster) = (&self.backup.store, self.member.cluster());
+        let failure = |cause: &dyn std::fmt::Display| BackupError::Unknown {
+            what: format!("{}: {cause}", store.name()),
+        };
+        let writer = Writer::resume(store.clone()).await?;
+        if let Some(damage) = writer.damage() {
+            return Err(failure(damage));
+        }
+        let provenance = Provenance::read(store).await?;
+        if let Some((_, stamp)) = provenance.stamp {
+            let applied = index(&self.tracker.since(None).0);
+            // A leader that is behind its backup may have been set back to an older directory.
+            let is_behind = !last.was_leader && stamp.cluster == cluster.0 && stamp.index > applied;
+            if is_behind || stamp.checksum == self.checksum() {
+                return Ok(());
+            }
+        }
+        self.authorize(cluster, &provenance).await?;
+        let lease = self.lease_file(cluster, last.ended_term);
+        if let Some(rival) = lease.rival().await? {
+            return Err(lease.conflict_error(&rival));
+        }
+        let mut chain = BackupChain::resume(writer, cluster, &provenance, &self.tracker);
+        if !self.is_trusted() {
+            return Err(failure(&"this node's data is suspected of divergence"));
+        }
+        if !chain.can_append(&self.tracker) {
+            return Err(failure(
+                &"the cluster stopped before it had stored a snapshot",
+            ));
+        }
+        chain
+            .upload_changes(&self.tracker, self.now_ms())
+            .await
+            .map(drop)
+    }
+
+    fn was_complete(&self) -> bool {
+        let stored = self.shared.index().map(|index| index.0);
+        let (state, changed) = self.tracker.since(stored);
+        stored >= Some(index(&state)) || changed.is_some_and(|pages| pages.is_empty())
+    }
+
+    async fn within(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<(), BackupError>>,
+    ) -> Result<(), BackupError> {
+        timeout(limit, work).await.map_err(|_| BackupError::Store {
+            place: self.backup.store.name(),
+            source: format!("timed out after {limit:?}").into(),
+        })?
+    }
+}

@@ -1,0 +1,353 @@
+//! Several instances with the same command line use one backup destination. Each test runs for
+//! every backup method.
+
+use crate::backups::restore;
+use crate::cluster::Cluster;
+use crate::command::{program, run, sqlrep};
+use crate::waiting::{LIMIT, until};
+use rusqlite::Connection;
+use serde_json::json;
+use sqlrep_launcher::{Process, Signal};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+const CREATE: &str = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY)";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Continuous,
+    Scheduled,
+    Standalone,
+}
+
+/// A backup destination, and the flags that restore from it and back up to it.
+struct Site {
+    method: Method,
+    directory: TempDir,
+    flags: Vec<String>,
+}
+
+enum Instance {
+    Cluster(Cluster),
+    Standalone(TempDir, Option<Process>),
+}
+
+impl Site {
+    fn new(method: Method, interval: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let backup = directory.path().join("backup").display().to_string();
+        let flag = |name: &str, mut config: serde_json::Value| {
+            config["type"] = json!("file");
+            config["sub"] = json!({"dir": backup, "name": "app.db"});
+            let path = directory.path().join(name);
+            fs::write(&path, config.to_string()).unwrap();
+            format!("--{name}={}", path.display())
+        };
+        let flags = match method {
+            Method::Continuous => vec![
+                format!("--backup={backup}"),
+                format!("--restore-from={backup}"),
+                format!("--backup-interval={interval}"),
+            ],
+            Method::Scheduled => vec![
+                flag(
+                    "auto-backup",
+                    json!({"interval": interval, "no_compress": true}),
+                ),
+                flag("auto-restore", json!({"continue_on_failure": true})),
+            ],
+            Method::Standalone => vec![
+                "--restore-if-db-not-exists".to_owned(),
+                "--exec=sh -c 'touch started; exec sleep 600'".to_owned(),
+                format!("--sync-interval={interval}"),
+                "app.db".to_owned(),
+                backup,
+            ],
+        };
+        Self {
+            method,
+            directory,
+            flags,
+        }
+    }
+
+    /// Returns a site and its running owner, which has backed up the row 1.
+    fn with_owner(method: Method) -> (Self, Instance) {
+        let site = Self::new(method, "20ms");
+        let owner = site.start(1);
+        owner.insert(1);
+        site.until_backed_up("1");
+        (site, owner)
+    }
+
+    fn backup(&self) -> PathBuf {
+        self.directory.path().join("backup")
+    }
+
+    fn start(&self, nodes: usize) -> Instance {
+        let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
+        let mut instance = match self.method {
+            Method::Standalone => Instance::Standalone(tempfile::tempdir().unwrap(), None),
+            _ => Instance::Cluster(Cluster::with_flags(nodes, &flags)),
+        };
+        self.restart(&mut instance, &[]);
+        instance
+    }
+
+    fn restart(&self, instance: &mut Instance, more: &[String]) {
+        match instance {
+            Instance::Cluster(cluster) => {
+                let flags = [&cluster.bootstrap_flags(), more].concat();
+                cluster.nodes[0].spawn(&flags);
+                cluster.start_all();
+            }
+            Instance::Standalone(directory, process) => {
+                let mut command = program();
+                command.arg("replicate").args(more).args(&self.flags);
+                command.stderr(File::create(directory.path().join("log")).unwrap());
+                *process = Some(Process::spawn(command.current_dir(&directory)).unwrap());
+                until("the application runs", || {
+                    fs::remove_file(directory.path().join("started")).ok()
+                });
+            }
+        }
+    }
+
+    /// Returns the rows in the newest state of the backup.
+    fn rows(&self) -> Option<String> {
+        let (backup, to) = (self.backup(), self.directory.path().join("check.db"));
+        if self.method == Method::Scheduled {
+            fs::copy(backup.join("app.db"), &to).ok()?;
+        } else {
+            let restored = sqlrep(&["restore", "-force", "-o", text(&to), text(&backup)], "");
+            restored.code.filter(|code| *code == 0)?;
+        }
+        rows(&to)
+    }
+
+    fn until_backed_up(&self, expected: &str) {
+        until(&format!("the backup has the rows {expected}"), || {
+            self.rows().filter(|rows| rows == expected)
+        });
+    }
+}
+
+impl Instance {
+    fn insert(&self, id: u32) {
+        match self {
+            Self::Cluster(cluster) => {
+                cluster.nodes[0].execute_ok(CREATE);
+                cluster.nodes[0].execute_ok(&format!("INSERT INTO t VALUES ({id})"));
+            }
+            Self::Standalone(directory, _) => insert(&directory.path().join("app.db"), id),
+        }
+    }
+
+    fn log(&self) -> String {
+        match self {
+            Self::Cluster(cluster) => cluster.nodes.iter().map(|node| node.stderr()).collect(),
+            Self::Standalone(directory, _) => {
+                fs::read_to_string(directory.path().join("log")).unwrap()
+            }
+        }
+    }
+
+    /// Stops one process after the other, and checks their exit codes.
+    #[track_caller]
+    fn stop(&mut self, code: i32) {
+        let statuses = match self {
+            Self::Cluster(cluster) => cluster.nodes.iter_mut().map(|node| node.stop()).collect(),
+            Self::Standalone(_, process) => vec![terminate(process.take().unwrap())],
+        };
+        for status in statuses {
+            assert_eq!(status.code(), Some(code), "{}", self.log());
+        }
+    }
+}
+
+impl Drop for Instance {
+    /// Killing `replicate` would leave its application running.
+    fn drop(&mut self) {
+        if let Self::Standalone(_, process) = self {
+            process.take().map(terminate);
+        }
+    }
+}
+
+fn terminate(mut process: Process) -> std::process::ExitStatus {
+    process.signal(Signal::TERM).unwrap();
+    process.wait_timeout(LIMIT).unwrap().unwrap()
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+fn insert(database: &Path, id: u32) {
+    let sql = format!("{CREATE}; INSERT INTO t VALUES ({id})");
+    Connection::open(database)
+        .unwrap()
+        .execute_batch(&sql)
+        .unwrap();
+}
+
+fn rows(database: &Path) -> Option<String> {
+    let database = Connection::open(database).unwrap();
+    database
+        .query_row("SELECT group_concat(id) FROM t", [], |row| row.get(0))
+        .ok()
+}
+
+/// Returns the flag that a rejection recommends.
+fn takeover_flag(log: &str) -> String {
+    let flag = &log[log.rfind("--backup-takeover=").expect(log)..];
+    flag.split_whitespace().next().unwrap().to_owned()
+}
+
+fn a_stale_successor_needs_a_takeover(method: Method) {
+    let (site, mut owner) = Site::with_owner(method);
+    let mut successor = site.start(1);
+    owner.insert(2);
+    owner.stop(0);
+    successor.insert(3);
+    successor.stop(1);
+    assert_eq!(site.rows().unwrap(), "1,2");
+
+    let flag = takeover_flag(&successor.log());
+    site.restart(&mut successor, &[flag]);
+    successor.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,3");
+}
+
+fn a_drill_that_writes_never_takes_the_destination(method: Method) {
+    let (site, mut owner) = Site::with_owner(method);
+    let mut drill = site.start(1);
+    drill.insert(9);
+    drill.stop(1);
+    owner.stop(0);
+    site.restart(&mut drill, &[]);
+    drill.stop(1);
+    assert!(drill.log().contains("still running"), "{}", drill.log());
+    site.restart(&mut owner, &[]);
+    owner.insert(2);
+    owner.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,2");
+}
+
+fn an_owner_returns_until_its_successor_has_written(method: Method) {
+    let (site, mut owner) = Site::with_owner(method);
+    owner.stop(0);
+    site.start(1).stop(0);
+    let _drill = site.start(1);
+    site.restart(&mut owner, &[]);
+    owner.insert(2);
+    owner.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,2");
+
+    site.restart(&mut owner, &[]);
+    let mut successor = site.start(1);
+    owner.stop(0);
+    successor.insert(3);
+    successor.stop(0);
+    site.restart(&mut owner, &[]);
+    owner.stop(1);
+    assert_eq!(site.rows().unwrap(), "1,2,3");
+}
+
+fn a_graceful_stop_completes_the_backup_and_releases_the_lease(method: Method) {
+    let site = Site::new(method, "1h");
+    for (id, expected) in [(1, "1"), (2, "1,2")] {
+        let mut instance = site.start(3);
+        instance.insert(id);
+        instance.stop(0);
+        assert_eq!(site.rows().as_deref(), Some(expected));
+        for name in ["lock.json", ".app.db.lock.json"] {
+            if let Ok(lease) = fs::read_to_string(site.backup().join(name)) {
+                assert!(lease.contains("1970-"), "{lease}");
+            }
+        }
+    }
+}
+
+macro_rules! test_every_method {
+    ($($name:ident),+) => {$(
+        mod $name {
+            #[test]
+            fn continuous() {
+                super::$name(super::Method::Continuous);
+            }
+
+            #[test]
+            fn scheduled() {
+                super::$name(super::Method::Scheduled);
+            }
+
+            #[test]
+            fn standalone() {
+                super::$name(super::Method::Standalone);
+            }
+        }
+    )+};
+}
+
+test_every_method!(
+    a_stale_successor_needs_a_takeover,
+    a_drill_that_writes_never_takes_the_destination,
+    an_owner_returns_until_its_successor_has_written,
+    a_graceful_stop_completes_the_backup_and_releases_the_lease
+);
+
+#[test]
+fn the_last_node_fails_if_the_destination_is_unavailable() {
+    for method in [Method::Continuous, Method::Scheduled] {
+        let (site, mut owner) = Site::with_owner(method);
+        until("a file has replaced the destination", || {
+            fs::remove_dir_all(site.backup()).ok()?;
+            fs::write(site.backup(), "").ok()
+        });
+        owner.insert(2);
+        owner.stop(1);
+        assert!(owner.log().contains("backup is incomplete"));
+    }
+}
+
+#[test]
+fn only_the_owner_replicates_an_older_restored_state() {
+    let site = Site::new(Method::Standalone, "1s");
+    let (backup, owner) = (site.backup(), site.directory.path().join("app.db"));
+    let replicate = |database: &Path| {
+        let mut command = program();
+        command
+            .args(["replicate", "-once"])
+            .args([database, &backup]);
+        run(command, "").code.unwrap()
+    };
+    for id in [1, 2] {
+        insert(&owner, id);
+        assert_eq!(replicate(&owner), 0);
+    }
+    let older = "-txid=0000000000000002";
+    let (_directory, elsewhere) = restore(&backup, &[older]);
+    assert_eq!(replicate(&elsewhere), 1);
+    assert_eq!(site.rows().unwrap(), "1,2");
+
+    let restored = sqlrep(
+        &[
+            "restore",
+            "-force",
+            older,
+            "-o",
+            text(&owner),
+            text(&backup),
+        ],
+        "",
+    );
+    assert_eq!((restored.code, replicate(&owner)), (Some(0), 0));
+    assert_eq!(site.rows().unwrap(), "1");
+
+    let (_directory, migrated) = restore(&backup, &[]);
+    insert(&migrated, 3);
+    assert_eq!(replicate(&migrated), 0);
+    assert_eq!(site.rows().unwrap(), "1,3");
+}
