@@ -72,6 +72,7 @@ mod random;
 mod scratch;
 mod simulation;
 mod sockets;
+mod succession;
 mod time;
 mod world;
 
@@ -102,6 +103,7 @@ pub const FEATURES: &[&[&str]] = &[
     &initial_data::COUNTERS,
     &client::journal::COUNTERS,
     &check::restores::COUNTERS,
+    &succession::COUNTERS,
     &check::feed::COUNTERS,
     &[check::journal::DURABLE_RESTORES],
 ];

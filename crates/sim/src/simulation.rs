@@ -78,6 +78,9 @@ pub fn run(seed: u64) -> Report {
         sim,
     };
     simulation.run();
+    if simulation.shape.backup.is_some() {
+        crate::succession::run(&simulation.world);
+    }
     crate::initial_data::append_to(simulation.report(), seed)
 }
 
