@@ -310,14 +310,27 @@ fn background_tasks_report_their_failures_and_their_recovery() {
         }
         let uploads = get(server, "/status?key=auto_backups").await;
         assert!(uploads.contains("app.db") && !uploads.contains("0001-01-01"));
+    });
+}
 
-        // Without its directory for scratch files, VACUUM can't copy the database.
+#[test]
+fn scheduled_vacuum_reports_its_failure() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = options(directory.path());
+    options.vacuum_interval = Some(Duration::from_millis(200));
+    let result = run(options, async |server| {
+        // Without its directory for scratch files, VACUUM can't copy the database. No VACUUM starts
+        // before the first await, and one that lost the directory midway would stop the node.
         let scratch = directory.path().join("data/tmp");
         std::fs::rename(&scratch, scratch.with_extension("moved")).unwrap();
+        server.node().ready(TIMEOUT).await?;
+        post(server, "/db/execute", "CREATE TABLE t (v)").await;
         let status = task_status(server, "auto_vacuum", "failures").await;
         assert!(status["failing"].is_string(), "{status}");
         std::fs::rename(scratch.with_extension("moved"), &scratch).unwrap();
+        Ok::<_, ServerError>(())
     });
+    result.unwrap();
 }
 
 #[test]
