@@ -137,15 +137,19 @@ impl Conversion {
 
     /// Decodes a record of the earlier version into the later columns.
     pub(crate) fn decode_old(&self, rowid: i64, record: &[u8]) -> Result<Vec<Value>> {
-        let mut row = self.old.decode(rowid, record)?;
+        Ok(self.convert(self.old.decode(rowid, record)?))
+    }
+
+    /// Gives a row of the earlier table the columns of the later one.
+    pub(crate) fn convert(&self, mut row: Vec<Value>) -> Vec<Value> {
         let Some(sources) = &self.sources else {
-            return Ok(row);
+            return row;
         };
         let value = |(source, field): (&Option<usize>, &Field)| match source {
             Some(source) => std::mem::replace(&mut row[*source], Value::Null),
             None => field.default.clone(),
         };
-        Ok(sources.iter().zip(&self.new.fields).map(value).collect())
+        sources.iter().zip(&self.new.fields).map(value).collect()
     }
 }
 

@@ -48,7 +48,7 @@ impl RowDiffer {
     }
 
     /// Sets a second size limit for later results, in which values have no minimum size. It bounds
-    /// the memory of a comparison more closely than `bytes_max`.
+    /// the memory of a comparison more closely than `bytes_max`. One row may take half of it.
     #[doc(hidden)]
     pub fn set_memory_limit(&mut self, bytes_max: Option<usize>) {
         self.memory_max = bytes_max;

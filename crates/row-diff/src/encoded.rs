@@ -132,8 +132,9 @@ pub(crate) fn append_key(row: &RowChange, primary_key: &[usize], out: &mut Vec<u
 fn append_value(value: &Value, out: &mut Vec<u8>) {
     out.push(class(value));
     match value {
-        // A partial blob is never part of a key.
-        Value::Null | Value::PartialBlob { .. } => {}
+        Value::Null => {}
+        // In a key, a partial blob is the digest of an oversized value.
+        Value::PartialBlob { ranges, .. } => out.extend(ranges.iter().flat_map(|range| &range.1)),
         Value::Integer(number) => out.extend((number.cast_unsigned() ^ SIGN).to_be_bytes()),
         Value::Real(number) => {
             let inverted = if number.is_sign_negative() {

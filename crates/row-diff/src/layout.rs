@@ -53,14 +53,18 @@ impl Layout {
 
     /// Returns the values that `SELECT` returns for a record.
     pub(crate) fn decode(&self, rowid: i64, record: &[u8]) -> Result<Vec<Value>> {
-        let mut stored = decode(record, self.width, self.encoding)?;
+        Ok(self.row(rowid, decode(record, self.width, self.encoding)?))
+    }
+
+    /// Returns the values that `SELECT` returns for the fields of a record.
+    pub(crate) fn row(&self, rowid: i64, mut stored: Vec<Value>) -> Vec<Value> {
         let value = |field: &Field| match field.position.map(|position| stored.get_mut(position)) {
             None => Value::Integer(rowid),
             Some(None) => field.default.clone(),
             Some(Some(Value::Integer(number))) if field.is_real => Value::Real(*number as f64),
             Some(Some(value)) => std::mem::replace(value, Value::Null),
         };
-        Ok(self.fields.iter().map(value).collect())
+        self.fields.iter().map(value).collect()
     }
 }
 

@@ -57,6 +57,7 @@ mod handover;
 mod layout;
 mod locate;
 mod node;
+mod oversized;
 mod pairing;
 mod parents;
 mod record;

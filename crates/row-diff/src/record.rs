@@ -56,7 +56,7 @@ pub(crate) fn decode_until_blob(start: &[u8], encoding: Encoding) -> Option<(Val
     Some((value, start.len() - rest.len(), length))
 }
 
-fn take_value(serial_type: u64, body: &mut &[u8], encoding: Encoding) -> Option<Value> {
+pub(crate) fn take_value(serial_type: u64, body: &mut &[u8], encoding: Encoding) -> Option<Value> {
     let mut take = |length: u64| body.split_off(..usize::try_from(length).ok()?);
     Some(match serial_type {
         0 => Value::Null,

@@ -3,14 +3,14 @@
 use crate::conversion::Conversion;
 use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
 use crate::encoded::{Rows, append_key};
-use crate::error::Result;
+use crate::error::{Result, RowDiffError};
 use crate::file::File;
 use crate::layout::Layout;
 use crate::locate::Dirty;
 use crate::node::Cell;
 use crate::size::{Budget, row_bytes, row_memory, table_bytes};
 use crate::tuple::compare_all;
-use crate::vectors;
+use crate::{oversized, vectors};
 use sqlrep_changes::{RowChange, Table, Value};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -97,9 +97,21 @@ impl Merge<'_> {
             return Ok(None);
         };
         let (Versions { before, after, .. }, conversion) = (self.versions, self.conversion);
+        let (file, layout) = match side {
+            Side::Before => (before, &conversion.old),
+            Side::After => (after, &conversion.new),
+        };
+        let bytes_max = self.budget.row_bytes_max();
+        let row = if cell.payload_bytes > bytes_max && !conversion.new.holds_vectors {
+            let is_cumulative = conversion.preserves_records;
+            let fields = oversized::decode(&cell, file, layout.width, bytes_max, is_cumulative)?;
+            layout.row(cell.rowid, fields)
+        } else {
+            layout.decode(cell.rowid, &cell.payload(file)?)?
+        };
         Ok(Some(match side {
-            Side::Before => conversion.decode_old(cell.rowid, &cell.payload(before)?)?,
-            Side::After => conversion.new.decode(cell.rowid, &cell.payload(after)?)?,
+            Side::Before => conversion.convert(row),
+            Side::After => row,
         }))
     }
 
@@ -111,6 +123,9 @@ impl Merge<'_> {
         }
         if self.conversion.new.holds_vectors {
             vectors::reduce(&mut row);
+        } else if (row.before.iter().chain(&row.after).flatten()).any(oversized::is_digest) {
+            let bytes_max = self.budget.row_bytes_max();
+            return Err(RowDiffError::TooLarge { bytes_max });
         }
         self.budget.charge_row(&row)?;
         self.rows.push(&row, &self.conversion.new.table.primary_key);

@@ -41,6 +41,11 @@ impl Budget {
         self.memory_max = bytes_max.unwrap_or(usize::MAX);
     }
 
+    /// Returns the limit on the values of one row change, which is copied while it is encoded.
+    pub(crate) fn row_bytes_max(&self) -> usize {
+        self.memory_max / 2
+    }
+
     pub(crate) fn used(&self) -> usize {
         self.used
     }
@@ -61,8 +66,11 @@ impl Budget {
     }
 
     pub(crate) fn charge_row(&mut self, row: &RowChange) -> Result<()> {
-        let bytes = row_bytes(row);
-        self.padding += bytes - row_memory(row);
+        let (bytes, memory, bytes_max) = (row_bytes(row), row_memory(row), self.row_bytes_max());
+        if memory - ROW_BYTES > bytes_max {
+            return Err(RowDiffError::TooLarge { bytes_max });
+        }
+        self.padding += bytes - memory;
         self.charge(bytes)
     }
 

@@ -2,6 +2,7 @@
 
 use crate::database::{Database, diff, fill};
 use allocation_counter::measure;
+use sqlrep_changes::Transaction;
 use sqlrep_row_diff::{RowDiffError, RowDiffer};
 
 const LIMIT: usize = 200_000;
@@ -57,4 +58,61 @@ fn a_decoded_transaction_takes_a_small_multiple_of_the_limit() {
         }
         assert!(accepted > 0);
     }
+}
+
+/// Returns the changes of `commit` under a memory limit, and the peak memory use.
+fn limited(setup: &str, commit: &str) -> (Result<Transaction, RowDiffError>, u64) {
+    let database = Database::new("");
+    let (before, after) = (database.run(setup), database.run(commit));
+    let (mut differ, mut result) = (RowDiffer::new(), None);
+    differ.set_memory_limit(Some(LIMIT));
+    let peak = measure(|| result = Some(diff(&mut differ, &before, &after, usize::MAX)));
+    if let Some(Ok(changes)) = &result {
+        let unlimited = diff(&mut RowDiffer::new(), &before, &after, usize::MAX);
+        assert_eq!(*changes, unlimited.unwrap(), "{commit}");
+    }
+    (result.unwrap(), peak.bytes_max)
+}
+
+#[test]
+fn a_row_above_the_memory_limit_is_never_assembled() {
+    for options in ["", "WITHOUT ROWID"] {
+        let create = |name| format!("CREATE TABLE {name}(k PRIMARY KEY, a, b) {options}");
+        // A schema change reads the whole first row, as a sample for matching the columns.
+        let setup = create("t") + "; INSERT INTO t VALUES (0, 0, 0), (1, zeroblob(2000000), 'b')";
+        let rebuild = |values: &str| {
+            let copy = format!("{}; INSERT INTO n SELECT {values} FROM t", create("n"));
+            copy + "; DROP TABLE t; ALTER TABLE n RENAME TO t"
+        };
+        for (commit, is_too_large) in [
+            ("DELETE FROM t", true),
+            ("INSERT INTO t SELECT a, 2, 3 FROM t WHERE k = 1", true),
+            ("UPDATE t SET b = 'c'", true),
+            ("UPDATE t SET a = CAST(a AS TEXT)", true),
+            ("UPDATE t SET a = CAST(substr(a, 2) || 'x' AS BLOB)", true),
+            ("ALTER TABLE t DROP a; UPDATE t SET b = 2.5", false),
+            ("ALTER TABLE t ADD c DEFAULT 'c'; UPDATE t SET c = c", false),
+            (&rebuild("*"), false),
+        ] {
+            let (result, peak) = limited(&setup, commit);
+            match result {
+                Ok(_) => assert!(!is_too_large, "{commit}"),
+                Err(RowDiffError::TooLarge { .. }) => assert!(is_too_large, "{commit}"),
+                Err(error) => panic!("{commit}: {error}"),
+            }
+            assert!(peak < 2 * LIMIT as u64, "{options}, {commit}: {peak}");
+        }
+    }
+}
+
+#[test]
+fn the_values_of_a_row_share_the_memory_limit() {
+    let create = |values| {
+        let values = vec!["zeroblob(45000)"; values].join(", ");
+        format!("CREATE TABLE t AS VALUES ({values})")
+    };
+    limited(&create(2), "DELETE FROM t").0.unwrap();
+    let (result, peak) = limited(&create(40), "DELETE FROM t");
+    assert!(matches!(result, Err(RowDiffError::TooLarge { .. })));
+    assert!(peak < 2 * LIMIT as u64, "{peak}");
 }
