@@ -169,7 +169,25 @@ fn commit_outcome_is_accurate_when_the_leader_is_killed() {
     cluster.check_ledger(&done, &rejected);
 }
 
+fn a_private_session_continues_after_a_write_to_an_rtree() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    node.execute_ok("CREATE VIRTUAL TABLE r USING rtree(id, low, high)");
+    let opened = node
+        .post("/v1/sessions", &json!({"private": true}))
+        .unwrap()
+        .1;
+    let path = format!("/v1/sessions/{}", opened["session"].as_str().unwrap());
+    let insert = ("statements", r#"["INSERT INTO r VALUES (NULL, 1, 2)"]"#);
+    for (call, body) in [insert, insert, ("commit", "")] {
+        let response = node.send(&format!("{path}/{call}"), body).unwrap();
+        assert_eq!(response.status, 200, "{}", response.text);
+    }
+    assert_eq!(cluster.query_all("SELECT count(*) FROM r"), json!([[2]]));
+}
+
 test_in_both_modes!(
+    a_private_session_continues_after_a_write_to_an_rtree,
     session_is_usable_through_every_node,
     commit_outcome_is_accurate_when_the_leader_is_killed,
 );

@@ -43,11 +43,13 @@ struct Open {
 }
 
 /// Interrupts the running statement when its caller stops waiting.
-struct Stop(InterruptHandle);
+struct Stop(Option<InterruptHandle>);
 
 impl Drop for Stop {
     fn drop(&mut self) {
-        self.0.interrupt();
+        if let Some(handle) = &self.0 {
+            handle.interrupt();
+        }
     }
 }
 
@@ -232,9 +234,12 @@ impl Transaction for OptimisticTransaction {
             return Err(error);
         }
         self.state = State::Taken;
-        let _stop = Stop(open.draft.interrupt_handle());
+        let mut stop = Stop(Some(open.draft.interrupt_handle()));
         let job = move || (open.draft.run(&request, || open.contexts.generate()), open);
         let (ran, open) = self.context.on_worker(job).await?;
+        // SQLite clears an interrupt only when no statement is active, and an R*Tree keeps one
+        // active until the transaction ends.
+        stop.0.take();
         match ran {
             Ok(TransactionReply { reply, open: true }) => {
                 self.state = State::Open(open);
