@@ -33,6 +33,8 @@ mod table;
 mod text;
 
 pub use dump::{Dumped, dump};
+#[doc(hidden)]
+pub use dump::{dump_and_warn, dump_warning};
 pub use error::ScriptError;
 pub use integrity::{Integrity, check_integrity};
 pub use lines::Lines;

@@ -22,6 +22,7 @@ mod disconnects;
 mod disk;
 mod divergence;
 mod dqlite;
+mod dump_warnings;
 #[cfg(target_os = "linux")]
 mod extension;
 mod faults;

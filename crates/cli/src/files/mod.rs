@@ -139,7 +139,10 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Copies a response body to `to`. Fails unless the whole body arrives.
+/// Number of bytes at the start of a dump that include its warning, even if they are compressed.
+const DUMP_START_BYTES: usize = 64 << 10;
+
+/// Copies a backup to `to`, and prints a dump's warning. Fails unless the whole body arrives.
 pub(crate) fn download(
     client: &Client,
     path: &str,
@@ -149,18 +152,26 @@ pub(crate) fn download(
     let (bytes, mut from) = client.download(path)?;
     let mut progress = Progress::new("received", bytes);
     let mut chunk = vec![0; 256 << 10];
+    let mut start = Vec::new();
     loop {
         let broken = |error: io::Error| {
             ClientError::Malformed(format!("the download was interrupted: {error}"))
         };
         match from.read(&mut chunk).map_err(broken)? {
-            0 => return to.flush().map_err(file_error(file)),
+            0 => break,
             read => {
                 to.write_all(&chunk[..read]).map_err(file_error(file))?;
+                start.extend_from_slice(&chunk[..read.min(DUMP_START_BYTES - start.len())]);
                 progress.add(read);
             }
         }
     }
+    to.flush().map_err(file_error(file))?;
+    drop(progress);
+    if let Some(warning) = sqlrep_script::dump_warning(&start) {
+        terminal::note(&format!("warning: {warning}\n"));
+    }
+    Ok(())
 }
 
 /// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.

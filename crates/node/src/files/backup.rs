@@ -182,7 +182,8 @@ impl Job {
             BackupFormat::Sql => {
                 let file = self.scratch()?;
                 let sqlite = validate::open(&file, &self.functions)?;
-                let dumped = sqlrep_script::dump(&sqlite, &self.options.tables, out);
+                let warn = |warning: &str| tracing::warn!("{warning}");
+                let dumped = sqlrep_script::dump_and_warn(&sqlite, &self.options.tables, out, warn);
                 dumped.map(drop).map_err(script_error)
             }
         }

@@ -27,7 +27,9 @@ mod declarations;
 mod literal;
 mod out;
 mod schema;
+mod warning;
 
+use crate::application::INDEX;
 use crate::error::{code_and_message, failed};
 use crate::{PartKind, ScriptError, missing_parts};
 use literal::ByteOrder;
@@ -38,6 +40,7 @@ pub(crate) use schema::quoted;
 use schema::{Filter, Table};
 use sqlrep_lexer::terminator;
 use std::io::Write;
+pub use warning::dump_warning;
 
 /// A summary of a dump.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +77,20 @@ pub fn dump(
     tables: &[String],
     out: &mut impl Write,
 ) -> Result<Dumped, ScriptError> {
+    dump_and_warn(connection, tables, out, |_| {})
+}
+
+/// Like [`dump`], but also passes the dump's warning to `warn`.
+///
+/// # Errors
+///
+/// As [`dump`].
+pub fn dump_and_warn(
+    connection: &Connection,
+    tables: &[String],
+    out: &mut impl Write,
+    warn: impl FnOnce(&str),
+) -> Result<Dumped, ScriptError> {
     let _snapshot = Snapshot::take(connection)?;
     let mut dump = Dump {
         sqlite: connection,
@@ -83,7 +100,7 @@ pub fn dump(
         writable_schema: false,
         dumped: Dumped::default(),
     };
-    dump.all()?;
+    dump.all(warn)?;
     dump.dumped.missing = dump.filter.missing();
     dump.out.finish()?;
     Ok(dump.dumped)
@@ -135,19 +152,28 @@ struct Dump<'c, W: Write> {
 }
 
 impl<W: Write> Dump<'_, W> {
-    fn all(&mut self) -> Result<(), ScriptError> {
+    fn all(&mut self, warn: impl FnOnce(&str)) -> Result<(), ScriptError> {
         self.out
             .put(b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
         if self.filter.is_all() {
             self.header()?;
         }
         let declarations = declarations::find(self.sqlite, &self.filter);
-        for (pragma, name) in declarations.map_err(failed("read the schema"))? {
+        let declarations = declarations.map_err(failed("read the schema"))?;
+        let tables = schema::tables(self.sqlite, &self.filter)?;
+        let mismatch = declarations.iter().find(|(pragma, _)| *pragma == INDEX);
+        let found = warning::find(self.sqlite, &tables, mismatch.map(|(_, name)| &**name));
+        if let Some(text) = found.map_err(failed("read the schema"))? {
+            warn(&text);
+            self.out
+                .put(format!("{}{text}\n", warning::PREFIX).as_bytes())?;
+        }
+        for (pragma, name) in declarations {
             self.out
                 .put(format!("PRAGMA {pragma}={};\n", quoted(&name)).as_bytes())?;
         }
         let mut has_autoincrement = false;
-        for table in schema::tables(self.sqlite, &self.filter)? {
+        for table in tables {
             has_autoincrement |= table.has_autoincrement;
             self.table(&table)?;
         }

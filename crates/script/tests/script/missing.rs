@@ -177,7 +177,9 @@ fn a_dump_declares_what_depends_on_the_application() {
         r#"PRAGMA sqlrep_function="f1";"#,
         r#"PRAGMA sqlrep_application_index="i";"#,
     ];
-    assert_eq!(text.lines().collect::<Vec<_>>()[2..5], expected);
+    assert_eq!(text.lines().collect::<Vec<_>>()[3..6], expected);
+    let warning = text.lines().nth(2).unwrap();
+    assert!(warning.starts_with("-- sqlrep warning: "), "{warning}");
     let mut copy = Connection::open_in_memory().unwrap();
     run(&mut copy, text.replace(expected[2], "").as_bytes(), |_| {}).unwrap();
     assert!(copy.prepare("SELECT f1(1)").is_err());
