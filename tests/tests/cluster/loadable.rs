@@ -175,3 +175,26 @@ fn a_start_that_cannot_use_the_extensions_fails_with_the_cause() {
         1
     );
 }
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn an_extension_can_register_an_rtree_callback() {
+    const SOURCE: &str = r#"
+        int sqlite3_rtree_query_callback(void *, const char *, int (*)(void *), void *, void *);
+        static int keep(void *info) { return 0; }
+        int sqlite3_extension_init(void *db, char **error, const void *api) {
+            return sqlite3_rtree_query_callback(db, "everything", keep, 0, 0);
+        }"#;
+    let (mut cluster, files) = (Cluster::new(1), tempfile::tempdir().unwrap());
+    std::fs::write(files.path().join("own.c"), SOURCE).unwrap();
+    let mut compiler = std::process::Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o", "own.so", "own.c"]);
+    assert!(compiler.current_dir(&files).status().unwrap().success());
+    let (node, path) = (&mut cluster.nodes[0], files.path().join("own.so"));
+    spawn_rqlited(node, &["-extensions-path", path.to_str().unwrap()]);
+    wait_until_ready(node);
+    node.execute_ok("CREATE VIRTUAL TABLE r USING rtree(id, low, high)");
+    node.execute_ok("INSERT INTO r VALUES (7, 1, 2)");
+    let found = node.rows("SELECT id FROM r WHERE id MATCH everything()", "weak");
+    assert_eq!(found, Ok(json!([[7]])));
+}
