@@ -129,6 +129,17 @@ impl Pragmas {
 const NOT_EXCLUSIVE: &str = "locking_mode stays NORMAL, because one program must not lock the \
                              cluster; other connections can still read and write";
 
+/// Warns if a mount that is being attached inherits exclusive mode. The mode can't be ended yet,
+/// because SQLite rejects a pragma that names a database while it reads a schema.
+pub(crate) fn warn_if_exclusive(host: &dyn Host) {
+    if host.execute("PRAGMA locking_mode").as_deref() == Ok("exclusive") {
+        host.warn(
+            "the mount was attached in exclusive locking mode, so this connection won't see the \
+             writes of others; use PRAGMA main.locking_mode to lock only the main database",
+        );
+    }
+}
+
 /// Ends the exclusive mode that an attached mount has inherited from its connection. In that mode,
 /// SQLite would keep reading one state forever.
 fn leave_exclusive_mode(host: &dyn Host) -> Result<(), i32> {

@@ -78,6 +78,11 @@ impl Connection {
         own.unwrap_or(ptr::null())
     }
 
+    pub(super) fn is_attached(&self) -> bool {
+        self.db()
+            .is_some_and(|db| !self.is_own(db, c"main".as_ptr()))
+    }
+
     fn is_own(&self, db: *mut Db, schema: Text) -> bool {
         // SAFETY: The connection is open, and has a database of this name.
         self.name == unsafe { (self.api.db_filename)(db, schema) }

@@ -13,7 +13,7 @@ use super::file::Methods;
 use super::types::{self, Text};
 use crate::error::{self, Error};
 use crate::markers::OpenMarker;
-use crate::pragma::{Action, Pragmas};
+use crate::pragma::{Action, Pragmas, warn_if_exclusive};
 use crate::session::{Lock, Session};
 
 const FCNTL_VFSNAME: c_int = 12;
@@ -61,6 +61,7 @@ pub(super) struct Database {
     api: &'static Api,
     connection: Connection,
     pragmas: Pragmas,
+    has_locked: Cell<bool>,
     /// Empty during a call. A panic drops the session, which releases everything on the node and
     /// makes all later calls fail.
     session: Cell<Option<Box<Session>>>,
@@ -73,6 +74,7 @@ impl Database {
             api,
             connection: Connection::new(api, name, path),
             pragmas: Pragmas::default(),
+            has_locked: Cell::new(false),
             session: Cell::new(Some(Box::new(session))),
             _open: OpenMarker::new(path),
         }
@@ -155,6 +157,9 @@ impl Methods for Database {
 
     fn lock(&self, level: c_int) -> Result<(), c_int> {
         let host = &self.connection;
+        if !self.has_locked.replace(true) && host.is_attached() {
+            warn_if_exclusive(host);
+        }
         self.with_session(types::IOERR_WRITE, |session| session.confirm_writer(host))?;
         self.with_session(types::IOERR_LOCK, |session| {
             if self.pragmas.is_entering_wal() {

@@ -97,3 +97,17 @@ fn pragma_without_an_effect_is_reported_once() {
         assert!(lines.len() == 1 && lines[0].contains(name), "{lines:?}");
     }
 }
+
+#[test]
+fn mount_that_inherits_exclusive_mode_is_reported() {
+    for (schema, count) in [("", 1), ("main.", 0)] {
+        let script = format!(
+            "import sqlite3\n\
+             sqlite3.connect(':memory:').executescript(\"PRAGMA {schema}locking_mode=EXCLUSIVE; \
+             ATTACH 'app.db' AS r; CREATE TABLE r.t(v)\")"
+        );
+        let lines = warnings("python3", &script);
+        assert_eq!(lines.len(), count, "{lines:?}");
+        assert!(lines.iter().all(|line| line.contains("main.locking_mode")));
+    }
+}
