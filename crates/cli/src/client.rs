@@ -15,7 +15,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use ureq::http::header::AUTHORIZATION;
-use ureq::http::{HeaderValue, Response, StatusCode};
+use ureq::http::{HeaderMap, HeaderValue, Response, StatusCode};
 use ureq::middleware::{Middleware, MiddlewareNext};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector, TcpConnector};
@@ -276,12 +276,12 @@ impl Client {
         })
     }
 
-    /// Starts a download of unlimited size. Returns its length, if known, and a reader that fails
-    /// if the transfer is interrupted.
+    /// Starts a download of unlimited size. Returns its headers, and a reader that fails if the
+    /// transfer is interrupted.
     pub(crate) fn download(
         &self,
         path: &str,
-    ) -> Result<(Option<u64>, impl Read + use<>), ClientError> {
+    ) -> Result<(HeaderMap, impl Read + use<>), ClientError> {
         let sent = self.agent.get(format!("{}{path}", self.target)).call();
         let response = sent.map_err(|error| self.unreachable(error))?;
         if !response.status().is_success() {
@@ -289,10 +289,9 @@ impl Client {
             let rejected = check_status(status, &text).err();
             return Err(rejected.unwrap_or(ClientError::Malformed(text)));
         }
-        let length = response.headers().get("content-length");
-        let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        let headers = response.headers().clone();
         let body = response.into_body().into_with_config();
-        Ok((length, body.limit(u64::MAX).reader()))
+        Ok((headers, body.limit(u64::MAX).reader()))
     }
 
     /// Starts a GET request whose response may never end. Returns a reader of the body, or the

@@ -5,6 +5,7 @@
 
 use crate::error::ServerError;
 use crate::local_file::LocalFile;
+use crate::mount::{admit_seed, marked_cluster, origin_of};
 use crate::options::{Seed, ServerOptions};
 use crate::server::LEAVE_TIMEOUT;
 use crate::succession::{self, RestoredBackup};
@@ -161,6 +162,33 @@ struct SeedSource<'a> {
     is_loaded: bool,
 }
 
+impl SeedSource<'_> {
+    /// Returns the cluster whose backup `fetched` is. A successor uploads nothing until it changes,
+    /// so the backup of a marker's cluster can still have the previous owner.
+    async fn find_origin(&self, fetched: &Fetched<'_>) -> Result<Option<ClusterId>, SourceError> {
+        if let Fetched::File(file) = fetched {
+            return Ok(origin_of(file));
+        }
+        let owner = find_owner(self.seed).await?;
+        for mount in &self.options.mounts {
+            let Some(named) = marked_cluster(mount)?.filter(|named| Some(*named) != owner) else {
+                continue;
+            };
+            let is_successor = match (fetched, self.seed) {
+                (Fetched::Backup(_, backup), _) => backup.has_successor(named).await?,
+                (_, Seed::AutoRestore(restore)) => {
+                    tokio::time::timeout(restore.timeout, restore.has_successor(named)).await??
+                }
+                _ => false,
+            };
+            if is_successor {
+                return Ok(Some(named));
+            }
+        }
+        Ok(owner)
+    }
+}
+
 #[async_trait(?Send)]
 impl Source for SeedSource<'_> {
     fn is_optional(&self) -> bool {
@@ -184,12 +212,12 @@ impl Source for SeedSource<'_> {
         };
         if self.origin.is_none() {
             // The credentials may allow reading the backup, but not the marker next to it.
-            self.origin = find_owner(self.seed).await.unwrap_or_else(|error| {
+            self.origin = self.find_origin(fetched).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to determine which cluster wrote the backup");
                 None
             });
         }
-        crate::mount::admit_seed(self.node, self.options, self.origin)?;
+        admit_seed(self.node, self.options, self.origin)?;
         let path = fetched.path().to_owned();
         let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
         Ok(Some(Box::new(FileChunks(Some(opened.await??)))))

@@ -77,6 +77,13 @@ impl RestoredBackup {
         Self { txid, ..self }
     }
 
+    /// Returns whether `cluster` was restored from the same state, and may continue this backup.
+    pub(crate) async fn has_successor(&self, cluster: ClusterId) -> Result<bool, BackupError> {
+        let file = RestoreFile::new(self.store.clone(), cluster.0);
+        let (record, own) = (file.read().await?, self.provenance.restore_of(self.txid));
+        Ok(record.is_some_and(|record| record.check(&own.state, own.checksum).is_ok()))
+    }
+
     async fn grant_destinations(
         &self,
         cluster: ClusterId,

@@ -114,14 +114,16 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         path.push_str("&vacuum");
     }
     if file == Path::new(STDIO) {
-        return download(client, &path, &mut terminal::stdout(), file);
+        return download(client, &path, &mut terminal::stdout(), file).map(drop);
     }
     let directory = file
         .parent()
         .filter(|directory| *directory != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
     let new = sqlrep_backup::create_temp_file(directory, ".backup").map_err(file_error(file))?;
-    download(client, &path, &mut Paced::new(new.as_file()), file)?;
+    if let Some(cluster) = download(client, &path, &mut Paced::new(new.as_file()), file)? {
+        Mount::record_origin(new.path(), cluster);
+    }
     new.as_file().sync_all().map_err(file_error(file))?;
     let persisted = new.persist(file);
     persisted.map_err(|error| file_error(file)(error.error))?;
@@ -143,13 +145,17 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
 const DUMP_START_BYTES: usize = 64 << 10;
 
 /// Copies a backup to `to`, and prints a dump's warning. Fails unless the whole body arrives.
+/// Returns the ID of the cluster, if the node reports it.
 pub(crate) fn download(
     client: &Client,
     path: &str,
     to: &mut impl Write,
     file: &Path,
-) -> Result<(), FileError> {
-    let (bytes, mut from) = client.download(path)?;
+) -> Result<Option<u64>, FileError> {
+    let (headers, mut from) = client.download(path)?;
+    let number =
+        |name: &str, radix| u64::from_str_radix(headers.get(name)?.to_str().ok()?, radix).ok();
+    let (bytes, cluster) = (number("content-length", 10), number("x-sqlrep-cluster", 16));
     let mut progress = Progress::new("received", bytes);
     let mut chunk = vec![0; 256 << 10];
     let mut start = Vec::new();
@@ -171,7 +177,7 @@ pub(crate) fn download(
     if let Some(warning) = sqlrep_script::dump_warning(&start) {
         terminal::note(&format!("warning: {warning}\n"));
     }
-    Ok(())
+    Ok(cluster)
 }
 
 /// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.

@@ -10,10 +10,11 @@ use clap::ValueEnum;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::json;
 use sqlrep_backup::{
-    BackupError, Database, Destination, Goal, Plan, Store, Txid, log_index_warning,
-    record_empty_restore, record_restore, redact_url, restore_goal,
+    BackupError, Database, Destination, Goal, Owner, Plan, Provenance, Store, Txid,
+    log_index_warning, record_empty_restore, record_restore, redact_url, restore_goal,
 };
 use sqlrep_env::Env;
+use sqlrep_server::Mount;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -131,6 +132,10 @@ async fn restore_once(
     check(restored.path(), arguments.integrity_check)?;
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
     record_restore(&restored, to)?;
+    // The file is complete, so a failed request only leaves its origin unknown.
+    if let Ok(Some(Owner::Cluster(cluster))) = Provenance::read(&store).await.map(|it| it.owner) {
+        Mount::record_origin(restored.path(), cluster);
+    }
     restored.persist(arguments.force)?;
     if arguments.json {
         let check = arguments.integrity_check.to_possible_value();

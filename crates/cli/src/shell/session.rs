@@ -120,7 +120,8 @@ impl Node for Connection<Client> {
             percent_encode(&tables.join(","))
         );
         let name = Path::new("the dump");
-        Ok(files::download(self.link(), &path, &mut out, name)?)
+        files::download(self.link(), &path, &mut out, name)?;
+        Ok(())
     }
 
     fn restore(&self, file: &Path) -> Result<(), FileError> {

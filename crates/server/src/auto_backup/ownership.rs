@@ -357,6 +357,18 @@ impl AutoBackup {
     }
 }
 
+impl AutoRestore {
+    /// Returns whether `cluster` was restored from the last download too, and may replace it.
+    pub(crate) async fn has_successor(&self, cluster: ClusterId) -> Result<bool, BackupError> {
+        let (store, prefix) = self.source.metadata()?;
+        let file = RestoreFile::with_prefix(store, &prefix, cluster.0);
+        let record = file.read().await?;
+        let fetched = self.fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        let both = record.zip(fetched.as_deref());
+        Ok(both.is_some_and(|(record, state)| record.check(state, None).is_ok()))
+    }
+}
+
 async fn copy_database(node: &Node) -> Result<NamedTempFile, UploadError> {
     let mut backup = read_database(node, false, false).await?;
     let mut copy =

@@ -18,6 +18,12 @@ pub(super) fn named_cluster(marker: &str) -> Option<ClusterId> {
     u64::from_str_radix(id.trim(), 16).ok().map(ClusterId)
 }
 
+/// Returns the cluster that the mount's marker names.
+pub(crate) fn marked_cluster(mount: &Mount) -> Result<Option<ClusterId>, ServerError> {
+    let marker = sqlrep_access::read_text(&mount.path, MARKER_BYTES_MAX as u64);
+    Ok(named_cluster(&marker.map_err(|error| mount.error(error))?))
+}
+
 /// Returns the error for a marker of the cluster `named`, which the node in `directory` can't take.
 pub(super) fn rejection(
     mount: &Mount,
@@ -44,8 +50,7 @@ pub(crate) fn admit_seed(
 ) -> Result<(), ServerError> {
     let ancestry = Ancestry::new(node.admin().cluster(), origin);
     for mount in &options.mounts {
-        let marker = sqlrep_access::read_text(&mount.path, MARKER_BYTES_MAX as u64);
-        if let Some(named) = named_cluster(&marker.map_err(|error| mount.error(error))?)
+        if let Some(named) = marked_cluster(mount)?
             && !ancestry.continues(named)
         {
             let cause = "has a new cluster, whose initial data isn't known to be that cluster's \

@@ -17,13 +17,15 @@ mod inspect;
 #[cfg(unix)]
 mod listener;
 mod move_in;
+mod origin;
 #[cfg(unix)]
 mod watcher;
 
-pub(crate) use admission::admit_seed;
+pub(crate) use admission::{admit_seed, marked_cluster};
 #[cfg(unix)]
 pub(crate) use listener::Mounts;
 pub(crate) use move_in::move_in;
+pub(crate) use origin::origin_of;
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 
 use crate::{Mode, ServerError, ServerOptions};
@@ -75,6 +77,12 @@ impl Mount {
             true => std::fs::remove_file(guard),
             false => Ok(()),
         }
+    }
+
+    /// Lets a new cluster that loads `file` take the markers of `cluster`, whose data it contains.
+    #[doc(hidden)]
+    pub fn record_origin(file: &Path, cluster: u64) {
+        origin::record(file, sqlrep_core::ClusterId(cluster));
     }
 
     fn error(&self, why: impl std::fmt::Display) -> ServerError {

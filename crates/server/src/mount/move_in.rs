@@ -126,6 +126,9 @@ impl MoveIn {
                  replace the cluster's database",
             ));
         }
+        if let Some(Err(error)) = self.pending.as_ref().map(Pending::keep_wal_mode) {
+            tracing::warn!(%error, "failed to store the journal mode of the mount");
+        }
         if self.record.exists() {
             let removed = fs::remove_file(&self.record).and_then(|()| sync_parent(&self.record));
             removed.map_err(|error| {
@@ -150,6 +153,19 @@ impl Drop for MoveIn {
 }
 
 impl Pending {
+    /// Creates the file that makes `libsqlrep` report WAL mode, if the database was in that mode.
+    fn keep_wal_mode(&self) -> io::Result<()> {
+        if self.record.metadata()?.len() == 0 {
+            return Ok(());
+        }
+        let mut path = self.mount.path.clone().into_os_string();
+        path.push("-socket.wal-mode");
+        match File::create_new(path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => sync_parent(&self.mount.path),
+        }
+    }
+
     fn undo(&self) -> Result<(), Box<dyn Error>> {
         let path = &self.mount.path;
         if read_start(path)?.is_some_and(|start| !Marker::is_marker(&start)) {

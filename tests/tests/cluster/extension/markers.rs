@@ -231,6 +231,77 @@ fn restored_upload_takes_the_marker() {
     assert_eq!(Bundled.open(path(node)).run(READ), "kept");
 }
 
+/// A successor uploads nothing until it changes, so its backup still has the previous owner.
+#[test]
+fn unchanged_successor_is_restored_again() {
+    for is_continuous in [true, false] {
+        let (directory, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1));
+        let (directory, node) = (directory.path(), &mut cluster.nodes[0]);
+        let flags = if is_continuous {
+            [flag("backup", directory), flag("restore-from", directory)]
+        } else {
+            let (backup, restore) = (directory.join("b.json"), directory.join("r.json"));
+            let mut config = json!({ "type": "file", "sub": { "dir": directory, "name": "a.gz" } });
+            fs::write(&restore, config.to_string()).unwrap();
+            config["interval"] = json!("100ms");
+            fs::write(&backup, config.to_string()).unwrap();
+            [flag("auto-backup", &backup), flag("auto-restore", &restore)]
+        };
+        start(node, &flags[..1]);
+        node.execute_ok(CREATE);
+        for _ in 0..3 {
+            assert!(node.stop().success());
+            fs::remove_dir_all(&node.directory).unwrap();
+            start(node, &flags);
+            assert_eq!(Bundled.open(path(node)).run(READ), "kept");
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn restored_or_exported_file_takes_the_marker_once() {
+    let (backup, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1));
+    let node = &mut cluster.nodes[0];
+    start(node, &[flag("backup", backup.path())]);
+    write_durably(node, CREATE);
+    let file = node.directory.with_extension("copy");
+    let (name, loading) = (file.to_str().unwrap(), [flag("init-from", &file)]);
+    let address = format!("--addr=http://{}", node.http);
+    let restore = ["restore", "-o", name, backup.path().to_str().unwrap()];
+    for command in [&restore[..], &["backup", name, &address]] {
+        let run = sqlrep(command, "");
+        assert_eq!(run.code, Some(0), "{run:?}");
+        let program = "import os, sys; print(os.getxattr(sys.argv[1], 'user.sqlrep.cluster'))";
+        let mut python = std::process::Command::new("python3");
+        let output = python.args(["-c", program, name]).output().unwrap();
+        if String::from_utf8_lossy(&output.stderr).contains("not supported") {
+            // Without extended attributes, only the rejection can be tested.
+            break;
+        }
+        let expected = format!("b'{}'\n", marker(node).cluster);
+        lose_data(node);
+        start(node, &loading);
+        assert_eq!(Bundled.open(path(node)).run(READ), "kept");
+        assert_eq!(output.stdout, expected.as_bytes());
+    }
+    lose_data(node);
+    let error = failed_start(node, &loading);
+    assert!(error.contains(REMEDY), "{error}");
+}
+
+#[test]
+fn moved_in_database_keeps_its_journal_mode() {
+    for mode in ["wal", "delete"] {
+        let mut cluster = Cluster::new(1);
+        let node = &mut cluster.nodes[0];
+        let (path, create) = (path(node), format!("PRAGMA journal_mode={mode}; {CREATE}"));
+        Bundled.open(&path).run(&create);
+        start(node, &[flag("init-from", &path)]);
+        assert_eq!(Bundled.open(&path).run("PRAGMA journal_mode"), mode);
+    }
+}
+
 #[test]
 fn recovered_cluster_takes_the_markers() {
     let mut cluster = Mounted::start(&[]);
