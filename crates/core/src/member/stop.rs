@@ -83,15 +83,21 @@ impl<M: StateMachine> Inner<M> {
 
     /// Transfers leadership to another voter, if possible.
     async fn transfer_leadership(&self) {
-        if self.raft.leader_term().is_some()
-            && let Err(undone) = self.membership.transfer_here(None).await
-        {
+        if self.raft.leader_term().is_none() {
+            return;
+        }
+        if let Err(undone) = self.membership.transfer_here(None).await {
             let error = undone.error();
             tracing::info!(
                 node = %self.state.node,
                 %error,
                 "failed to transfer leadership during shutdown"
             );
+            return;
         }
+        // The final status shows whether the cluster continues. It names the new leader only once
+        // this node has handled a request from that leader.
+        let deadline = tokio::time::Instant::now() + self.raft.election_timeout_max();
+        while self.raft.recent_leader().is_none() && self.raft.poll_leader(deadline).await {}
     }
 }
