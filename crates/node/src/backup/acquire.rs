@@ -34,12 +34,14 @@ impl BackupManager {
             };
             let checksum = self.checksum();
             let rival = lease.rival().await?;
+            self.shared.set_contested(rival.is_some());
             if let Some(rival) = &rival {
                 self.shared.change(|status| status.index = None);
                 self.shared.report_failure(&lease.conflict_error(rival));
             }
             if restore.checksum != Some(checksum) {
                 if let Some(lease) = lease.outlast(rival).await? {
+                    self.shared.set_contested(false);
                     return Ok(lease);
                 }
                 restore.is_fork = true;

@@ -15,7 +15,7 @@
 //! 2. A node uploads nothing while it is quarantined or suspected of divergence.
 //! 3. Changes are appended only to a state that this cluster had, as proven by its checksum.
 //!    Otherwise a snapshot starts a new chain, and only a leader that a majority has confirmed
-//!    stores it.
+//!    stores it, except for a cluster's first snapshot at shutdown.
 //! 4. Nothing is written to or deleted from another owner's destination without permission.
 //! 5. While the chain is known to be broken, no log entry is reported as backed up.
 //!

@@ -7,8 +7,10 @@
 //! ```
 //!
 //! The last node to stop usually has no majority. It may still append to its cluster's chain,
-//! because committed changes are the same on every node, but it never starts a new chain.
+//! because committed changes are the same on every node. For the same reason, a leader may store
+//! its cluster's first snapshot. It never replaces a chain of its cluster, which may be newer.
 
+use super::authority::Authority;
 use super::chain::BackupChain;
 use super::tracker::index;
 use super::{BACKOFF_MIN, BackupManager};
@@ -146,7 +148,14 @@ impl BackupManager {
                 return Ok(());
             }
         }
-        self.authorize(cluster, &provenance).await?;
+        let authority = self.authorize(cluster, &provenance).await?;
+        let is_first = match authority {
+            Authority::Owner => provenance.owner.is_none(),
+            Authority::Takeover(_) => true,
+            // The changes may be those of a restore drill that hasn't been recorded as a fork yet.
+            Authority::Restore(..) => !self.shared.is_contested(),
+        };
+        let may_start_chain = is_first && last.was_leader && !self.shared.has_owned();
         let lease = self.lease_file(cluster, last.ended_term);
         if let Some(rival) = lease.rival().await? {
             return Err(lease.conflict_error(&rival));
@@ -155,15 +164,17 @@ impl BackupManager {
         if !self.is_trusted() {
             return Err(failure(&"this node's data is suspected of divergence"));
         }
-        if !chain.can_append(&self.tracker) {
+        if !may_start_chain && !chain.can_append(&self.tracker) {
             return Err(failure(
                 &"the cluster stopped before it had stored a snapshot",
             ));
         }
-        chain
-            .upload_changes(&self.tracker, self.now_ms())
-            .await
-            .map(drop)
+        chain.upload_changes(&self.tracker, self.now_ms()).await?;
+        if may_start_chain {
+            self.finish_new_chain(cluster, authority.predecessor())
+                .await;
+        }
+        Ok(())
     }
 
     fn was_complete(&self) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct BackupState {
     damage: Mutex<Option<PendingRepair>>,
     /// Whether this node has maintained the destination since it started.
     has_owned: AtomicBool,
+    /// Whether the owner that this cluster would succeed may have been running at the last check.
+    is_contested: AtomicBool,
 }
 
 impl BackupState {
@@ -54,6 +56,7 @@ impl BackupState {
             paused: Notify::new(),
             damage: Mutex::default(),
             has_owned: AtomicBool::new(false),
+            is_contested: AtomicBool::new(false),
         }
     }
 
@@ -126,6 +129,14 @@ impl BackupState {
 
     pub(super) fn has_owned(&self) -> bool {
         self.has_owned.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_contested(&self) -> bool {
+        self.is_contested.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_contested(&self, is_contested: bool) {
+        self.is_contested.store(is_contested, Ordering::Relaxed);
     }
 
     fn lock_damage(&self) -> MutexGuard<'_, Option<PendingRepair>> {

@@ -172,7 +172,7 @@ impl BackupManager {
     }
 
     /// Cleans up after a snapshot that has started a new chain.
-    async fn finish_new_chain(&self, cluster: ClusterId, predecessor: Option<Owner>) {
+    pub(super) async fn finish_new_chain(&self, cluster: ClusterId, predecessor: Option<Owner>) {
         let store = &*self.backup.store;
         if let Some(file) = self.shared.take_damage().and_then(|damage| damage.file)
             && let Err(error) = store.delete(file).await
