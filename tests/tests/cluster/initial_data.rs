@@ -190,3 +190,50 @@ fn one_node_restores_and_partial_restores_are_deleted() {
         "{logs}"
     );
 }
+
+#[test]
+fn a_founder_warns_that_its_own_source_was_not_loaded() {
+    let mut cluster = Cluster::new(2);
+    let flags = cluster.bootstrap_flags();
+    for (at, node) in cluster.nodes.iter_mut().enumerate() {
+        let path = node.directory.with_file_name(format!("seed{at}.sql"));
+        fs::write(&path, format!("{CREATE}; INSERT INTO t VALUES ({at});")).unwrap();
+        node.spawn(&with(
+            flags.clone(),
+            &format!("--init-from={}", path.display()),
+        ));
+    }
+    cluster.start_all();
+    let loaded = cluster.query_all("SELECT v FROM t");
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        let log = node.stderr();
+        let has_warned = log
+            .lines()
+            .any(|line| line.contains("WARN") && line.contains("neither loaded"));
+        assert_eq!(has_warned, loaded != json!([[at]]), "{log}");
+    }
+}
+
+#[test]
+fn an_optional_source_is_loaded_after_another_node_has_found_nothing() {
+    let files = tempfile::tempdir().unwrap();
+    let database = rusqlite::Connection::open(files.path().join("present")).unwrap();
+    database.execute_batch(SCRIPT).unwrap();
+    let [missing, present] = ["missing", "present"].map(|name| {
+        let sub = json!({"dir": files.path(), "name": name});
+        let config = json!({"type": "file", "continue_on_failure": true, "sub": sub});
+        let path = files.path().join(format!("{name}.json"));
+        fs::write(&path, config.to_string()).unwrap();
+        format!("--auto-restore={}", path.display())
+    });
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[0].spawn(&[missing]);
+    wait_until_ready(&mut cluster.nodes[0]);
+    let flags = with(cluster.join_flags(), &present);
+    cluster.nodes[1].spawn(&flags);
+    wait_until_ready(&mut cluster.nodes[1]);
+    assert_eq!(
+        cluster.query_all("SELECT count(*) FROM sqlite_schema"),
+        json!([[1]])
+    );
+}

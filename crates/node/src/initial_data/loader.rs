@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 /// Time without contact after which another node replaces the loader.
 const LOADER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
+const IGNORED: &str = "ignoring the initial data, because the cluster already has data";
+
 /// A failure of a [`Source`].
 pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -126,6 +128,7 @@ struct Loader<'a> {
 impl Loader<'_> {
     async fn run(mut self) -> Result<(), InitialDataError> {
         let (local, disk) = (&self.service.initial_data, &*self.handle.disk);
+        let was_requesting = local.is_requesting();
         while !self.handle.is_established() {
             let Some(view) = self.service.current_view().await else {
                 sleep(super::POLL_INTERVAL).await;
@@ -135,7 +138,7 @@ impl Loader<'_> {
             let requester = Requester {
                 node: self.service.info.node,
                 is_requesting: local.is_requesting(),
-                is_optional: self.source.is_optional(),
+                is_optional: self.may_skip_source(&view).await,
                 has_fetched: self.attempt.is_some(),
             };
             let record = view.settings.initial_data.as_ref();
@@ -152,8 +155,28 @@ impl Loader<'_> {
                 self.last_contact = Instant::now();
             }
         }
-        self.log_outcome();
+        self.log_outcome(was_requesting);
         Ok(())
+    }
+
+    /// Another node may have found no data because its source is a different one, or because its
+    /// download failed. This node's source then counts, as long as the cluster is empty.
+    async fn may_skip_source(&self, view: &View) -> bool {
+        let is_untried = self.attempt.is_none() && self.service.initial_data.is_requesting();
+        if !self.source.is_optional() || !is_untried || view.phase() != Some(Phase::Empty) {
+            return self.source.is_optional();
+        }
+        match self
+            .source
+            .is_redundant(self.service.member.cluster())
+            .await
+        {
+            Ok(true) => {}
+            Ok(false) if view.checksum.is_none() => return false,
+            Ok(false) => tracing::warn!("{IGNORED}"),
+            Err(error) => tracing::warn!(%error, "failed to check for initial data; ignoring it"),
+        }
+        true
     }
 
     async fn claim(&mut self, view: &View) {
@@ -247,16 +270,24 @@ impl Loader<'_> {
         sleep(RETRY_INTERVAL).await;
     }
 
-    fn log_outcome(&self) {
+    fn log_outcome(&self, was_requesting: bool) {
         let Some(view) = self.service.local_view() else {
             return;
         };
         match (view.phase(), view.record().loader()) {
+            (Some(Phase::Loaded), Some(loader))
+                if was_requesting && loader != self.service.info.node.name() =>
+            {
+                tracing::warn!(
+                    "the cluster has the initial data of node {loader}; this node's source was \
+                     neither loaded nor compared with it"
+                );
+            }
             (Some(Phase::Loaded), Some(loader)) => {
                 tracing::info!(%loader, "the cluster has loaded its initial database");
             }
             (Some(Phase::Empty), _) => {}
-            _ => tracing::warn!("ignoring the initial data, because the cluster already has data"),
+            _ => tracing::warn!("{IGNORED}"),
         }
     }
 }
