@@ -80,12 +80,17 @@ impl Fetched<'_> {
     /// Allows the cluster that loaded this file to write its own backups to the location that the
     /// file came from.
     async fn inherit_destination(&self, node: &Node, options: &ServerOptions) {
-        let source = match self {
-            Self::File(_) => return,
-            Self::Backup(_, source) => Some(source),
-            Self::Upload(_) => None,
-        };
-        succession::record(node.status().cluster, options, source).await;
+        let cluster = node.status().cluster;
+        match self {
+            Self::File(_) => {}
+            Self::Backup(_, source) => succession::record(cluster, options, Some(source)).await,
+            Self::Upload(_) => succession::record(cluster, options, None).await,
+        }
+        if let Some(uploads) = &options.auto_backup
+            && let Err(error) = Box::pin(uploads.record_equal_data(node, self.path())).await
+        {
+            tracing::warn!(%error, "failed to compare the initial data with the --auto-backup upload");
+        }
     }
 }
 

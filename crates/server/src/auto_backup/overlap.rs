@@ -72,6 +72,21 @@ impl Overlap {
     }
 }
 
+/// Returns whether two databases, which may be compressed, have the same tables and rows. This call
+/// blocks.
+pub(super) fn have_same_rows(
+    left: &Path,
+    right: &Path,
+) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    let plain = (decompress(left)?, decompress(right)?);
+    let left = plain.0.as_ref().map_or(left, NamedTempFile::path);
+    let right = plain.1.as_ref().map_or(right, NamedTempFile::path);
+    Ok(
+        Overlap::measure(left, right)?.is_complete()
+            && Overlap::measure(right, left)?.is_complete(),
+    )
+}
+
 /// Decompresses a file into a temporary file. Returns `None` if the file isn't compressed.
 fn decompress(path: &Path) -> io::Result<Option<NamedTempFile>> {
     let mut file = BufReader::new(std::fs::File::open(path)?);

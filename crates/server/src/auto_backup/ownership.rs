@@ -5,8 +5,8 @@
 //! the upload is still the restored one and that its owner isn't running.
 
 use super::content::fingerprint;
-use super::overlap::Overlap;
-use super::upload::{UploadError, copy_failed, read_database};
+use super::overlap::{Overlap, have_same_rows};
+use super::upload::{UploadError, copy_failed, read_database, within};
 use super::{AutoBackup, AutoRestore};
 use sqlrep_backup::{
     BackupError, Lease, LeaseFile, Marker, Owner, Rejection, RestoreFile, RestoreRecord, Stamp,
@@ -16,6 +16,7 @@ use sqlrep_env::Env;
 use sqlrep_node::{Lineage, Node};
 use sqlrep_service::Role;
 use std::io::Write;
+use std::path::Path;
 use std::sync::PoisonError;
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -26,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Delay between attempts to claim an unreachable destination.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Maximum time for which an unreachable destination delays the start of a new cluster.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum interval between two renewals of the lease.
 const RENEW_MIN: Duration = Duration::from_secs(2);
@@ -93,6 +97,41 @@ impl AutoBackup {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Records a restore if none is known, but the cluster's initial data in the file `loaded` has
+    /// the rows of another cluster's upload. It must be called before clients can write.
+    pub(crate) async fn record_equal_data(
+        &self,
+        node: &Node,
+        loaded: &Path,
+    ) -> Result<(), UploadError> {
+        // A pipe can't be read again.
+        if self.timestamp || !loaded.is_file() {
+            return Ok(());
+        }
+        let status = node.status();
+        let file = self.restore_file(status.cluster)?;
+        let is_undecided = async {
+            let marker = self.destination.marker().await?;
+            Ok(
+                marker.is_some_and(|marker| marker.cluster != status.cluster.0)
+                    && file.read().await?.is_none()
+                    && self.destination.size().await?.is_some(),
+            )
+        };
+        if !within(INSPECT_TIMEOUT, is_undecided).await? {
+            return Ok(());
+        }
+        let upload = self.destination.fetch().await?;
+        let state = fingerprint(upload.path()).await.map_err(copy_failed)?;
+        if fingerprint(loaded).await.map_err(copy_failed)? == state
+            || is_equal(upload, loaded).await?
+        {
+            file.create(&RestoreRecord::new(state, Some(status.sqlite.checksum)))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Compares the cluster with the upload as soon as it has data, before later writes hide where
@@ -245,6 +284,12 @@ impl AutoBackup {
         {
             // A former owner has every row of a successor that has only deleted rows.
             return Err(self.rejection(owner, Rejection::Unrelated));
+        } else if current.marker.is_some() && node.initial_data().is_loaded() {
+            // Outdated initial data has every row too, if the owner has only deleted rows.
+            if !is_equal(upload, copy.path()).await? {
+                return Err(self.rejection(owner, Rejection::Unrelated));
+            }
+            file.create(&restore).await?;
         } else {
             let descends = |rows: Overlap| {
                 rows.is_complete() || (owner == Owner::Unknown && rows.is_majority())
@@ -392,4 +437,15 @@ async fn measure(
         tracing::warn!(%error, "failed to compare the existing upload with the database");
     });
     Ok(measured.ok())
+}
+
+/// Returns whether `other` is a database with exactly the upload's tables and rows.
+async fn is_equal(upload: NamedTempFile, other: &Path) -> Result<bool, UploadError> {
+    let other = other.to_owned();
+    let compare = tokio::task::spawn_blocking(move || have_same_rows(upload.path(), &other));
+    Ok(compare.await.map_err(copy_failed)?.unwrap_or_else(|error| {
+        // Initial data may be a SQL script.
+        tracing::info!(%error, "failed to compare the existing upload with the initial data");
+        false
+    }))
 }

@@ -272,10 +272,10 @@ pub(super) async fn read_database(
     node.admin().backup(options).await.map_err(copy_failed)
 }
 
-async fn within(
+pub(super) async fn within<T>(
     limit: Duration,
-    work: impl Future<Output = Result<(), UploadError>>,
-) -> Result<(), UploadError> {
+    work: impl Future<Output = Result<T, UploadError>>,
+) -> Result<T, UploadError> {
     timeout(limit, work)
         .await
         .map_err(|_| UploadError::Timeout(limit))?
