@@ -144,6 +144,13 @@ impl Instance {
         }
     }
 
+    fn execute(&self, sql: &str) {
+        let Self::Cluster(cluster) = self else {
+            unreachable!("only the tests of clusters call this");
+        };
+        cluster.nodes[0].execute_ok(sql);
+    }
+
     fn log(&self) -> String {
         match self {
             Self::Cluster(cluster) => cluster.nodes.iter().map(|node| node.stderr()).collect(),
@@ -350,4 +357,93 @@ fn only_the_owner_replicates_an_older_restored_state() {
     insert(&migrated, 3);
     assert_eq!(replicate(&migrated), 0);
     assert_eq!(site.rows().unwrap(), "1,3");
+}
+
+#[test]
+fn a_leader_without_a_majority_stores_the_first_snapshot_of_a_successor() {
+    let (site, mut owner) = Site::with_owner(Method::Continuous);
+    owner.stop(0);
+    let Instance::Cluster(cluster) = &mut site.start(3) else {
+        unreachable!("the method is that of a cluster");
+    };
+    // An outage keeps the snapshot from being stored while there is a majority.
+    let away = site.directory.path().join("away");
+    fs::rename(site.backup(), &away).unwrap();
+    fs::write(site.backup(), "").unwrap();
+    cluster.nodes[0].execute_ok("INSERT INTO t VALUES (2)");
+    let leader = cluster.leader();
+    for step in [1, 2] {
+        assert!(cluster.nodes[(leader + step) % 3].stop().success());
+    }
+    fs::remove_file(site.backup()).unwrap();
+    fs::rename(away, site.backup()).unwrap();
+    let leader = &mut cluster.nodes[leader];
+    assert!(leader.stop().success(), "{}", leader.stderr());
+    assert_eq!(site.rows().unwrap(), "1,2");
+}
+
+#[test]
+fn outdated_initial_data_does_not_undo_a_deletion_in_an_upload() {
+    let mut site = Site::new(Method::Scheduled, "20ms");
+    let seed = site.directory.path().join("seed.db");
+    insert(&seed, 1);
+    insert(&seed, 2);
+    site.flags[1] = format!("--init-from={}", seed.display());
+    let mut owner = site.start(1);
+    owner.execute("DELETE FROM t WHERE id = 2");
+    owner.stop(0);
+    site.start(1).stop(1);
+    assert_eq!(site.rows().unwrap(), "1");
+
+    fs::remove_file(&seed).unwrap();
+    insert(&seed, 1);
+    let mut successor = site.start(1);
+    successor.insert(3);
+    successor.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,3");
+}
+
+#[test]
+fn a_continuous_restore_inherits_an_equal_upload_with_a_later_index() {
+    let mut site = Site::new(Method::Scheduled, "1h");
+    let config = site.directory.path().join("auto-backup");
+    let vacuumed = fs::read_to_string(&config)
+        .unwrap()
+        .replacen('{', r#"{"vacuum":true,"#, 1);
+    fs::write(config, vacuumed).unwrap();
+    let continuous = Site::new(Method::Continuous, "20ms");
+    site.flags.truncate(1);
+    site.flags.extend_from_slice(&continuous.flags);
+    let mut owner = site.start(1);
+    owner.insert(1);
+    owner.execute("CREATE TABLE dropped (v)");
+    owner.execute("DROP TABLE dropped");
+    owner.stop(0);
+    // An election advances the log index, which only the next upload records.
+    site.restart(&mut owner, &[]);
+    owner.stop(0);
+    site.start(1).stop(0);
+    site.restart(&mut owner, &[]);
+    owner.stop(0);
+
+    let mut successor = site.start(1);
+    successor.execute("UPDATE t SET id = 2");
+    successor.stop(0);
+    assert_eq!(site.rows().unwrap(), "2");
+}
+
+#[test]
+fn a_leader_that_hands_over_succeeds_although_the_destination_is_unavailable() {
+    let site = Site::new(Method::Continuous, "20ms");
+    let Instance::Cluster(cluster) = &mut site.start(3) else {
+        unreachable!("the method is that of a cluster");
+    };
+    until("a file has replaced the destination", || {
+        fs::remove_dir_all(site.backup()).ok()?;
+        fs::write(site.backup(), "").ok()
+    });
+    cluster.nodes[0].execute_ok(CREATE);
+    let leader = cluster.leader();
+    let leader = &mut cluster.nodes[leader];
+    assert!(leader.stop().success(), "{}", leader.stderr());
 }
