@@ -383,6 +383,24 @@ fn a_leader_without_a_majority_stores_the_first_snapshot_of_a_successor() {
 }
 
 #[test]
+fn an_outdated_load_does_not_undo_a_deletion_in_an_upload() {
+    let (mut site, mut owner) = Site::with_owner(Method::Scheduled);
+    owner.stop(0);
+    site.flags.truncate(1);
+    let outdated = site.directory.path().join("outdated.db");
+    insert(&outdated, 1);
+    insert(&outdated, 2);
+    let mut other = site.start(1);
+    let Instance::Cluster(cluster) = &other else {
+        unreachable!("the method is that of a cluster");
+    };
+    let loaded = cluster.nodes[0].upload("/db/load", &fs::read(outdated).unwrap());
+    assert_eq!(loaded.unwrap().status, 200);
+    other.stop(1);
+    assert_eq!(site.rows().unwrap(), "1");
+}
+
+#[test]
 fn outdated_initial_data_does_not_undo_a_deletion_in_an_upload() {
     let mut site = Site::new(Method::Scheduled, "20ms");
     let seed = site.directory.path().join("seed.db");

@@ -186,12 +186,6 @@ impl InitialData {
         !self.service.initial_data.was_member
     }
 
-    /// Returns whether the cluster began with initial data, as far as this node knows.
-    #[must_use]
-    pub fn is_loaded(&self) -> bool {
-        self.service.local_view().and_then(|view| view.phase()) == Some(Phase::Loaded)
-    }
-
     /// Waits until the cluster exists and has no pending initial data. Returns the cluster from
     /// whose backup it was restored, if any.
     pub async fn restored_from(&self) -> Option<ClusterId> {

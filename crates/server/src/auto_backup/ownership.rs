@@ -34,10 +34,6 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between two renewals of the lease.
 const RENEW_MIN: Duration = Duration::from_secs(2);
 
-/// The name of the list of former owners, and its maximum length.
-const FORMER_OWNERS_FILE: &str = "former.json";
-const FORMER_OWNERS_MAX: usize = 64;
-
 /// The cluster's relation to a destination that it may use.
 pub(super) enum Claim {
     Owned(Marker),
@@ -212,7 +208,7 @@ impl AutoBackup {
         let is_survivor =
             marker.is_some_and(|marker| Lineage(cluster).is_survivor_of(ClusterId(marker.cluster)));
         if is_survivor || self.takeover.contains(&owner) {
-            return self.take_ownership(node, owner).await;
+            return self.take_ownership(node).await;
         }
         let bytes = self.destination.size().await?;
         let current = Compared {
@@ -229,7 +225,7 @@ impl AutoBackup {
                     self.lease_file(cluster, status.term)?.take().await?;
                     self.check_unchanged(cluster, current).await?;
                 }
-                self.take_ownership(node, owner).await
+                self.take_ownership(node).await
             }
             (false, false) => Err(self.rejection(owner, Rejection::Empty)),
             (false, true) if *compared == Some(current) => Ok(Claim::Unneeded),
@@ -250,7 +246,7 @@ impl AutoBackup {
         if owner == Owner::Unknown && Lineage(status.cluster).is_legacy() {
             let overlap = measure(self.destination.fetch().await?, copy).await?;
             return match overlap.is_none_or(|rows| rows.is_complete() || rows.shares_a_table()) {
-                true => self.take_ownership(node, owner).await,
+                true => self.take_ownership(node).await,
                 false => Err(self.rejection(owner, Rejection::Unrelated)),
             };
         }
@@ -277,23 +273,14 @@ impl AutoBackup {
             if record.checksum == Some(current.checksum) {
                 return Ok(Claim::Unneeded);
             }
-        } else if self
-            .former_owners()
-            .await?
-            .contains(&status.cluster.to_string())
-        {
-            // A former owner has every row of a successor that has only deleted rows.
-            return Err(self.rejection(owner, Rejection::Unrelated));
-        } else if current.marker.is_some() && node.initial_data().is_loaded() {
-            // Outdated initial data has every row too, if the owner has only deleted rows.
+        } else if current.marker.is_some() {
+            // An outdated copy has every row too, if the owner has only deleted rows.
             if !is_equal(upload, copy.path()).await? {
                 return Err(self.rejection(owner, Rejection::Unrelated));
             }
             file.create(&restore).await?;
         } else {
-            let descends = |rows: Overlap| {
-                rows.is_complete() || (owner == Owner::Unknown && rows.is_majority())
-            };
+            let descends = |rows: Overlap| rows.is_complete() || rows.is_majority();
             if !measure(upload, copy).await?.is_some_and(descends) {
                 return Err(self.rejection(owner, Rejection::Unrelated));
             }
@@ -305,7 +292,7 @@ impl AutoBackup {
             return Err(self.rejection(owner, Rejection::Forked));
         }
         self.check_unchanged(status.cluster, current).await?;
-        let claim = self.take_ownership(node, owner).await?;
+        let claim = self.take_ownership(node).await?;
         file.remove().await;
         Ok(claim)
     }
@@ -327,7 +314,7 @@ impl AutoBackup {
     }
 
     /// Records the node's cluster as the owner in the marker.
-    async fn take_ownership(&self, node: &Node, previous: Owner) -> Result<Claim, UploadError> {
+    async fn take_ownership(&self, node: &Node) -> Result<Claim, UploadError> {
         let status = node.status();
         // The lease only informs successors, so the owner's uploads don't depend on it.
         if let Err(error) = self
@@ -337,37 +324,12 @@ impl AutoBackup {
         {
             tracing::warn!(%error, "failed to write the --auto-backup lease");
         }
-        if previous != Owner::Unknown
-            && let Err(error) = self.add_former_owner(previous).await
-        {
-            tracing::warn!(%error, "failed to record the former owner of the --auto-backup upload");
-        }
         let marker = Marker {
             cluster: status.cluster.0,
             index: 0,
         };
         self.destination.set_marker(marker).await?;
         Ok(Claim::Owned(marker))
-    }
-
-    /// Returns the ids of the former owners, newest first. A malformed list counts as empty.
-    async fn former_owners(&self) -> Result<Vec<String>, BackupError> {
-        let (store, prefix) = self.destination.metadata()?;
-        let text = store.note(&(prefix + FORMER_OWNERS_FILE)).await?;
-        Ok(text
-            .and_then(|text| serde_json::from_slice(&text).ok())
-            .unwrap_or_default())
-    }
-
-    async fn add_former_owner(&self, owner: Owner) -> Result<(), BackupError> {
-        let mut owners = self.former_owners().await?;
-        owners.insert(0, owner.to_string());
-        owners.truncate(FORMER_OWNERS_MAX);
-        let (store, prefix) = self.destination.metadata()?;
-        let text = serde_json::Value::from(owners).to_string();
-        store
-            .set_note(&(prefix + FORMER_OWNERS_FILE), Some(text.into()))
-            .await
     }
 
     /// A short upload interval shortens the lease, so that a crash delays few uploads.

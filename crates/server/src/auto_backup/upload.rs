@@ -366,8 +366,6 @@ mod tests {
         // Another leader of the same cluster doesn't need the flag.
         let replaced = backup.upload_if_changed(&second, None).await.unwrap();
         assert!(replaced.is_some());
-        let former = std::fs::read_to_string(directory.path().join(".app.db.former.json"));
-        assert_eq!(former.unwrap(), format!(r#"["{owner}"]"#));
         let owner = Owner::Cluster(second.status().cluster.0);
         assert_refused(&takeover, &first, &file, owner).await;
         // The former owner now has every row of the upload, but lacks the deletion.
