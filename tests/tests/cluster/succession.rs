@@ -360,6 +360,18 @@ fn only_the_owner_replicates_an_older_restored_state() {
 }
 
 #[test]
+fn an_unmarked_copy_names_the_state_that_it_replaces() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    owner.stop(0);
+    let (backup, copy) = (site.backup(), site.directory.path().join("copy.db"));
+    insert(&copy, 2);
+    let log = sqlrep(&["replicate", "-once", text(&copy), text(&backup)], "").err;
+    let txid = log.split(' ').find(|word| word.starts_with("--txid="));
+    let (_directory, previous) = restore(&backup, &[txid.expect(&log)]);
+    assert_eq!(rows(&previous).unwrap(), "1");
+}
+
+#[test]
 fn a_leader_without_a_majority_stores_the_first_snapshot_of_a_successor() {
     let (site, mut owner) = Site::with_owner(Method::Continuous);
     owner.stop(0);

@@ -192,7 +192,17 @@ impl Run {
                 }
                 // Litestream or an earlier release may have replicated this same database.
                 None if owner_id(last).is_none() => {}
-                None if writer.is_none() || is_resumed => writer = checksum::writer(last),
+                None if is_resumed => writer = checksum::writer(last),
+                None if writer.is_none() => {
+                    tracing::warn!(
+                        path = %self.path.display(),
+                        "a database of unknown origin becomes the newest state of the backup; \
+                         restore the previous state with --txid={} before it expires if this \
+                         database is outdated",
+                        last.max
+                    );
+                    writer = checksum::writer(last);
+                }
                 None => return Err(self.rejection(last, Rejection::Unrelated)),
             }
         }
