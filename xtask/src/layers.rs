@@ -54,7 +54,9 @@ const RESTRICTED: [(&str, &[&str]); 4] = [
     ),
     (
         "rustix",
-        &["env", "disk", "launcher", "server", "bench", "cli"],
+        &[
+            "env", "disk", "launcher", "backup", "server", "bench", "cli",
+        ],
     ),
     ("getrandom", &["env"]),
 ];
