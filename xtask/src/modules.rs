@@ -1,18 +1,28 @@
-//! Checks the layering within a crate: a module directory may use only directories on lower levels.
-//! ARCHITECTURE.md has the same table.
-//!
-//! The check parses the sources with `syn` and inspects every path that starts with `crate`, in
-//! imports and in code. Tests are exempt.
+//! Checks the layering within a crate: a top-level module may use only modules on lower levels, and
+//! no files import each other. ARCHITECTURE.md has the same tables. Tests are exempt.
+
+mod imports;
 
 use crate::tree::{SourceFile, Tree};
-use std::collections::BTreeSet;
-use syn::visit::{self, Visit};
-use syn::{ItemMod, ItemUse, Path, UseTree};
+use imports::{Imports, Module};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The crates whose directories have levels. Files outside any directory are below all levels.
-const CRATES: [(&str, &[(&str, u32)]); 1] = [(
-    "core",
-    &[
+/// The rules for the modules of one crate.
+struct Layout {
+    /// The crate's directory in `crates/`.
+    name: &'static str,
+    /// The levels of the top-level modules. Every directory needs one. The files that aren't listed
+    /// are below all levels, and may use each other.
+    levels: &'static [(&'static str, u32)],
+    /// Whether the files on one level may import each other in a cycle.
+    allows_cycles: bool,
+}
+
+const LAYOUTS: &[Layout] = &[CORE];
+
+const CORE: Layout = Layout {
+    name: "core",
+    levels: &[
         ("state", 1),
         ("raft", 2),
         ("peers", 3),
@@ -23,100 +33,108 @@ const CRATES: [(&str, &[(&str, u32)]); 1] = [(
         ("member", 7),
         ("conformance", 8),
     ],
-)];
+    allows_cycles: true,
+};
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    let mut problems = Vec::new();
-    for (name, levels) in CRATES {
-        let source = format!("crates/{name}/src/");
-        for file in tree.rust() {
-            let inside = file.path.strip_prefix(&source);
-            if let Some(inside) = inside.filter(|inside| *inside != "lib.rs") {
-                check_file(file, inside, levels, &mut problems);
+    let check = |layout: &Layout| layout.check(tree.rust());
+    LAYOUTS.iter().flat_map(check).collect()
+}
+
+impl Layout {
+    fn check<'a>(&self, files: impl Iterator<Item = &'a SourceFile>) -> Vec<String> {
+        let imports = match Imports::parse(&format!("crates/{}/src/", self.name), files) {
+            Ok(imports) => imports,
+            Err(problem) => return vec![problem],
+        };
+        let (mut problems, mut graph) = (BTreeSet::new(), Graph::new());
+        for (module, path) in imports.files() {
+            let used = imports.used_by(module);
+            if let Some(own) = module.first() {
+                if module.len() > 1 && self.level(own).is_none() {
+                    problems.insert(format!("{path} is in {own}, which has no level"));
+                }
+                let exported = imports.exported_by(module);
+                for other in used.union(&exported).filter_map(|other| other.first()) {
+                    let level = self.level(other);
+                    if other != own && level.is_some() && level >= self.level(own) {
+                        problems.insert(format!(
+                            "{path} uses {other}, which is not on a lower level"
+                        ));
+                    }
+                }
+            }
+            graph.insert(module, used);
+        }
+        if !self.allows_cycles {
+            let mut finished = BTreeSet::new();
+            for module in graph.keys() {
+                find_cycles(&graph, &mut vec![module], &mut finished, &mut |cycle| {
+                    let paths: Vec<_> = cycle.iter().map(|module| imports.path(module)).collect();
+                    problems.insert(format!("import cycle: {}", paths.join(" -> ")));
+                });
             }
         }
+        Vec::from_iter(problems)
     }
-    problems
-}
 
-fn check_file(file: &SourceFile, inside: &str, levels: &[(&str, u32)], problems: &mut Vec<String>) {
-    let level = |directory: &str| {
-        let known = levels.iter().find(|(name, _)| *name == directory);
+    fn level(&self, module: &str) -> Option<u32> {
+        let known = self.levels.iter().find(|(name, _)| *name == module);
         known.map(|(_, level)| *level)
+    }
+}
+
+/// The modules that each module uses.
+type Graph<'a> = BTreeMap<&'a Module, BTreeSet<&'a Module>>;
+
+/// Searches depth first from the end of `trail`, and reports each import that leads back into it.
+fn find_cycles<'a>(
+    graph: &Graph<'a>,
+    trail: &mut Vec<&'a Module>,
+    finished: &mut BTreeSet<&'a Module>,
+    report: &mut dyn FnMut(&[&Module]),
+) {
+    let Some(&last) = trail.last().filter(|last| !finished.contains(*last)) else {
+        return;
     };
-    let own = inside
-        .split_once('/')
-        .map_or("", |(directory, _)| directory);
-    let mut uses = Uses::default();
-    match syn::parse_file(&file.text) {
-        Ok(parsed) => uses.visit_file(&parsed),
-        Err(error) => return problems.push(format!("{}: {error}", file.path)),
-    }
-    for used in uses.0.iter().filter(|used| *used != own) {
-        if level(used).is_some_and(|used| used >= level(own).unwrap_or(0)) {
-            let path = &file.path;
-            problems.push(format!("{path} uses {used}, which is not on a lower level"));
+    for next in &graph[last] {
+        let earlier = trail.iter().position(|module| module == next);
+        trail.push(next);
+        match earlier {
+            Some(start) => report(&trail[start..]),
+            None => find_cycles(graph, trail, finished, report),
         }
+        trail.pop();
     }
-}
-
-/// The first segments of all `crate::` paths in a file.
-#[derive(Default)]
-struct Uses(BTreeSet<String>);
-
-impl Uses {
-    fn import(&mut self, tree: &UseTree) {
-        let UseTree::Path(step) = tree else { return };
-        if step.ident == "crate" {
-            self.first(&step.tree);
-        }
-    }
-
-    fn first(&mut self, tree: &UseTree) {
-        match tree {
-            UseTree::Path(step) => drop(self.0.insert(step.ident.to_string())),
-            UseTree::Name(name) => drop(self.0.insert(name.ident.to_string())),
-            UseTree::Rename(name) => drop(self.0.insert(name.ident.to_string())),
-            UseTree::Group(group) => group.items.iter().for_each(|item| self.first(item)),
-            UseTree::Glob(_) => {}
-        }
-    }
-}
-
-impl<'ast> Visit<'ast> for Uses {
-    fn visit_item_mod(&mut self, module: &'ast ItemMod) {
-        if !crate::signatures::is_test(&module.attrs) {
-            visit::visit_item_mod(self, module);
-        }
-    }
-
-    fn visit_item_use(&mut self, uses: &'ast ItemUse) {
-        self.import(&uses.tree);
-    }
-
-    fn visit_path(&mut self, path: &'ast Path) {
-        let mut names = path.segments.iter().map(|segment| &segment.ident);
-        if names.next().is_some_and(|first| first == "crate")
-            && let Some(second) = names.next()
-        {
-            self.0.insert(second.to_string());
-        }
-        visit::visit_path(self, path);
-    }
+    finished.insert(last);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(inside: &str, text: &str) -> usize {
-        let file = SourceFile {
+    /// Checks `files` in a crate that also has an empty `mod.rs` in each of `core`'s directories.
+    fn problems(files: &[(&str, &str)]) -> Vec<String> {
+        let file = |inside: &str, text: &str| SourceFile {
             path: format!("crates/core/src/{inside}"),
             text: text.to_owned(),
         };
-        let mut problems = Vec::new();
-        check_file(&file, inside, CRATES[0].1, &mut problems);
-        problems.len()
+        let mut all = vec![file("lib.rs", "pub use member::Member;")];
+        all.extend(
+            CORE.levels
+                .iter()
+                .map(|(name, _)| file(&format!("{name}/mod.rs"), "")),
+        );
+        all.extend(files.iter().map(|(inside, text)| file(inside, text)));
+        let layout = Layout {
+            allows_cycles: false,
+            ..CORE
+        };
+        layout.check(all.iter())
+    }
+
+    fn found(inside: &str, text: &str) -> usize {
+        problems(&[(inside, text)]).len()
     }
 
     #[test]
@@ -133,8 +151,38 @@ mod tests {
     }
 
     #[test]
+    fn reexports_and_relative_paths_hide_nothing() {
+        assert_eq!(found("state/a.rs", "use crate::Member;"), 1);
+        assert_eq!(found("state/a.rs", "use super::super::raft::*;"), 1);
+        assert_eq!(found("state/a.rs", "pub use crate::raft::Raft;"), 1);
+    }
+
+    #[test]
+    fn every_directory_needs_a_level() {
+        assert_eq!(found("new/a.rs", ""), 1);
+    }
+
+    #[test]
+    fn files_may_not_import_each_other() {
+        let parent = ("raft/mod.rs", "pub use a::A; const MAX: u8 = 1;");
+        let a = ("raft/a.rs", "use super::{MAX, b::B};");
+        assert_eq!(
+            problems(&[parent, a, ("raft/b.rs", "use log::log;")]),
+            [""; 0]
+        );
+        let found = problems(&[parent, a, ("raft/b.rs", "use super::A;")]);
+        assert_eq!(
+            found.concat().replace("crates/core/src/raft/", ""),
+            "import cycle: a.rs -> b.rs -> a.rs"
+        );
+        let parent = ("raft/mod.rs", "pub use a::A; const MAX: A = A;");
+        assert_eq!(problems(&[parent, a]).len(), 1);
+    }
+
+    #[test]
     fn tests_are_exempt() {
         let text = "#[cfg(test)] mod tests { use crate::member::Member; }";
         assert_eq!(found("state/a.rs", text), 0);
+        assert_eq!(found("state/tests.rs", "use crate::member::Member;"), 0);
     }
 }
