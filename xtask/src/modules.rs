@@ -18,7 +18,7 @@ struct Layout {
     allows_cycles: bool,
 }
 
-const LAYOUTS: &[Layout] = &[CORE];
+const LAYOUTS: &[Layout] = &[CORE, NODE];
 
 const CORE: Layout = Layout {
     name: "core",
@@ -34,6 +34,35 @@ const CORE: Layout = Layout {
         ("conformance", 8),
     ],
     allows_cycles: true,
+};
+
+const NODE: Layout = Layout {
+    name: "node",
+    levels: &[
+        ("settings", 1),
+        ("directory", 2),
+        ("machine", 2),
+        ("storage", 2),
+        ("peer", 3),
+        ("requests", 4),
+        ("backup", 4),
+        ("changes", 4),
+        ("extensions", 4),
+        ("mirror", 4),
+        ("session", 5),
+        ("files", 5),
+        ("cluster", 5),
+        ("check", 5),
+        ("mount", 6),
+        ("initial_data", 6),
+        ("service", 7),
+        ("rendezvous", 7),
+        ("recovery", 8),
+        ("node", 9),
+        ("builder", 10),
+        ("deprecated", 10),
+    ],
+    allows_cycles: false,
 };
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {

@@ -31,67 +31,57 @@
 //! This crate does not parse flags, serve HTTP, handle signals or configure logging.
 #![forbid(unsafe_code)]
 
-mod admin;
-mod advertised;
-mod ancestry;
-mod authorize;
 mod backup;
 mod builder;
 mod changes;
 pub mod check;
-mod checkpoint;
+mod cluster;
 mod deprecated;
 pub mod directory;
 mod error;
 mod extensions;
 mod files;
-mod identity;
 #[doc(hidden)]
 pub mod initial_data;
-mod leave;
-mod locked_disk;
+mod inline;
+mod lineage;
 mod machine;
-mod membership_watcher;
 mod mirror;
+mod mount;
 mod node;
-mod open;
 mod options;
-mod pages;
 mod peer;
-mod probe;
 pub mod recovery;
 pub mod rendezvous;
-mod replace;
-mod rules;
+mod requests;
 mod service;
 mod session;
 mod settings;
-mod settings_change;
-mod shared_settings;
-mod sql_memory;
-mod start;
-mod stored_settings;
-mod writes;
+mod storage;
+mod tasks;
+mod timeouts;
 
 #[doc(hidden)]
-pub use ancestry::Ancestry;
-#[doc(hidden)]
 pub use backup::LastNode;
-pub use backup::{ContinuousBackup, Lineage};
 pub use builder::NodeBuilder;
+pub use cluster::JoinState;
 #[allow(deprecated, reason = "the old names stay exported")]
 pub use deprecated::{Entering, Surroundings};
 pub use error::{Failure, NodeError};
-pub use node::{JoinState, Node};
+pub use inline::mark_client_thread;
+pub use lineage::Lineage;
+pub use mount::{BoardFile, PageService, PageServiceOptions};
+#[doc(hidden)]
+pub use node::Ancestry;
+pub use node::Node;
 #[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
-pub use options::{JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
-pub use pages::{BoardFile, PageService, PageServiceOptions};
-pub use service::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX, mark_client_thread};
+pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
 pub use session::SESSIONS_MAX;
 pub use settings::{ClusterSettings, Difference};
 pub use sqlrep_replica::CheckpointPolicy;
 pub use sqlrep_transport_tcp::LinkTls;
+pub use timeouts::{QUERY_RUN_MAX, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 
 /// The version of this release, as reported by `/status` and to other nodes.
 pub const RELEASE: &str = concat!("v", env!("CARGO_PKG_VERSION"));

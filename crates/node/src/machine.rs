@@ -1,8 +1,7 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::shared_settings::SharedSettings;
-use crate::stored_settings::StoredSettings;
+use crate::settings::{SharedSettings, StoredSettings};
 use crate::{Mode, NodeError};
 use sqlrep_core::{
     Applied, AppliedState, Committed, Epoch, EpochEnd, EpochId, Interactive, Interrupt,

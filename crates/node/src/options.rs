@@ -1,7 +1,8 @@
 //! The options that a node is started with.
 
-use crate::{ContinuousBackup, NodeError};
+use crate::NodeError;
 use async_trait::async_trait;
+use sqlrep_backup::Levels;
 use sqlrep_core::{NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
@@ -83,6 +84,19 @@ pub enum Net {
     Links(Arc<dyn Transport>),
     /// Custom sockets, over which the node runs its own handshake and framing.
     Sockets(Arc<dyn Sockets>),
+}
+
+/// The destination and schedule of a continuous backup. It must be the same on all nodes.
+#[derive(Clone, Debug)]
+pub struct ContinuousBackup {
+    /// The destination, which uses Litestream's layout.
+    pub store: Arc<dyn sqlrep_backup::Store>,
+    /// Minimum interval between uploads. The first upload after an idle period starts immediately.
+    pub interval: Duration,
+    /// The schedule for compaction, retention and full snapshots.
+    pub levels: Levels,
+    /// Interval at which the newest state is read back and verified. `None` disables verification.
+    pub prove: Option<Duration>,
 }
 
 /// A replacement for the host's disk, network and clock. It is used for simulations, and for

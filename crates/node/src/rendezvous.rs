@@ -1,13 +1,14 @@
 //! Contact with other nodes before this node starts, to agree on the data to start from.
 
-use crate::identity::Identity;
-use crate::options::Net;
-use crate::{Mode, NodeError, NodeOptions, rules};
+use crate::directory::Identity;
+use crate::peer::rules;
+use crate::{Mode, Net, NodeError, NodeOptions};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_transport_tcp::{Listener, Options, Sockets, TlsSockets, system_sockets};
-pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
 
 /// Precedes [`NodeOptions::origin`] in the release string.
 const ORIGIN: &str = "+origin.";

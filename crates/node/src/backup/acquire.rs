@@ -1,9 +1,10 @@
 //! Acquires the destination's lease. A restored cluster does so only once it has changes of its
 //! own, and only if the owner isn't running then, so that a restore drill is harmless.
 
+use super::POLL_INTERVAL;
 use super::authority::Authority;
+use super::manager::BackupManager;
 use super::tracker::index;
-use super::{BackupManager, POLL_INTERVAL};
 use sqlrep_backup::{BackupError, Goal, Lease, LeaseFile, Plan, Provenance, Rejection};
 use sqlrep_core::{ClusterId, LogIndex, Term};
 use sqlrep_env::Retry;

@@ -1,8 +1,9 @@
 //! Decides whether this node may write to the destination: its cluster must own the destination or
 //! be entitled to succeed the owner, and a majority must confirm that this node is the leader.
 
-use super::lineage::Lineage;
-use super::{BACKOFF_MAX, BackupManager};
+use super::BACKOFF_MAX;
+use super::manager::BackupManager;
+use crate::Lineage;
 use crate::machine::Member;
 use sqlrep_backup::{
     BackupError, Grant, Owner, Provenance, Rejection, RestoreFile, RestoreRecord, Store, list_files,
@@ -21,7 +22,7 @@ const QUORUM_AGE_MAX: Duration = Duration::from_secs(20);
 
 /// Confirms with a majority that this node is the leader, and returns its term. On success the node
 /// has applied every entry that was committed before the call.
-pub(super) async fn confirm_leadership(
+pub(crate) async fn confirm_leadership(
     member: &Member,
     level: ReadLevel,
 ) -> Result<Term, BackupError> {

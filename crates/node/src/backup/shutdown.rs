@@ -10,15 +10,16 @@
 //! because committed changes are the same on every node. For the same reason, a leader may store
 //! its cluster's first snapshot. It never replaces a chain of its cluster, which may be newer.
 
+use super::BACKOFF_MIN;
 use super::authority::Authority;
+use super::backups::{Backups, LastNode};
 use super::chain::BackupChain;
+use super::manager::BackupManager;
 use super::tracker::index;
-use super::{BACKOFF_MIN, BackupManager};
-use crate::Node;
 use sqlrep_backup::{BackupError, Provenance, Writer};
 use sqlrep_core::{Role, Term};
 use sqlrep_env::Retry;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -35,33 +36,20 @@ const RELEASE_MAX: Duration = Duration::from_secs(2);
 /// Number of retries of the last upload, which can collide with a cancelled upload.
 const APPEND_RETRIES: u32 = 2;
 
-/// The position of a node that has stopped without leaving a leader behind.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct LastNode {
-    /// Whether the node was the leader in the latest term that it knows.
-    pub was_leader: bool,
-    /// Whether no other node can have newer data.
-    pub is_sole_voter: bool,
-    /// The latest term whose leader is known to be gone. A follower may merely be partitioned from
-    /// the leader of its current term.
-    pub ended_term: Term,
-}
-
-impl Node {
+impl Backups {
     /// Stops Raft. A leader first uploads what it has applied, because changed pages are tracked
-    /// only in memory.
-    pub(crate) async fn stop_member(&self) {
-        let (member, info) = (&self.service.member, &self.service.info);
+    /// only in memory. `left` is whether the node has left its cluster.
+    pub(crate) async fn stop_member(&self, left: &AtomicBool) {
+        let member = &self.member;
         let before = member.status();
         let leads = before.role == Role::Leader;
         let voters = before.members.values().filter(|member| member.voter);
         let is_sole_voter = leads && voters.count() == 1;
-        if let (Some(shared), Some(applied)) = (&info.backup, before.applied)
+        if let (Some(shared), Some(applied)) = (&self.continuous, before.applied)
             && leads
             && (is_sole_voter || !shared.is_failing())
             && member.distrust_reason().is_none()
-            && self.status().sqlite.pages > 0
+            && self.store.stats().pages > 0
         {
             let wait_max = if is_sole_voter {
                 SOLE_VOTER_MAX
@@ -73,7 +61,7 @@ impl Node {
         member.stop().await;
         self.last_node.get_or_init(|| {
             let after = member.status();
-            let has_left = after.removed || self.left.load(Ordering::Acquire);
+            let has_left = after.removed || left.load(Ordering::Acquire);
             let is_continued = has_left || after.leader.is_some_and(|leader| leader != after.node);
             let was_leader = after.leader.is_some() || (leads && after.term == before.term);
             (!is_continued).then_some(LastNode {
@@ -82,24 +70,6 @@ impl Node {
                 ended_term: Term(after.term.0.saturating_sub(u64::from(!was_leader))),
             })
         });
-    }
-
-    /// Returns this node's position if it has retired and no other node continues the backups.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn last_node(&self) -> Option<LastNode> {
-        self.last_node.get().copied().flatten()
-    }
-
-    /// Retires the node and ends its continuous backup. Fails unless the backup is complete or
-    /// another node continues it.
-    #[doc(hidden)]
-    pub async fn finish_backup(&mut self) -> Result<(), BackupError> {
-        self.retire().await;
-        match self.backup.take() {
-            Some(backup) => backup.end(self.last_node()).await,
-            None => Ok(()),
-        }
     }
 }
 

@@ -1,96 +1,25 @@
-//! Implements `--backup`: a continuous backup of the cluster to external storage, for point-in-time
-//! recovery.
-//!
-//! ```text
-//!   every node:  entry applied ─► Tracker records which pages changed at which index
-//!   the leader:  BackupChain uploads the pages changed since the last backed-up index
-//!                and runs one background job at a time: compaction, snapshot or verification
-//!   followers:   poll the leader for the backup status
-//! ```
-//!
-//! # Invariants
-//!
-//! 1. The cluster never waits for the destination, and an outage uses no local disk space. After an
-//!    outage, all changes made during it are stored in one file.
-//! 2. A node uploads nothing while it is quarantined or suspected of divergence.
-//! 3. Changes are appended only to a state that this cluster had, as proven by its checksum.
-//!    Otherwise a snapshot starts a new chain, and only a leader that a majority has confirmed
-//!    stores it, except for a cluster's first snapshot at shutdown.
-//! 4. Nothing is written to or deleted from another owner's destination without permission.
-//! 5. While the chain is known to be broken, no log entry is reported as backed up.
-//!
-//! All backup work runs on a dedicated thread.
+//! Runs the backup on its own thread: uploads on the leader, and status requests on followers.
 
-mod acquire;
-mod authority;
-mod chain;
-mod changes;
-mod lineage;
-mod scheduled;
-mod shutdown;
-mod status;
-mod tracker;
-mod upload;
-mod verify;
-mod wait;
-
-pub use lineage::Lineage;
-pub use shutdown::LastNode;
-pub(crate) use status::BackupState;
-pub(crate) use tracker::Tracker;
-
+use super::backups::LastNode;
+use super::manager::BackupManager;
+use super::status::BackupState;
+use super::tracker::Tracker;
+use super::{BACKOFF_MAX, LONG_POLL_MAX, POLL_INTERVAL, authority};
 use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse};
-use sqlrep_backup::{BackupError, Levels, Owner, Store};
+use sqlrep_backup::BackupError;
 use sqlrep_core::LogIndex;
-use sqlrep_env::{Actor, Clock, Env};
-use sqlrep_service::{Task, TaskOutcome, TaskStatus};
-use std::collections::BTreeMap;
+use sqlrep_env::{Actor, Clock};
+use sqlrep_service::{Task, TaskOutcome};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Builder;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-
-/// Minimum interval between polls for changes. Entries applied within it are processed together.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Minimum and maximum backoff between attempts when the destination fails.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum time that the leader holds a follower's status request while waiting for progress.
-const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 
 /// Extra time that a follower allows for the response to a status request.
 const GRACE: Duration = Duration::from_secs(1);
-
-/// The destination and schedule of a continuous backup. It must be the same on all nodes.
-#[derive(Clone, Debug)]
-pub struct ContinuousBackup {
-    /// The destination, which uses Litestream's layout.
-    pub store: Arc<dyn Store>,
-    /// Minimum interval between uploads. The first upload after an idle period starts immediately.
-    pub interval: Duration,
-    /// The schedule for compaction, retention and full snapshots.
-    pub levels: Levels,
-    /// Interval at which the newest state is read back and verified. `None` disables verification.
-    pub prove: Option<Duration>,
-}
-
-/// Tracks the cluster's changes, and uploads them while this node is the leader.
-pub(crate) struct BackupManager {
-    pub(crate) member: Member,
-    pub(crate) backup: ContinuousBackup,
-    /// Owners whose backup the operator allows this cluster to replace.
-    pub(crate) takeover: Vec<Owner>,
-    pub(crate) tracker: Arc<Tracker>,
-    pub(crate) shared: Arc<BackupState>,
-    /// The node's background tasks, which include the maintenance of the backup.
-    pub(crate) tasks: watch::Sender<BTreeMap<Task, TaskStatus>>,
-    pub(crate) env: Env,
-}
 
 /// A handle to the backup thread. Dropping it stops the thread shortly afterwards.
 pub(crate) struct BackupThread {
@@ -176,7 +105,7 @@ impl BackupManager {
                 Task::BackupCompaction,
                 Task::BackupRetention,
             ] {
-                self.reporter()(task, TaskOutcome::Idle);
+                self.tasks.record(task, TaskOutcome::Idle);
             }
             match self.member.leadership() {
                 Ok(leadership) => tokio::select! {
@@ -189,15 +118,6 @@ impl BackupManager {
                     () = self.wait_until_elected() => {}
                 },
             }
-        }
-    }
-
-    /// Returns a function that records a run of a task in the node's status and metrics.
-    fn reporter(&self) -> impl Fn(Task, TaskOutcome) + Send + Sync + use<> {
-        let (tasks, clock) = (self.tasks.clone(), self.env.clock.clone());
-        move |task, outcome| {
-            let now = clock.wall().0;
-            tasks.send_modify(|tasks| tasks.entry(task).or_default().record(outcome, now));
         }
     }
 

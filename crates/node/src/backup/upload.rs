@@ -3,8 +3,9 @@
 
 use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
+use super::manager::BackupManager;
 use super::verify::{VerificationSchedule, Verifier};
-use super::{BACKOFF_MAX, BACKOFF_MIN, BackupManager};
+use super::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::{BackupError, Compactor, Grant, Job, Owner, Provenance, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;

@@ -3,8 +3,8 @@
 //!
 //! A damaged or missing file is reported to the upload loop, which stores a new snapshot.
 
-use super::BackupManager;
 use super::chain::BackupChain;
+use super::manager::BackupManager;
 use super::status::BackupState;
 use super::tracker::Tracker;
 use serde::{Deserialize, Serialize};

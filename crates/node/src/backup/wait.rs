@@ -1,8 +1,9 @@
 //! Lets clients of this node wait for the continuous backup, whichever node is the leader.
 
-use super::{BackupState, LONG_POLL_MAX};
+use super::LONG_POLL_MAX;
+use super::backups::Backups;
+use super::status::BackupState;
 use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::NodeService;
 use sqlrep_core::{LogIndex, Role};
 use sqlrep_service::{AdminError, BackupStatus, NO_BACKUP};
 use std::time::Duration;
@@ -11,15 +12,15 @@ use tokio::time::{Instant, sleep};
 /// Interval between status requests, for example after a leader change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-impl NodeService {
+impl Backups {
     /// Handles another node's request for the backup status. Only the leader waits for `index`.
-    pub(crate) async fn serve_backup_status(
+    pub(crate) async fn serve_status(
         &self,
         index: LogIndex,
         urgent: bool,
         wait_max: Duration,
     ) -> PeerResponse {
-        let Some(shared) = &self.info.backup else {
+        let Some(shared) = &self.continuous else {
             return PeerResponse::Rejected(NO_BACKUP.to_owned());
         };
         let leads = self.member.role() == Role::Leader;
@@ -32,12 +33,12 @@ impl NodeService {
     }
 
     /// Waits until the backup contains the log entry at `index`.
-    pub(crate) async fn await_backup(
+    pub(crate) async fn wait_until_stored(
         &self,
         index: LogIndex,
         wait_max: Duration,
     ) -> Result<(), AdminError> {
-        let Some(shared) = &self.info.backup else {
+        let Some(shared) = &self.continuous else {
             return Err(AdminError::Refused(NO_BACKUP.to_owned()));
         };
         let until = Instant::now() + wait_max;

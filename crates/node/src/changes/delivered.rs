@@ -6,8 +6,9 @@
 //!
 //! The cursor is kept while the feed is off, so that the webhook reports that time as a gap.
 
-use super::messages::ChangesResponse;
-use super::{ChangesCall, Feed, RETRY_INTERVAL};
+use super::RETRY_INTERVAL;
+use super::feed::Feed;
+use crate::peer::{ChangesCall, ChangesResponse};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use sqlrep_changes::{ChangeLog, ChangesError, Cursor, Position};

@@ -11,8 +11,10 @@
 //! | Otherwise, every member lacks them. | They are lost. |
 //! | Otherwise | The hole remains, and is tried again. |
 
-use super::messages::{ChangesResponse, Fetch, decode_entries, unexpected};
-use super::{ChangesCall, Feed, RETRY_INTERVAL};
+use super::RETRY_INTERVAL;
+use super::feed::Feed;
+use super::messages::{decode_entries, unexpected};
+use crate::peer::{ChangesCall, ChangesResponse, Fetch};
 use sqlrep_core::{Lane, NodeId};
 use std::collections::VecDeque;
 use std::time::Duration;

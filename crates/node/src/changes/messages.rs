@@ -1,75 +1,13 @@
-//! The feed's requests to other members, which `docs/formats.md` specifies. They are sent only
-//! while the feed is on, and all members then support them.
+//! Encodes the entries that one member sends to another.
 
-use super::Feed;
-use crate::peer::{self, PeerRequest, PeerResponse};
+use crate::peer;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use sqlrep_changes::encoded::{EncodedEntry, Extent};
-use sqlrep_changes::{Cursor, EntryChanges, Item, Position};
+use sqlrep_changes::{EntryChanges, Item};
 use sqlrep_core::NodeId;
 use sqlrep_disk::DiskError;
-use std::time::Duration;
 
-/// A request to another member's feed.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum ChangesCall {
-    Fetch(Fetch),
-    /// Offers a delivered cursor, and requests the newest one that the member has stored.
-    Delivered(Option<WireCursor>),
-}
-
-/// Requests the events of the first entries in the range `(after, through]`.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Fetch {
-    /// The index of the entry that last turned the feed on.
-    pub(super) since: u64,
-    pub(super) after: u64,
-    pub(super) through: u64,
-    /// The number of bytes of the encoded entries that the caller already has.
-    pub(super) offset: u64,
-}
-
-/// The response to a [`ChangesCall`], or the reason why the member can't respond at the moment.
-pub(crate) type ChangesResult = Result<ChangesResponse, String>;
-
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum ChangesResponse {
-    /// A chunk of the encoded entries up to `through`, whose total size is `length`.
-    Events {
-        through: u64,
-        length: u64,
-        chunk: Bytes,
-    },
-    /// The member has deleted the events up to `through`.
-    Expired {
-        through: u64,
-    },
-    /// The member has applied the entries up to `through`, but doesn't have their events.
-    Missing {
-        through: u64,
-    },
-    Delivered(Option<WireCursor>),
-}
-
-/// A [`Cursor`] as its index, sequence and cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct WireCursor(u64, u32, Option<u32>);
-
-impl From<Cursor> for WireCursor {
-    fn from(Cursor { position, cluster }: Cursor) -> Self {
-        Self(position.index, position.sequence, cluster)
-    }
-}
-
-impl From<WireCursor> for Cursor {
-    fn from(WireCursor(index, sequence, cluster): WireCursor) -> Self {
-        let position = Position { index, sequence };
-        Self { position, cluster }
-    }
-}
-
-/// The encoded list of entries that [`ChangesResponse::Events`] carries in chunks.
+/// The encoded list of entries that `ChangesResponse::Events` carries in chunks.
 #[derive(Clone)]
 pub(super) struct EntryList {
     head: Bytes,
@@ -111,6 +49,16 @@ impl EntryList {
     }
 }
 
+/// The encoded entries in the range `(after, through]`.
+#[derive(Clone)]
+pub(super) struct Outgoing {
+    pub(super) after: u64,
+    pub(super) through: u64,
+    /// The value of `Recorder::discards` before the entries were read.
+    pub(super) discards: u64,
+    pub(super) list: EntryList,
+}
+
 pub(super) fn decode_entries(bytes: &[u8]) -> Result<Vec<EntryChanges>, String> {
     let decode = |(index, timestamp_millis, items): (u64, u64, Bytes)| {
         Ok(EntryChanges {
@@ -123,26 +71,6 @@ pub(super) fn decode_entries(bytes: &[u8]) -> Result<Vec<EntryChanges>, String> 
     entries.into_iter().map(decode).collect()
 }
 
-impl Feed {
-    /// Calls the feed of `node`. An error names that node.
-    pub(super) async fn call(
-        &self,
-        node: NodeId,
-        call: ChangesCall,
-        wait_max: Duration,
-    ) -> ChangesResult {
-        let request = PeerRequest::Changes(call);
-        let response = Box::pin(peer::call(&self.member, node, &request, wait_max)).await;
-        match response.map_err(|error| error.to_string())? {
-            PeerResponse::Changes(Ok(response)) => Ok(response),
-            PeerResponse::Changes(Err(why)) | PeerResponse::Rejected(why) => {
-                Err(format!("node {node} is unavailable: {why}"))
-            }
-            _ => Err(unexpected(node)),
-        }
-    }
-}
-
 pub(super) fn unexpected(node: NodeId) -> String {
     sqlrep_core::PeerError::Mismatch { node }.to_string()
 }
@@ -150,7 +78,8 @@ pub(super) fn unexpected(node: NodeId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sqlrep_changes::{Event, Record};
+    use crate::peer::{ChangesCall, ChangesResponse, Fetch, PeerRequest, PeerResponse};
+    use sqlrep_changes::{Cursor, Event, Position, Record};
 
     /// Checks the encoding specified in `docs/formats.md`.
     #[test]
@@ -166,8 +95,14 @@ mod tests {
             request(ChangesCall::Fetch(fetch))[..],
             [1, 11, 0, 2, 3, 4, 5]
         );
-        let cursor = Some(WireCursor(6, 7, Some(8)));
-        let delivered = request(ChangesCall::Delivered(cursor));
+        let cursor = Cursor {
+            position: Position {
+                index: 6,
+                sequence: 7,
+            },
+            cluster: Some(8),
+        };
+        let delivered = request(ChangesCall::Delivered(Some(cursor.into())));
         assert_eq!(delivered[..], [1, 11, 1, 1, 6, 7, 1, 8]);
         let events = ChangesResponse::Events {
             through: 4,

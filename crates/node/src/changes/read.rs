@@ -3,7 +3,7 @@
 //! To a lagging node, a cursor that it hasn't reached looks invalid, and a feed that has just been
 //! turned on looks off. The node therefore catches up before it reports either error.
 
-use super::Feed;
+use super::feed::Feed;
 use futures_util::future::BoxFuture;
 use sqlrep_changes::encoded::{EncodedBatch, EncodedEntry};
 use sqlrep_changes::{Cursor, Event, GapReason, LogRead, Position, Record};

@@ -1,14 +1,13 @@
 //! Stores the events of the applied entries in the change log, and keeps that log consistent with
 //! the database across restarts, snapshots and repairs.
 
-use super::Feed;
 use crate::Mode;
 use sqlrep_changes::{ChangeLog, ChangesError, EntryChanges};
 use sqlrep_disk::Disk;
 use sqlrep_replica::ChangeSink;
 use sqlrep_store::Store;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 
 /// The node's [`ChangeSink`]. A failure of the change log never fails the node: it leaves a hole,
@@ -23,8 +22,8 @@ pub(crate) struct Recorder {
     discards: AtomicU64,
     mode: Mode,
     store: Arc<Store>,
-    /// Weak, because the feed's member owns this recorder.
-    feed: OnceLock<Weak<Feed>>,
+    /// Set once the Raft member has started.
+    is_member_distrusted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 fn warn_if_failed(result: Result<(), ChangesError>, action: &str) {
@@ -61,12 +60,13 @@ impl Recorder {
             discards: AtomicU64::new(0),
             mode,
             store,
-            feed: OnceLock::new(),
+            is_member_distrusted: OnceLock::new(),
         })
     }
 
-    pub(super) fn attach(&self, feed: &Arc<Feed>) {
-        self.feed.get_or_init(|| Arc::downgrade(feed));
+    pub(super) fn follow_trust(&self, is_distrusted: impl Fn() -> bool + Send + Sync + 'static) {
+        self.is_member_distrusted
+            .get_or_init(|| Box::new(is_distrusted));
     }
 
     /// Returns the index of the entry that last turned the feed on, or `None` if the feed is off.
@@ -85,8 +85,7 @@ impl Recorder {
     }
 
     fn is_distrusted(&self) -> bool {
-        let feed = self.feed.get().and_then(Weak::upgrade);
-        feed.is_some_and(|feed| feed.member.distrust_reason().is_some())
+        self.is_member_distrusted.get().is_some_and(|check| check())
             || !matches!(self.store.distrusted(), Ok(None))
     }
 }

@@ -1,7 +1,8 @@
 //! Responds to the requests of other members.
 
-use super::messages::{ChangesResponse, EntryList, Fetch};
-use super::{ChangesCall, ChangesResult, Feed};
+use super::feed::Feed;
+use super::messages::{EntryList, Outgoing};
+use crate::peer::{ChangesCall, ChangesResponse, ChangesResult, Fetch};
 use sqlrep_changes::LogRead;
 
 /// The size in bytes at which a response ends with the current entry.
@@ -9,16 +10,6 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Maximum size in bytes of the events in one response. A larger entry is sent in chunks.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
-
-/// The encoded entries in the range `(after, through]`.
-#[derive(Clone)]
-pub(super) struct Outgoing {
-    after: u64,
-    through: u64,
-    /// The value of `Recorder::discards` before the entries were read.
-    discards: u64,
-    list: EntryList,
-}
 
 impl Feed {
     pub(crate) async fn serve(&self, call: ChangesCall) -> ChangesResult {

@@ -19,7 +19,7 @@ mod advice;
 mod owners;
 
 use crate::NodeError;
-use crate::identity::Identity;
+use crate::directory::{Identity, check_no_data};
 use serde::Serialize;
 use sqlrep_disk::{Disk, DiskError, OverlayDisk, RealDisk};
 use sqlrep_env::Env;
@@ -163,7 +163,7 @@ fn identity(
             Ok(Some(identity))
         }
         Ok(None) => {
-            let Err(error) = crate::open::check_no_data(disk) else {
+            let Err(error) = check_no_data(disk) else {
                 let path = directory.display();
                 return Err(NodeError::refused(format!(
                     "{path} is not a sqlrep data directory: it has no identity file; specify \

@@ -1,9 +1,10 @@
 //! Checkpoints that an operator requests. Unlike a scheduled checkpoint, such a checkpoint includes
 //! the last write.
 
+use super::admin_error;
 use crate::Mode;
-use crate::admin::admin_error;
-use crate::service::NodeService;
+use crate::machine::Member;
+use crate::storage::Storage;
 use sqlrep_core::Route;
 use sqlrep_service::AdminError;
 use std::time::Duration;
@@ -22,44 +23,42 @@ fn incomplete(cause: impl std::fmt::Display) -> AdminError {
     ))
 }
 
-impl NodeService {
-    /// Writes all acknowledged writes to the database file, or all applied writes if there is no
-    /// leader. Returns whether there was anything to write.
-    pub(crate) async fn checkpoint_all(&self) -> Result<bool, AdminError> {
-        let (status, replica) = (self.member.status(), &self.info.replica);
-        if status.leader.is_some()
-            && let Err(error) = self.member.catch_up(LEADER_WAIT_MAX).await
-        {
-            tracing::info!(%error, "failed to catch up before a checkpoint");
-        }
-        let wanted = replica.store().committed().position;
-        for attempt in 0..ATTEMPTS_MAX {
-            let durable = self.member.checkpoint(true).await.map_err(admin_error)?;
-            if replica.store().durable().position >= wanted {
-                return Ok(durable != status.durable);
-            }
-            // A write could invalidate the load, and wouldn't create an anchor.
-            if replica.is_staged() {
-                return Err(incomplete("a database is being loaded"));
-            }
-            // Unless an anchor is missing, the entry only has to be synced to this node's log.
-            let has_anchor = replica.store().anchor().position >= wanted;
-            if self.info.mode == Mode::Statement && !has_anchor {
-                self.create_reset_point().await?;
-            }
-            if attempt > 0 {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        }
-        Err(incomplete("timed out"))
+/// Writes all acknowledged writes to the database file, or all applied writes if there is no
+/// leader. Returns whether there was anything to write.
+pub(crate) async fn checkpoint_all(member: &Member, storage: &Storage) -> Result<bool, AdminError> {
+    let (status, replica) = (member.status(), &storage.replica);
+    if status.leader.is_some()
+        && let Err(error) = member.catch_up(LEADER_WAIT_MAX).await
+    {
+        tracing::info!(%error, "failed to catch up before a checkpoint");
     }
+    let wanted = replica.store().committed().position;
+    for attempt in 0..ATTEMPTS_MAX {
+        let durable = member.checkpoint(true).await.map_err(admin_error)?;
+        if replica.store().durable().position >= wanted {
+            return Ok(durable != status.durable);
+        }
+        // A write could invalidate the load, and wouldn't create an anchor.
+        if replica.is_staged() {
+            return Err(incomplete("a database is being loaded"));
+        }
+        // Unless an anchor is missing, the entry only has to be synced to this node's log.
+        let has_anchor = replica.store().anchor().position >= wanted;
+        if storage.mode == Mode::Statement && !has_anchor {
+            create_reset_point(member).await?;
+        }
+        if attempt > 0 {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+    Err(incomplete("timed out"))
+}
 
-    /// Appends a reset point to the log, and waits until this node has applied it.
-    async fn create_reset_point(&self) -> Result<(), AdminError> {
-        let request = sqlrep_statement_sm::reset_request();
-        let written = self.member.write(request, Route::Forward, LEADER_WAIT_MAX);
-        written.await.map_err(incomplete)?;
-        let applied = self.member.catch_up(LEADER_WAIT_MAX).await;
-        applied.map_err(incomplete)
-    }
+/// Appends a reset point to the log, and waits until this node has applied it.
+async fn create_reset_point(member: &Member) -> Result<(), AdminError> {
+    let request = sqlrep_statement_sm::reset_request();
+    let written = member.write(request, Route::Forward, LEADER_WAIT_MAX);
+    written.await.map_err(incomplete)?;
+    let applied = member.catch_up(LEADER_WAIT_MAX).await;
+    applied.map_err(incomplete)
 }

@@ -1,10 +1,9 @@
 //! Joins or forms a cluster, and watches its membership and settings.
 
 use crate::Failure;
-use crate::identity::IdentityWriter;
+use crate::directory::IdentityWriter;
 use crate::machine::Member;
-use crate::node::JoinState;
-use crate::stored_settings::StoredSettings;
+use crate::settings::StoredSettings;
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError, NodeId};
 use sqlrep_service::TWO_VOTERS;
 use sqlrep_transport_tcp::TcpTransport;
@@ -17,6 +16,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between checks for calls from a cluster in another mode.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The progress of a node in forming or joining a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinState {
+    /// The node is still forming or joining a cluster.
+    Waiting,
+    /// The node belongs to a cluster.
+    Entered,
+    /// The node cannot join a cluster, for the given reason.
+    Refused(String),
+}
 
 /// Updates this node when the cluster's ID, members or settings change.
 pub(crate) struct MembershipWatcher {

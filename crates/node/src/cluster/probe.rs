@@ -5,11 +5,14 @@
 //! each check runs in the background, and if it takes longer than [`WAIT_MAX`] the caller gets the
 //! result of the previous check.
 
-use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::{NodeService, handle_read_failure};
+use super::settings_change::SettingsChanges;
+use crate::peer::{self, PeerRequest, PeerResponse, Peers};
+use crate::requests::{Gate, handle_read_failure};
+use crate::storage::Storage;
 use sqlrep_core::{NodeId, PeerError};
 use sqlrep_env::Actor;
 use sqlrep_replica::LocalReader;
+use sqlrep_service::Health;
 use sqlrep_sql::{ReadLimits, Request};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -27,8 +30,11 @@ const QUERY_MAX: Duration = Duration::from_secs(10);
 const CONTACT_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// The state of a node's readiness checks.
-#[derive(Default)]
 pub(crate) struct Probes {
+    peers: Peers,
+    storage: Storage,
+    gate: Arc<Gate>,
+    settings: Arc<SettingsChanges>,
     /// The worker for probe queries, started by the first check.
     reader: OnceLock<Actor<LocalReader>>,
     database: Arc<Check>,
@@ -89,20 +95,65 @@ impl Check {
     }
 }
 
-impl NodeService {
+impl Probes {
+    pub(crate) fn new(
+        peers: Peers,
+        storage: Storage,
+        gate: Arc<Gate>,
+        settings: Arc<SettingsChanges>,
+    ) -> Self {
+        Self {
+            peers,
+            storage,
+            gate,
+            settings,
+            reader: OnceLock::new(),
+            database: Arc::default(),
+            leader: Mutex::default(),
+        }
+    }
+
+    /// Implements [`Admin::health`](sqlrep_service::Admin::health).
+    pub(crate) async fn health(&self, sync: bool, wait_max: Duration) -> Health {
+        let status = self.peers.member.status();
+        let leader_contact = match status.leader {
+            None => Err("leader does not exist".to_owned()),
+            Some(leader) if leader == self.peers.node => Ok(()),
+            Some(leader) => self.probe_leader(leader, status.contact, wait_max).await,
+        };
+        // Without a leader, the node isn't ready whatever a wait would show.
+        let waits = sync && leader_contact.is_ok();
+        let reached = if waits {
+            let reached = self.peers.member.catch_up(wait_max).await;
+            reached.map_err(|error| error.to_string())
+        } else {
+            leader_contact.clone()
+        };
+        let sync = sync.then_some(reached);
+        // Read the status again, because the waits above may have been long.
+        let status = self.peers.member.status();
+        let database = self.probe_database(waits, wait_max).await;
+        Health {
+            leader: status.leader.is_some(),
+            leader_contact,
+            store: self.peers.is_caught_up()
+                && self.gate.check().is_ok()
+                && status.out_of_service.is_none()
+                && !self.settings.is_configuring(),
+            sync,
+            database,
+        }
+    }
+
     /// Checks that the database can be read. With `sync`, waits up to `wait_max` for a current
     /// result.
-    pub(crate) async fn probe_database(
-        &self,
-        sync: bool,
-        wait_max: Duration,
-    ) -> Result<(), String> {
-        let reader = self.probes.reader.get_or_init(|| {
-            let reader = self.info.replica.reader(&self.shared_settings.get().sql);
-            Actor::start(&*self.env.executor, "probe", 1, reader)
+    async fn probe_database(&self, sync: bool, wait_max: Duration) -> Result<(), String> {
+        let reader = self.reader.get_or_init(|| {
+            let reader = self.storage.reader();
+            Actor::start(&*self.storage.env().executor, "probe", 1, reader)
         });
-        let (reader, member) = (reader.clone(), self.member.clone());
-        self.probes.database.start(async move {
+        let (reader, member) = (reader.clone(), self.peers.member.clone());
+        self.database.start(async move {
             let (sender, receiver) = oneshot::channel();
             let queued = reader.send(move |reader| {
                 let result = reader.run(&Request::query("SELECT 1"), &ReadLimits::default());
@@ -119,7 +170,7 @@ impl NodeService {
         } else {
             wait_max.min(WAIT_MAX)
         };
-        let state = self.probes.database.wait(wait_max).await;
+        let state = self.database.wait(wait_max).await;
         match state.running_since.map(|since| since.elapsed()) {
             Some(elapsed) if sync || elapsed >= QUERY_MAX => {
                 Err(format!("the probe query hasn't finished after {elapsed:?}"))
@@ -128,16 +179,24 @@ impl NodeService {
         }
     }
 
+    /// Returns the check that probes `leader`. Results for a previous leader are discarded.
+    fn leader_check(&self, leader: NodeId) -> Arc<Check> {
+        let mut current = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        current.take_if(|(checked, _)| *checked != leader);
+        let (_, check) = current.get_or_insert_with(|| (leader, Arc::default()));
+        check.clone()
+    }
+
     /// Checks that `leader` responds. `contact` is the age of the leader's last Raft message. If
     /// that message is old, the check waits up to `wait_max` for a current result.
-    pub(crate) async fn probe_leader(
+    async fn probe_leader(
         &self,
         leader: NodeId,
         contact: Option<Duration>,
         wait_max: Duration,
     ) -> Result<(), String> {
-        let check = self.probes.leader_check(leader);
-        let member = self.member.clone();
+        let check = self.leader_check(leader);
+        let member = self.peers.member.clone();
         check.start(async move {
             match peer::call(&member, leader, &PeerRequest::Describe, wait_max).await {
                 // An overloaded link is busy with forwarded statements, not broken.
@@ -158,16 +217,6 @@ impl NodeService {
             return Err(format!("the leader did not respond within {wait_max:?}"));
         }
         state.error.map_or(Ok(()), Err)
-    }
-}
-
-impl Probes {
-    /// Returns the check that probes `leader`. Results for a previous leader are discarded.
-    fn leader_check(&self, leader: NodeId) -> Arc<Check> {
-        let mut current = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
-        current.take_if(|(checked, _)| *checked != leader);
-        let (_, check) = current.get_or_insert_with(|| (leader, Arc::default()));
-        check.clone()
     }
 }
 

@@ -6,34 +6,50 @@
 //! other, and would undo `sqlrep settings`. The `identity` file therefore records the switches that
 //! the node has dealt with.
 
+use super::admin_error;
 use crate::NodeError;
-use crate::admin::admin_error;
-use crate::identity::{Identity, IdentityWriter};
-use crate::service::NodeService;
-use crate::stored_settings::{SWITCHES, StoredSettings, switch_rules};
+use crate::directory::{Identity, IdentityWriter};
+use crate::peer::Peers;
+use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, switch_rules};
 use sqlrep_service::AdminError;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-/// Settings by name, in the form that `/status` shows.
-pub(crate) type Values = BTreeMap<String, String>;
 
 /// Timeout for one attempt to apply the options.
 const ATTEMPT_MAX: Duration = Duration::from_secs(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-impl NodeService {
+/// Changes the cluster settings through the log.
+pub(crate) struct SettingsChanges {
+    peers: Peers,
+    settings: SharedSettings,
+    is_configuring: AtomicBool,
+}
+
+impl SettingsChanges {
+    pub(crate) fn new(peers: Peers, settings: SharedSettings, options: &SettingOptions) -> Self {
+        Self {
+            peers,
+            settings,
+            is_configuring: AtomicBool::new(options.has_pending()),
+        }
+    }
+
+    /// Returns whether the node is still applying its options to the cluster settings.
+    pub(super) fn is_configuring(&self) -> bool {
+        self.is_configuring.load(Ordering::Acquire)
+    }
+
     /// Implements [`Admin::change_settings`](sqlrep_service::Admin::change_settings).
-    pub(crate) async fn replicate_settings(
+    pub(crate) async fn change(
         &self,
         values: &Values,
         wait_max: Duration,
     ) -> Result<Values, AdminError> {
-        let from = self.member.status().settings;
+        let from = self.peers.member.status().settings;
         let rejected = |error: NodeError| AdminError::Refused(error.to_string());
         let current = StoredSettings::decode(&from).map_err(rejected)?;
         let changed = current.with(values).map_err(rejected)?;
@@ -50,16 +66,17 @@ impl NodeService {
         if let Some(switch) = switches.min_by_key(|name| Reverse(switch_rules(name)))
             && !current.requires(switch_rules(switch))
         {
-            let checked = self.check_members_support_switch(switch, wait_max);
+            let checked = self.peers.check_members_support_switch(switch, wait_max);
             checked.await.map_err(AdminError::Refused)?;
         }
-        self.check_members_support("settings")
+        self.peers
+            .check_members_support("settings")
             .map_err(AdminError::Refused)?;
         let to = changed.encode().into();
-        let done = self.member.change_settings(from, to, wait_max).await;
+        let done = self.peers.member.change_settings(from, to, wait_max).await;
         done.map_err(admin_error)?;
         // The client's next request to this node should see the change. It is committed either way.
-        if let Err(error) = self.member.catch_up(wait_max).await {
+        if let Err(error) = self.peers.member.catch_up(wait_max).await {
             tracing::debug!(%error, "this node has not applied the new cluster settings yet");
         }
         Ok(changed.describe())
@@ -117,16 +134,16 @@ impl SettingOptions {
 
     /// Applies the pending switches, and retries until that succeeds. The node doesn't report that
     /// it is ready before the first attempt has ended.
-    pub(crate) async fn apply(self, service: Arc<NodeService>, identity: Arc<IdentityWriter>) {
+    pub(crate) async fn apply(self, changes: Arc<SettingsChanges>, identity: Arc<IdentityWriter>) {
         if !self.has_pending() {
-            return self.warn_if_overridden(&service).await;
+            return self.warn_if_overridden(&changes).await;
         }
         let mut reported = None;
         loop {
-            if service.member.catch_up(ATTEMPT_MAX).await.is_ok() {
-                let changed = service.replicate_settings(&self.pending, ATTEMPT_MAX).await;
+            if changes.peers.member.catch_up(ATTEMPT_MAX).await.is_ok() {
+                let changed = changes.change(&self.pending, ATTEMPT_MAX).await;
                 let Err(error) = changed else { break };
-                service.info.is_configuring.store(false, Ordering::Release);
+                changes.is_configuring.store(false, Ordering::Release);
                 let error = error.to_string();
                 if reported.as_ref() != Some(&error) {
                     tracing::warn!(
@@ -144,7 +161,7 @@ impl SettingOptions {
             let applied = self.pending.clone();
             let stored = identity.update(|identity| identity.switches.extend(applied));
             let is_stored = stored.await;
-            service.info.is_configuring.store(false, Ordering::Release);
+            changes.is_configuring.store(false, Ordering::Release);
             if is_stored {
                 return;
             }
@@ -152,15 +169,15 @@ impl SettingOptions {
         }
     }
 
-    async fn warn_if_overridden(&self, service: &NodeService) {
+    async fn warn_if_overridden(&self, changes: &SettingsChanges) {
         if self.proposed.is_empty() {
             return;
         }
         // Earlier entries of the log may hold settings that have been changed since.
-        while !service.is_caught_up() {
+        while !changes.peers.is_caught_up() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        let current = service.shared_settings.get().describe();
+        let current = changes.settings.get().describe();
         for (name, asked) in &self.proposed {
             if current[name] != *asked {
                 warn_overridden(name, &current[name], asked);

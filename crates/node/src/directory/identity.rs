@@ -30,9 +30,8 @@
 //! 2. The node, directory and mode never change once the file exists. Nor do the immutable
 //!    settings.
 
-use crate::replace::replace;
-use crate::settings_change::Values;
-use crate::stored_settings::StoredSettings;
+use super::replace::replace;
+use crate::settings::{StoredSettings, Values};
 use crate::{Mode, NodeError};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
 use sqlrep_disk::{Disk, DiskError, OpenMode};

@@ -9,13 +9,15 @@
 //! addresses of the remaining members in the file `rejoin`. Otherwise its next start would form a
 //! second cluster.
 
+use super::replace::replace;
 use crate::NodeError;
-use crate::initial_data::REQUEST_FILE;
-use crate::replace::replace;
 use sqlrep_core::ClusterId;
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 
 const MARK: &str = "left";
+
+/// The empty file that marks an open request for initial data.
+pub(crate) const REQUEST_FILE: &str = "initial-data";
 
 /// All files and directories of a node, except its lock file and the `rejoin` file.
 const FILES: [&str; 5] = [

@@ -1,7 +1,18 @@
 //! Operations on the data directory of a node that isn't running.
 
-use crate::identity::Identity;
-use crate::{NodeError, leave};
+mod checks;
+mod identity;
+pub(crate) mod leave;
+mod locked_disk;
+mod replace;
+
+pub(crate) use checks::{check_no_data, check_options, platform};
+pub(crate) use identity::{Identity, IdentityWriter};
+pub(crate) use leave::REQUEST_FILE;
+pub(crate) use locked_disk::DirectoryLock;
+pub(crate) use replace::replace;
+
+use crate::NodeError;
 use sqlrep_disk::{Disk, RealDisk};
 use std::path::Path;
 

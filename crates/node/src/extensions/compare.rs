@@ -7,10 +7,8 @@
 //! A node polls the other members if it has extensions, or has seen the mark in a handshake. Its
 //! polls carry its own mark to every member. A cluster without extensions sends nothing.
 
-use super::DIRECTORY;
-use crate::peer::{self, PeerResponse};
-use crate::service::NodeService;
-use crate::{NodeOptions, advertised};
+use crate::NodeOptions;
+use crate::peer::{self, PeerResponse, Peers, advertised};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::NodeId;
@@ -23,6 +21,9 @@ use std::time::Duration;
 
 /// The part of the release string that announces extensions.
 pub(crate) const MARK: &str = "+extensions";
+
+/// The subdirectory of the data directory that holds the copies.
+pub(super) const DIRECTORY: &str = "extensions";
 
 /// The protocol name under which a node advertises its [`Inventory`], as JSON.
 const PROTOCOL: &str = "sqlrep.extensions";
@@ -129,18 +130,17 @@ pub(crate) fn announce(files: &[ExtensionFile], options: &mut NodeOptions) {
 }
 
 /// Keeps the comparison up to date. An unreachable member keeps its last result.
-pub(crate) async fn follow(service: Arc<NodeService>) {
-    let state = &service.info.extensions;
-    let (own, membership) = (Inventory::new(&state.files), service.member.membership());
+pub(crate) async fn follow(peers: Peers, state: Arc<ExtensionState>) {
+    let (own, membership) = (Inventory::new(&state.files), peers.member.membership());
     loop {
         let cluster = membership.borrow().clone();
         (state.differences()).retain(|node, _| cluster.members.contains_key(node));
         let others = cluster.members.keys().copied();
-        let others = others.filter(|node| *node != service.info.node);
+        let others = others.filter(|node| *node != peers.node);
         let compare = async |node| {
-            if own.files.is_empty() && !is_marked(&service, node) {
+            if own.files.is_empty() && !is_marked(&peers, node) {
                 state.record(node, None);
-            } else if let Some(theirs) = request_inventory(&service, node).await {
+            } else if let Some(theirs) = request_inventory(&peers, node).await {
                 state.record(node, own.difference(node, &theirs));
             }
         };
@@ -150,15 +150,15 @@ pub(crate) async fn follow(service: Arc<NodeService>) {
 }
 
 /// Returns whether `node` announced extensions in its last handshake with this node.
-fn is_marked(service: &NodeService, node: NodeId) -> bool {
-    let release = (service.info.tcp.as_ref()).and_then(|tcp| tcp.release_of(node));
+fn is_marked(peers: &Peers, node: NodeId) -> bool {
+    let release = (peers.tcp.as_ref()).and_then(|tcp| tcp.release_of(node));
     release.is_some_and(|release| release.contains(MARK))
 }
 
 /// Returns `None` if the member gives no usable response.
-async fn request_inventory(service: &NodeService, node: NodeId) -> Option<Inventory> {
+async fn request_inventory(peers: &Peers, node: NodeId) -> Option<Inventory> {
     let request = advertised::request(PROTOCOL);
-    match peer::call(&service.member, node, &request, INTERVAL).await {
+    match peer::call(&peers.member, node, &request, INTERVAL).await {
         Ok(PeerResponse::Address(Some(text))) => serde_json::from_str(&text).ok(),
         // The oldest releases reject the request.
         Ok(PeerResponse::Address(None) | PeerResponse::Rejected(_)) => Some(Inventory::default()),

@@ -13,8 +13,9 @@ mod stage;
 
 pub(crate) use compare::{ExtensionState, MARK, announce, follow};
 
-use crate::identity::Identity;
-use crate::{NodeError, NodeOptions, open};
+use crate::directory::{Identity, check_options};
+use crate::{NodeError, NodeOptions};
+use compare::DIRECTORY;
 use sqlrep_disk::Disk;
 use sqlrep_service::ExtensionFile;
 use sqlrep_sql::Functions;
@@ -22,9 +23,6 @@ use sqlrep_vfs::rusqlite::Connection;
 use sqlrep_vfs::{Library, VfsError};
 use std::error::Error;
 use std::path::{Path, PathBuf};
-
-/// The subdirectory of the data directory that holds the copies.
-const DIRECTORY: &str = "extensions";
 
 /// Copies the node's extensions to its data directory, whose lock the caller holds, and opens them.
 /// Returns everything that the node's connections register, and the files in loading order.
@@ -38,7 +36,7 @@ pub(crate) fn open(
     }
     // A directory of another node or mode must stay unchanged.
     if let Some(identity) = Identity::load(disk)? {
-        open::check_options(options, &identity)?;
+        check_options(options, &identity)?;
     }
     let parent = match options.surroundings {
         None => Some(&options.directory),

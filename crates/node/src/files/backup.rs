@@ -2,19 +2,20 @@
 
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, replica_error, script_error, validate};
-use crate::service::NodeService;
+use crate::machine::Member;
+use crate::requests::Gate;
 use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use sqlrep_core::{LogIndex, ReadBound, ReadLevel};
 use sqlrep_env::Actor;
-use sqlrep_replica::DatabaseImage;
+use sqlrep_replica::{DatabaseImage, Replica};
 use sqlrep_service::{Backup, BackupFormat, BackupOptions, ByteStream, FileError};
 use sqlrep_sql::Functions;
 use sqlrep_vfs::rusqlite::{self, Connection};
 use std::io::{self, Write};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
@@ -103,8 +104,17 @@ struct Job {
     _slot: Option<SemaphorePermit<'static>>,
 }
 
-impl NodeService {
-    pub(crate) async fn stream_backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
+/// Streams the database to clients.
+pub(crate) struct Downloads {
+    pub(crate) member: Member,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) scratch: ScratchSpace,
+}
+
+impl Downloads {
+    pub(crate) async fn stream(&self, options: BackupOptions) -> Result<Backup, FileError> {
+        self.gate.admit(options.wait_max).await?;
         if options.vacuum && options.format != BackupFormat::Sqlite {
             return Err(FileError::Input("invalid backup format".to_owned()));
         }
@@ -122,20 +132,20 @@ impl NodeService {
         };
         let permitted = self.member.permit(level, bound).await;
         permitted.map_err(|_| FileError::NoLeader)?;
-        let image = self.info.replica.image();
+        let image = self.replica.image();
         let is_plain =
             options.format == BackupFormat::Sqlite && !options.vacuum && !options.compress;
-        let bytes = is_plain.then(|| image.bytes().max(self.info.scratch.page_bytes().into()));
+        let bytes = is_plain.then(|| image.bytes().max(self.scratch.page_bytes().into()));
         let index = image.end().id.map_or(LogIndex(0), |id| id.index);
         let job = Job {
             image,
-            scratch: self.info.scratch.clone(),
-            functions: self.info.replica.functions().clone(),
+            scratch: self.scratch.clone(),
+            functions: self.replica.functions().clone(),
             options,
             _slot: slot,
         };
         let (to, pieces) = mpsc::channel(CHUNKS_MAX);
-        let worker = Actor::start(&*self.env.executor, "backup", 1, ());
+        let worker = Actor::start(&*self.replica.env().executor, "backup", 1, ());
         let buffer = Vec::with_capacity(CHUNK_BYTES);
         let queued = worker.send(move |()| job.run(ChunkWriter { to, buffer }));
         queued.map_err(|_| failed("failed to start the backup"))?;

@@ -13,22 +13,26 @@
 //!    the same result. If the request fails, the script is run on a copy, which reports the error.
 //! 2. A script is run on a copy only if its request certainly changed nothing.
 
+use super::missing::log_missing_parts;
+use super::replicate::Replicator;
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, replica_error, request, store_error, validate};
-use crate::Mode;
-use crate::initial_data::Attempt;
-use crate::service::NodeService;
+use crate::machine::Member;
+use crate::peer::Peers;
+use crate::requests::{Gate, Writes};
+use crate::storage::Storage;
+use crate::{Mode, WRITE_WAIT_MAX};
 use flate2::read::MultiGzDecoder;
+use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_replica::{DatabaseChunks, Replica};
-use sqlrep_service::{
-    ByteStream, Database, FileError, LoadOptions, Loaded, Response, WriteOptions,
-};
+use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome, SqlSettings};
 use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
-use tokio::sync::oneshot;
+use std::sync::Arc;
+use tokio::sync::{Mutex, oneshot};
 
 /// Maximum size of SQL text that is loaded as a request. Every node holds the request in memory.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
@@ -55,21 +59,82 @@ struct Replacement {
     counters: Counters,
 }
 
-impl NodeService {
-    pub(crate) async fn load_upload(
+/// Receives the checksum of a database before that database is replicated. An error ends the load.
+pub(crate) type Announce<'a> =
+    Box<dyn FnOnce(u64) -> BoxFuture<'a, Result<(), FileError>> + Send + 'a>;
+
+/// Loads uploads into the database.
+pub(crate) struct Loads {
+    member: Member,
+    storage: Storage,
+    gate: Arc<Gate>,
+    writes: Arc<Writes>,
+    pub(super) scratch: ScratchSpace,
+    pub(crate) replicator: Replicator,
+    /// Serializes the loads and compactions through this node.
+    pub(super) lock: Mutex<()>,
+}
+
+impl Loads {
+    pub(crate) fn new(
+        peers: Peers,
+        storage: Storage,
+        gate: Arc<Gate>,
+        writes: Arc<Writes>,
+        scratch: ScratchSpace,
+    ) -> Self {
+        Self {
+            member: peers.member.clone(),
+            replicator: Replicator::new(peers, storage.settings.clone(), storage.env().clone()),
+            storage,
+            gate,
+            writes,
+            scratch,
+            lock: Mutex::default(),
+        }
+    }
+
+    /// Loads a client's upload.
+    pub(crate) async fn load(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<(Loaded, Counters), FileError> {
+        self.gate.admit(WRITE_WAIT_MAX).await?;
+        let loaded = Box::pin(self.load_upload(file, options, None)).await?;
+        log_missing_parts(&self.member, &self.storage.replica, loaded.0.index).await;
+        Ok(loaded)
+    }
+
+    /// Loads the initial data, which the gate is waiting for, into an empty database.
+    pub(crate) async fn load_initial(
+        &self,
+        file: Box<dyn ByteStream>,
+        announce: Announce<'_>,
+    ) -> Result<(), FileError> {
+        let options = LoadOptions {
+            only_if_empty: true,
+            ..LoadOptions::default()
+        };
+        let (loaded, _) = Box::pin(self.load_upload(file, options, Some(announce))).await?;
+        log_missing_parts(&self.member, &self.storage.replica, loaded.index).await;
+        Ok(())
+    }
+
+    async fn load_upload(
         &self,
         mut pieces: Box<dyn ByteStream>,
         options: LoadOptions,
-        initial: Option<&mut Attempt>,
+        announce: Option<Announce<'_>>,
     ) -> Result<(Loaded, Counters), FileError> {
-        let _guard = self.loading.lock.try_lock().map_err(|_| FileError::Busy)?;
-        let scratch = self.info.scratch.clone();
+        let _guard = self.lock.try_lock().map_err(|_| FileError::Busy)?;
+        let scratch = self.scratch.clone();
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
             scratch,
         };
-        let worker = Worker::start(&*self.env.executor, upload);
+        let worker = Worker::start(&*self.storage.env().executor, upload);
         let mut buffer = Vec::new();
         while let Some(chunk) = pieces.next().await.map_err(FileError::Input)? {
             buffer.extend_from_slice(&chunk);
@@ -99,8 +164,8 @@ impl NodeService {
         if !is_file {
             self.catch_up().await?;
         }
-        let replica = self.info.replica.clone();
-        let (settings, mode) = (self.shared_settings.get(), self.info.mode);
+        let replica = self.storage.replica.clone();
+        let (settings, mode) = (self.storage.settings.get(), self.storage.mode);
         let ready = worker.end(move |upload| match is_file {
             true => upload.into_file(&replica, mode),
             false => upload.into_text(&replica, mode, &settings.sql, options.only_if_empty),
@@ -111,31 +176,33 @@ impl NodeService {
             statements,
             counters,
         } = ready.await?;
-        if let Some(attempt) = initial {
-            Box::pin(attempt.announce(self, chunks.checksum())).await?;
+        if let Some(announce) = announce {
+            announce(chunks.checksum()).await?;
         }
         let base = base.or(options.only_if_empty.then_some(EMPTY));
-        let index = Box::pin(self.replicate(chunks, base)).await?.index;
+        let index = Box::pin(self.replicator.replicate(chunks, base))
+            .await?
+            .index;
         Ok((Loaded { index, statements }, counters))
     }
 
     /// Replaces the database with a compacted copy of itself. Fails if the database is modified in
     /// the meantime. The caller holds the lock for loads.
     pub(super) async fn replace_with_compacted_copy(&self) -> Result<EntryId, FileError> {
-        let (scratch, replica) = (self.info.scratch.clone(), self.info.replica.clone());
+        let (scratch, replica) = (self.scratch.clone(), self.storage.replica.clone());
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
             scratch,
         };
-        let worker = Worker::start(&*self.env.executor, upload);
+        let worker = Worker::start(&*self.storage.env().executor, upload);
         let ready = worker.end(move |Upload { file, scratch, .. }| {
             let base = copy_database(&replica, &file)?;
             let compact = validate::compact(file, &scratch, replica.functions())?;
             Replacement::of(compact, &scratch, Some(base), None)
         });
         let Replacement { chunks, base, .. } = ready.await?;
-        Box::pin(self.replicate(chunks, base)).await
+        Box::pin(self.replicator.replicate(chunks, base)).await
     }
 
     /// Waits until this node has applied all acknowledged writes, because a script runs on a copy
@@ -151,7 +218,7 @@ impl NodeService {
 
     /// Loads text as one request. Returns `None` if the text has to be run on a copy instead.
     async fn as_request(&self, worker: &Worker) -> Result<Option<(Loaded, Counters)>, FileError> {
-        let settings = self.shared_settings.get();
+        let settings = self.storage.settings.get();
         let bytes_max = settings.request_bytes_max.min(REQUEST_BYTES_MAX);
         let converted = worker.call(move |upload| {
             let text = upload.file.cursor();
@@ -160,7 +227,10 @@ impl NodeService {
         let Some((request, statements)) = converted.await? else {
             return Ok(None);
         };
-        let result = self.execute(request, WriteOptions::default()).await;
+        let result = match self.gate.admit_write(WriteOptions::default()).await {
+            Ok(options) => Box::pin(self.writes.write(request, options)).await,
+            Err(closed) => Err(closed.into()),
+        };
         let counters = result.as_ref().map(last_counters).unwrap_or_default();
         let statements = Some(statements);
         let loaded = |EntryId { index, .. }| (Loaded { index, statements }, counters);

@@ -32,39 +32,16 @@ mod scratch;
 mod vacuum;
 mod validate;
 
-pub(crate) use replicate::{LoadStep, StepResult};
+pub(crate) use backup::Downloads;
+pub(crate) use load::{Announce, Loads};
+pub(crate) use missing::find_missing_parts;
 pub(crate) use scratch::ScratchSpace;
-pub(crate) use vacuum::is_vacuum;
+pub(crate) use vacuum::{Vacuum, is_vacuum};
 
-use crate::service::NodeService;
 use sqlrep_replica::ReplicaError;
 use sqlrep_script::ScriptError;
 use sqlrep_service::FileError;
 use sqlrep_store::StoreError;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{OnceLock, Weak};
-use std::time::Duration;
-use tokio::sync::Mutex;
-
-/// Timeout for the retries of one step of a load, and for restarts of the whole load.
-const REPLICATE_MAX: Duration = Duration::from_secs(600);
-
-/// Serializes the loads through this node, and tracks the current load's progress in pages.
-#[derive(Debug, Default)]
-pub(crate) struct Loading {
-    lock: Mutex<()>,
-    /// The owner of this value, for work that outlives its caller.
-    pub(crate) service: OnceLock<Weak<NodeService>>,
-    pub(crate) pages: AtomicU64,
-    pub(crate) replicated: AtomicU64,
-}
-
-impl Loading {
-    fn set_progress(&self, pages: u32, replicated: u32) {
-        self.pages.store(pages.into(), Ordering::Relaxed);
-        self.replicated.store(replicated.into(), Ordering::Relaxed);
-    }
-}
 
 fn failed(what: impl ToString) -> FileError {
     FileError::Failed(what.to_string())

@@ -4,15 +4,15 @@
 //! Invariant: once the last step may have been committed, the load never starts over and is never
 //! reported as failed. A second replacement would discard the writes that followed the first.
 
-use super::{REPLICATE_MAX, failed, replica_error};
-use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::NodeService;
+use super::{failed, replica_error};
+use crate::peer::{self, LoadStep, PeerRequest, PeerResponse, Peers, StepResult};
+use crate::settings::SharedSettings;
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use sqlrep_core::{EntryId, NodeId, PeerError, Retry, WriteError};
-use sqlrep_env::Actor;
+use sqlrep_env::{Actor, Env};
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
 use sqlrep_service::FileError;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,6 +20,9 @@ use tokio::time::Instant;
 /// Size of a part in bytes: large enough to amortize its sync, and small enough to barely delay
 /// concurrent writes.
 const PART_BYTES: usize = 2 << 20;
+
+/// Timeout for the retries of one step of a load, and for restarts of the whole load.
+const REPLICATE_MAX: Duration = Duration::from_secs(600);
 
 /// Timeout for one step, after which it is sent again to the current leader.
 const STEP_MAX: Duration = Duration::from_secs(30);
@@ -29,24 +32,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of retries when the outcome is unknown and the leader has no record of the load.
 /// The leader may still be applying its predecessor's entries.
 const RECHECKS_MAX: u32 = 40;
-
-/// A step of a load, as sent to the leader.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum LoadStep {
-    Part {
-        load: u64,
-        part: u32,
-        chunks: Vec<Bytes>,
-        base: Option<u64>,
-    },
-    End {
-        load: u64,
-        parts: u32,
-    },
-}
-
-/// The result of a step. For the last step, it contains the entry that replaced the database.
-pub(crate) type StepResult = Result<Option<EntryId>, WriteError>;
 
 /// A successful step. For the last step, it contains the entry that replaced the database.
 struct Done(Option<EntryId>);
@@ -120,16 +105,43 @@ pub(super) fn step_result(response: Result<PeerResponse, PeerError>, is_last: bo
     }
 }
 
-impl LoadStep {
-    const fn is_last(&self) -> bool {
-        matches!(self, Self::End { .. })
-    }
+/// Sends database files through the log, and tracks the current file's progress in pages.
+pub(crate) struct Replicator {
+    peers: Peers,
+    settings: SharedSettings,
+    env: Env,
+    pages: AtomicU64,
+    replicated: AtomicU64,
 }
 
-impl NodeService {
+impl Replicator {
+    pub(super) fn new(peers: Peers, settings: SharedSettings, env: Env) -> Self {
+        Self {
+            peers,
+            settings,
+            env,
+            pages: AtomicU64::new(0),
+            replicated: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the metric values by name.
+    pub(crate) fn metrics(&self) -> [(&'static str, u64); 2] {
+        [
+            ("load_pages", &self.pages),
+            ("load_replicated_pages", &self.replicated),
+        ]
+        .map(|(name, value)| (name, value.load(Ordering::Relaxed)))
+    }
+
+    fn set_progress(&self, pages: u32, replicated: u32) {
+        self.pages.store(pages.into(), Ordering::Relaxed);
+        self.replicated.store(replicated.into(), Ordering::Relaxed);
+    }
+
     /// Performs a step on this node, which must be the leader.
     pub(crate) async fn load_locally(&self, step: LoadStep) -> StepResult {
-        let member = &self.member;
+        let member = &self.peers.member;
         match step {
             LoadStep::Part {
                 load,
@@ -146,12 +158,17 @@ impl NodeService {
 
     async fn load_at(&self, leader: NodeId, step: LoadStep) -> StepResult {
         let step = async {
-            if leader == self.info.node {
+            if leader == self.peers.node {
                 return self.load_locally(step).await;
             }
             let is_last = step.is_last();
-            let response =
-                peer::call_leader(&self.member, leader, &PeerRequest::Load(step), STEP_MAX).await;
+            let response = peer::call_leader(
+                &self.peers.member,
+                leader,
+                &PeerRequest::Load(step),
+                STEP_MAX,
+            )
+            .await;
             step_result(response, is_last)
         };
         let late = |_| {
@@ -172,7 +189,7 @@ impl NodeService {
         };
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let leader = self.member.leader(left).await;
+            let leader = self.peers.member.leader(left).await;
             let leader = leader.map_err(|_| attempts.give_up(FileError::NoLeader))?;
             let error = match self.load_at(leader, step.clone()).await {
                 Ok(done) => return Ok(Some(Done(done))),
@@ -194,16 +211,18 @@ impl NodeService {
         mut chunks: DatabaseChunks,
         base: Option<u64>,
     ) -> Result<EntryId, FileError> {
-        self.check_members_support("a database").map_err(failed)?;
+        self.peers
+            .check_members_support("a database")
+            .map_err(failed)?;
         let until = Instant::now() + REPLICATE_MAX;
-        if self.shared_settings.get().change_feed {
+        if self.settings.get().change_feed {
             chunks.set_time(self.env.clock.wall());
         }
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
             let load = self.env.entropy.next();
             let attempt = self.attempt(&reader, load, base).await;
-            self.loading.set_progress(0, 0);
+            self.set_progress(0, 0);
             match attempt? {
                 Some(at) => return Ok(at),
                 None if Instant::now() >= until => {
@@ -231,7 +250,7 @@ impl NodeService {
         let mut part = on(reader, Part::next).await?;
         while !part.chunks.is_empty() {
             parts += 1;
-            self.loading.set_progress(part.pages, part.before);
+            self.set_progress(part.pages, part.before);
             let step = LoadStep::Part {
                 load,
                 part: parts,

@@ -11,23 +11,25 @@
 //! database, and the log contains only the entries of an ordinary load.
 //!
 //! The statement also renumbers the rows of a table that has neither a primary key nor an index.
-//! [`Node::vacuum`] must not change anything that a client can see, so it compacts a database with
+//! [`Vacuum::run`] must not change anything that a client can see, so it compacts a database with
 //! such a table regardless of its size.
 //!
 //! Unlike the statement, a compaction needs no collations or functions, and keeps the order of
 //! every index. It is therefore also used for a schema that depends on an application's own.
 
+use super::failed;
+use super::load::Loads;
 use super::replicate::step_result;
-use super::{StepResult, failed};
-use crate::peer::{self, PeerRequest};
-use crate::service::NodeService;
-use crate::{Mode, Node, WRITE_WAIT_MAX};
+use crate::peer::{self, PeerRequest, Peers, StepResult};
+use crate::requests::{Gate, Queries, Writes};
+use crate::storage::Storage;
+use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
-use sqlrep_service::{Database, FileError, QueryOptions, Response, WriteOptions};
+use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
 use sqlrep_vfs::rusqlite::ffi;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -63,18 +65,6 @@ const NEEDS_APPLICATION: [&str; 3] = [
     "no such collation sequence",
     "no such function",
 ];
-
-impl Node {
-    /// Compacts the cluster's database like `VACUUM`, but preserves the rowids of all tables. Other
-    /// writes wait in the meantime.
-    ///
-    /// # Errors
-    ///
-    /// Nothing has changed unless the error is [`FileError::Unknown`].
-    pub async fn vacuum(&self) -> Result<(), FileError> {
-        Box::pin(self.service.vacuum()).await
-    }
-}
 
 /// Returns whether `request` is a valid VACUUM of the main database, and nothing else.
 pub(crate) fn is_vacuum(request: &Request) -> bool {
@@ -117,17 +107,34 @@ fn write_error(error: FileError) -> WriteError {
     }
 }
 
-impl NodeService {
-    async fn vacuum(&self) -> Result<(), FileError> {
+/// Runs VACUUM as a statement or as a compaction.
+pub(crate) struct Vacuum {
+    pub(crate) peers: Peers,
+    pub(crate) storage: Storage,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) queries: Arc<Queries>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) loads: Arc<Loads>,
+}
+
+impl Vacuum {
+    /// Implements [`Node::vacuum`](crate::Node::vacuum).
+    pub(crate) async fn run(&self) -> Result<(), FileError> {
         let query = Request::query(RENUMBERED_TABLE);
-        let found = self.query(query, QueryOptions::linearizable()).await;
+        let found = self
+            .queries
+            .query(&query, QueryOptions::linearizable())
+            .await;
         let result = match found.map_err(failed)?.reply.outcomes.pop() {
             Some(Outcome::Rows(rows)) if rows.values.is_empty() => {
                 let options = WriteOptions {
                     wait_max: Some(STATEMENT_WAIT_MAX),
                     key: None,
                 };
-                self.execute(Request::execute("VACUUM"), options).await
+                match self.gate.admit_write(options).await {
+                    Ok(options) => Box::pin(self.write(Request::execute("VACUUM"), options)).await,
+                    Err(closed) => Err(closed.into()),
+                }
             }
             Some(Outcome::Failed(error)) => return Err(failed(error.client_message())),
             _ => self.compact(STATEMENT_WAIT_MAX).await,
@@ -142,7 +149,7 @@ impl NodeService {
 
     /// Executes a request for which [`is_vacuum`] holds. A compaction doesn't record the request's
     /// idempotency key, which is harmless because it changes no data.
-    pub(crate) async fn write_vacuum(
+    pub(crate) async fn write(
         &self,
         request: Request,
         options: WriteOptions,
@@ -151,11 +158,11 @@ impl NodeService {
         if self.is_too_large_for_statement() || self.may_reorder_index(wait_max).await {
             return match self.compact(wait_max).await {
                 // A member runs an earlier release.
-                Err(WriteError::Unsupported { .. }) => self.write_sql(request, options).await,
+                Err(WriteError::Unsupported { .. }) => self.writes.write(request, options).await,
                 compacted => compacted,
             };
         }
-        let response = self.write_sql(request, options).await?;
+        let response = self.writes.write(request, options).await?;
         if !needs_compaction(&response.reply) {
             return Ok(response);
         }
@@ -168,21 +175,24 @@ impl NodeService {
     /// Returns whether the statement might change the order of an index. In page mode, the writer
     /// prevents that itself. In statement mode it can't, because entries must keep their meaning.
     async fn may_reorder_index(&self, wait_max: Duration) -> bool {
-        if self.info.mode != Mode::Statement || self.info.scratch.directory.is_none() {
+        if self.storage.mode != Mode::Statement || self.loads.scratch.directory.is_none() {
             return false;
         }
         let mut options = QueryOptions::linearizable();
         options.bound.wait_max = Some(wait_max);
-        let found = self.query(Request::query(COLLATED_INDEX), options).await;
+        let found = self
+            .queries
+            .query(&Request::query(COLLATED_INDEX), options)
+            .await;
         // If the query fails, a compaction is the safe choice.
         let outcome = found.map(|mut response| response.reply.outcomes.pop());
         !matches!(outcome, Ok(Some(Outcome::Rows(rows))) if rows.values.is_empty())
     }
 
     fn is_too_large_for_statement(&self) -> bool {
-        let store = &self.info.store;
+        let store = self.storage.store();
         let pages = store.committed().pages.0;
-        pages > self.shared_settings.get().sql.transaction_pages_max
+        pages > self.storage.settings.get().sql.transaction_pages_max
             || u64::from(pages) * u64::from(store.page_size().bytes()) > STATEMENT_BYTES_MAX
     }
 
@@ -192,12 +202,13 @@ impl NodeService {
         let since = Instant::now();
         loop {
             let wait_max = wait_max.saturating_sub(since.elapsed());
-            let leader = self.member.leader(wait_max).await?;
-            let result = if leader == self.info.node {
+            let leader = self.peers.member.leader(wait_max).await?;
+            let result = if leader == self.peers.node {
                 self.compact_as_leader(wait_max).await
             } else {
                 let request = PeerRequest::Compact { wait_max };
-                let call = peer::call_leader(&self.member, leader, &request, COMPACTION_WAIT_MAX);
+                let call =
+                    peer::call_leader(&self.peers.member, leader, &request, COMPACTION_WAIT_MAX);
                 step_result(call.await, true)
             };
             match result {
@@ -215,7 +226,7 @@ impl NodeService {
                     return Ok(Response {
                         reply: Reply { outcomes },
                         entry: result?,
-                        served_by: self.address(leader),
+                        served_by: self.peers.address(leader),
                         replayed: false,
                     });
                 }
@@ -227,21 +238,21 @@ impl NodeService {
     /// continues if the caller is cancelled, because it may take longer than any client waits.
     pub(crate) async fn compact_as_leader(&self, wait_max: Duration) -> StepResult {
         let unsupported = |what| WriteError::Unsupported { what };
-        self.check_members_support("a database")
+        self.peers
+            .check_members_support("a database")
             .map_err(unsupported)?;
-        if self.info.scratch.directory.is_none() {
+        if self.loads.scratch.directory.is_none() {
             let what = "a database on a simulated disk can't be compacted";
             return Err(unsupported(what.to_owned()));
         }
-        let service = self.loading.service.get().and_then(Weak::upgrade);
-        let service = service.ok_or(WriteError::Stopped)?;
+        let (member, loads) = (self.peers.member.clone(), self.loads.clone());
         let task = tokio::spawn(async move {
             let busy = |_| WriteError::Overloaded;
-            let _guard = service.loading.lock.try_lock().map_err(busy)?;
+            let _guard = loads.lock.try_lock().map_err(busy)?;
             let mut options = ReserveOptions::new(wait_max);
             options.client = "VACUUM".to_owned();
-            let replace = Box::pin(service.replace_with_compacted_copy());
-            let replaced = service.member.pause_writes(options, replace).await?;
+            let replace = Box::pin(loads.replace_with_compacted_copy());
+            let replaced = member.pause_writes(options, replace).await?;
             replaced.map(Some).map_err(write_error)
         });
         task.await.unwrap_or_else(|error| {

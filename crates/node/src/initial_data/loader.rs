@@ -1,13 +1,16 @@
 //! Loads the initial data from this node's source, or waits for the node that loads it.
 
-use super::record::{Candidate, Phase, Record, Requester, Step};
-use super::{InitialData, RETRY_INTERVAL, View};
-use crate::service::NodeService;
+use super::RETRY_INTERVAL;
+use super::decision::{Requester, Step};
+use super::handle::InitialData;
+use super::state::{InitialState, View};
+use crate::files::Announce;
+use crate::settings::{Candidate, Phase, Record};
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 use sqlrep_core::{ClusterId, Retry};
 use sqlrep_disk::DiskError;
-use sqlrep_service::{ByteStream, FileError, LoadOptions};
+use sqlrep_service::{ByteStream, FileError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -62,7 +65,7 @@ pub enum InitialDataError {
 
 /// An attempt to load the initial data.
 #[derive(Default)]
-pub(crate) struct Attempt {
+struct Attempt {
     origin: Option<ClusterId>,
     /// The checksum of the database, once that has been validated and converted.
     checksum: Option<u64>,
@@ -70,19 +73,15 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     /// Records the database that is about to be replicated (invariant 2).
-    pub(crate) async fn announce(
-        &mut self,
-        service: &NodeService,
-        checksum: u64,
-    ) -> Result<(), FileError> {
+    async fn announce(&mut self, state: &InitialState, checksum: u64) -> Result<(), FileError> {
         self.checksum = Some(checksum);
-        let view = service.current_view().await.ok_or(FileError::NoLeader)?;
-        if view.checksum.is_some() || !view.record().is_pending_on(service.info.node) {
+        let view = state.current_view().await.ok_or(FileError::NoLeader)?;
+        if view.checksum.is_some() || !view.record().is_pending_on(state.peers.node) {
             return Err(FileError::Conflict);
         }
         let origin = self.origin.map(|cluster| cluster.0);
         let record = view.record().with_candidate(Candidate { checksum, origin });
-        let replaced = service.replace_record(&view, record).await;
+        let replaced = state.replace_record(&view, record).await;
         replaced.map_err(FileError::Failed)
     }
 }
@@ -92,8 +91,7 @@ impl InitialData {
     /// not needed. It doesn't contact other nodes.
     fn is_established(&self) -> bool {
         let has_data = |view: View| view.checksum.is_some() && view.phase() != Some(Phase::Pending);
-        !self.service.initial_data.is_requesting()
-            && self.service.local_view().is_some_and(has_data)
+        !self.state.is_requesting() && self.state.local_view().is_some_and(has_data)
     }
 
     /// Returns once the cluster has its initial data, from `source` or from another node. The node
@@ -104,7 +102,7 @@ impl InitialData {
     ) -> LocalBoxFuture<'a, Result<(), InitialDataError>> {
         let loader = Loader {
             handle: self,
-            service: &self.service,
+            state: &self.state,
             source,
             attempt: None,
             last_contact: Instant::now(),
@@ -116,7 +114,7 @@ impl InitialData {
 
 struct Loader<'a> {
     handle: &'a InitialData,
-    service: &'a NodeService,
+    state: &'a InitialState,
     source: &'a mut dyn Source,
     /// The latest attempt of this process.
     attempt: Option<Attempt>,
@@ -127,23 +125,22 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     async fn run(mut self) -> Result<(), InitialDataError> {
-        let (local, disk) = (&self.service.initial_data, &*self.handle.disk);
-        let was_requesting = local.is_requesting();
+        let was_requesting = self.state.is_requesting();
         while !self.handle.is_established() {
-            let Some(view) = self.service.current_view().await else {
+            let Some(view) = self.state.current_view().await else {
                 sleep(super::POLL_INTERVAL).await;
                 self.last_contact = Instant::now();
                 continue;
             };
             let requester = Requester {
-                node: self.service.info.node,
-                is_requesting: local.is_requesting(),
+                node: self.state.peers.node,
+                is_requesting: self.state.is_requesting(),
                 is_optional: self.may_skip_source(&view).await,
                 has_fetched: self.attempt.is_some(),
             };
             let record = view.settings.initial_data.as_ref();
             let step = requester.next_step(record, view.checksum.is_some());
-            local.set_requesting(disk, step != Step::Accept)?;
+            self.state.set_requesting(step != Step::Accept)?;
             match step {
                 Step::Accept => break,
                 Step::Claim => self.claim(&view).await,
@@ -162,13 +159,13 @@ impl Loader<'_> {
     /// Another node may have found no data because its source is a different one, or because its
     /// download failed. This node's source then counts, as long as the cluster is empty.
     async fn may_skip_source(&self, view: &View) -> bool {
-        let is_untried = self.attempt.is_none() && self.service.initial_data.is_requesting();
+        let is_untried = self.attempt.is_none() && self.state.is_requesting();
         if !self.source.is_optional() || !is_untried || view.phase() != Some(Phase::Empty) {
             return self.source.is_optional();
         }
         match self
             .source
-            .is_redundant(self.service.member.cluster())
+            .is_redundant(self.state.peers.member.cluster())
             .await
         {
             Ok(true) => {}
@@ -180,15 +177,15 @@ impl Loader<'_> {
     }
 
     async fn claim(&mut self, view: &View) {
-        let record = view.record().claimed_by(self.service.info.node);
+        let record = view.record().claimed_by(self.state.peers.node);
         self.record(view, record).await;
     }
 
     async fn wait(&mut self, view: &View) {
         let name = view.record().loader();
-        let mut members = self.service.member.status().members.into_keys();
+        let mut members = self.state.peers.member.status().members.into_keys();
         if let Some(loader) = members.find(|node| Some(node.name()) == name)
-            && self.service.can_load(loader).await
+            && self.state.can_load(loader).await
         {
             self.last_contact = Instant::now();
         }
@@ -220,16 +217,11 @@ impl Loader<'_> {
             }
             return Ok(());
         };
-        let options = LoadOptions {
-            only_if_empty: true,
-            ..LoadOptions::default()
-        };
-        match self
-            .service
-            .load_upload(content, options, Some(attempt))
-            .await
-        {
-            Ok((loaded, _)) => self.service.log_missing_parts(loaded.index).await,
+        let state = self.state;
+        let announce: Announce<'_> =
+            Box::new(move |checksum| Box::pin(attempt.announce(state, checksum)));
+        match self.handle.loads.load_initial(content, announce).await {
+            Ok(()) => {}
             // The next view shows what came first.
             Err(FileError::Conflict) => sleep(RETRY_INTERVAL).await,
             Err(error) if error.retry() == Retry::Useless => {
@@ -241,10 +233,9 @@ impl Loader<'_> {
     }
 
     async fn reject(&mut self, view: &View) -> Result<(), InitialDataError> {
-        let is_redundant = self.source.is_redundant(self.service.member.cluster());
+        let is_redundant = self.source.is_redundant(self.state.peers.member.cluster());
         if is_redundant.await.map_err(InitialDataError::Source)? {
-            let local = &self.service.initial_data;
-            return Ok(local.set_requesting(&*self.handle.disk, false)?);
+            return Ok(self.state.set_requesting(false)?);
         }
         if view.phase() != Some(Phase::Unrequested) {
             return Err(InitialDataError::Preempted);
@@ -257,7 +248,7 @@ impl Loader<'_> {
 
     /// Tries to replace the record. The next view shows the outcome.
     async fn record(&mut self, view: &View, record: Record) {
-        if let Err(error) = self.service.replace_record(view, record).await {
+        if let Err(error) = self.state.replace_record(view, record).await {
             self.pause_after(error).await;
         }
     }
@@ -271,12 +262,12 @@ impl Loader<'_> {
     }
 
     fn log_outcome(&self, was_requesting: bool) {
-        let Some(view) = self.service.local_view() else {
+        let Some(view) = self.state.local_view() else {
             return;
         };
         match (view.phase(), view.record().loader()) {
             (Some(Phase::Loaded), Some(loader))
-                if was_requesting && loader != self.service.info.node.name() =>
+                if was_requesting && loader != self.state.peers.node.name() =>
             {
                 tracing::warn!(
                     "the cluster has the initial data of node {loader}; this node's source was \

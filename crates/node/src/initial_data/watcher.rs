@@ -1,9 +1,8 @@
 //! Keeps the record in line with the sources that the members were started with.
 
-use super::record::{Phase, Record};
-use super::{RETRY_INTERVAL, View};
-use crate::service::NodeService;
-use crate::stored_settings::StoredSettings;
+use super::RETRY_INTERVAL;
+use super::state::{InitialState, View};
+use crate::settings::{Phase, Record, StoredSettings};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
@@ -21,25 +20,26 @@ const CONTACT_MAX: Duration = Duration::from_secs(2);
 /// Interval between log messages about a wait for the loader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-impl NodeService {
+impl InitialState {
     /// Returns whether `node` had a source at its last handshake, if there has been one.
     fn announces_source(&self, node: NodeId) -> Option<bool> {
-        if node == self.info.node {
-            return Some(self.initial_data.has_source);
+        if node == self.peers.node {
+            return Some(self.has_source);
         }
-        Some(self.info.tcp.as_ref()?.release_of(node)?.contains(MARK))
+        Some(self.peers.tcp.as_ref()?.release_of(node)?.contains(MARK))
     }
 
     /// Returns whether the member `node` is running and may have a source.
     pub(super) async fn can_load(&self, node: NodeId) -> bool {
-        self.describe(node, CONTACT_MAX).await.is_ok() && self.announces_source(node) != Some(false)
+        self.peers.describe(node, CONTACT_MAX).await.is_ok()
+            && self.announces_source(node) != Some(false)
     }
 
     /// Adds the record to the settings of a new cluster. The founders have all probed each other.
     pub(crate) fn genesis_settings(&self, agreed: &[u8]) -> Bytes {
         let mut settings = StoredSettings::decode(agreed).expect("this node encoded the settings");
-        let members = self.member.status().members.into_keys();
-        let mut nodes = [self.info.node].into_iter().chain(members);
+        let members = self.peers.member.status().members.into_keys();
+        let mut nodes = [self.peers.node].into_iter().chain(members);
         let loader = nodes.find(|node| self.announces_source(*node) == Some(true));
         settings.initial_data = match loader {
             Some(loader) => Some(Record::default().claimed_by(loader)),
@@ -52,11 +52,11 @@ impl NodeService {
     /// Ends the wait for this node, which was restarted without its source, unless another member
     /// is going to take over.
     async fn withdraw(&self) -> Result<(), String> {
-        let members = self.member.status().members.into_keys();
-        let others = members.filter(|node| *node != self.info.node);
+        let members = self.peers.member.status().members.into_keys();
+        let others = members.filter(|node| *node != self.peers.node);
         let able = join_all(others.map(|node| self.can_load(node))).await;
         let view = self.current_view().await.ok_or("there is no leader")?;
-        if able.contains(&true) || !view.record().is_pending_on(self.info.node) {
+        if able.contains(&true) || !view.record().is_pending_on(self.peers.node) {
             return Ok(());
         }
         if let Some(checksum) = view.checksum {
@@ -75,7 +75,7 @@ impl NodeService {
     /// Records that this member was given a source after the cluster had been written to, so that
     /// the same options also work on a new disk.
     async fn ignore_source(&self, view: &View) -> Result<(), String> {
-        if view.checksum.is_none() || self.initial_data.is_requesting() {
+        if view.checksum.is_none() || self.is_requesting() {
             return Ok(());
         }
         self.replace_record(view, view.record().with_phase(Phase::Ignored))
@@ -84,15 +84,15 @@ impl NodeService {
 }
 
 /// Runs until Raft stops.
-pub(crate) async fn watch(service: Arc<NodeService>) {
-    let (node, has_source) = (service.info.node, service.initial_data.has_source);
-    let (mut cluster, mut reported) = (service.member.membership(), Instant::now());
+pub(crate) async fn watch(state: Arc<InitialState>) {
+    let (node, has_source) = (state.peers.node, state.has_source);
+    let (mut cluster, mut reported) = (state.peers.member.membership(), Instant::now());
     loop {
         let settings = StoredSettings::decode(&cluster.borrow_and_update().settings);
         let record = settings.ok().and_then(|settings| settings.initial_data);
         let updated = match record {
             Some(record) if record.is_pending_on(node) && !has_source => {
-                Box::pin(service.withdraw()).await
+                Box::pin(state.withdraw()).await
             }
             Some(record) if record.phase == Phase::Pending && !record.is_pending_on(node) => {
                 if reported.elapsed() >= REPORT_INTERVAL
@@ -107,8 +107,8 @@ pub(crate) async fn watch(service: Arc<NodeService>) {
                 Ok(())
             }
             Some(record) if record.phase == Phase::Unrequested && has_source => {
-                match service.local_view() {
-                    Some(view) if view.record() == record => service.ignore_source(&view).await,
+                match state.local_view() {
+                    Some(view) if view.record() == record => state.ignore_source(&view).await,
                     _ => Ok(()),
                 }
             }

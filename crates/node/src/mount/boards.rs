@@ -6,7 +6,7 @@
 //! client has seen.
 
 use super::stopped;
-use crate::service::NodeService;
+use crate::machine::Member;
 use sqlrep_core::LogIndex;
 use sqlrep_pages_wire::board;
 use sqlrep_store::{Checksum, Pin, PinKind, Store};
@@ -214,21 +214,22 @@ impl Boards {
 
 /// Keeps a board up to date until the node stops.
 pub(super) async fn maintain(
-    service: Arc<NodeService>,
+    member: Member,
+    boards: Arc<Boards>,
     board: BoardId,
     mut stopping: watch::Receiver<bool>,
 ) {
     tokio::select! {
         biased;
         () = stopped(&mut stopping) => {}
-        () = follow_changes(&service, board) => {}
-        () = follow_quarantines(&service, board) => {}
+        () = follow_changes(&member, &boards, board) => {}
+        () = follow_quarantines(&member, &boards, board) => {}
     }
-    service.pages.boards.detach(board);
+    boards.detach(board);
 }
 
-async fn follow_changes(service: &NodeService, board: BoardId) {
-    let (boards, mut applied) = (&service.pages.boards, service.member.applied());
+async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {
+    let mut applied = member.applied();
     let mut sweep_at = None;
     loop {
         tokio::select! {
@@ -247,11 +248,11 @@ async fn follow_changes(service: &NodeService, board: BoardId) {
     }
 }
 
-async fn follow_quarantines(service: &NodeService, board: BoardId) {
+async fn follow_quarantines(member: &Member, boards: &Boards, board: BoardId) {
     loop {
-        service.member.wait_until_out_of_service().await;
-        service.pages.boards.state().publish(None);
-        service.pages.boards.sweep(board);
+        member.wait_until_out_of_service().await;
+        boards.state().publish(None);
+        boards.sweep(board);
         sleep(SWEEP_INTERVAL).await;
     }
 }

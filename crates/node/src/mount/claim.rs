@@ -2,10 +2,9 @@
 //! the leader's hold alive, and ends that hold when the client's time is up.
 
 use super::holds::LEASE;
-use super::messages::{HoldId, Progress, WriterCall, WriterResult};
+use super::state::Mounts;
 use crate::WRITE_WAIT_MAX;
-use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::NodeService;
+use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{LogIndex, NodeId, Retry, WriteError};
 use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
@@ -66,7 +65,7 @@ pub(super) enum Turn {
 }
 
 pub(super) struct Claim {
-    service: Arc<NodeService>,
+    mounts: Arc<Mounts>,
     client: Arc<Client>,
     at: Option<HoldAt>,
     kept: Option<Kept>,
@@ -102,9 +101,9 @@ pub(super) async fn back_off(error: WriteError, deadline: Instant) -> Result<(),
 }
 
 impl Claim {
-    pub(super) const fn new(service: Arc<NodeService>, client: Arc<Client>) -> Self {
+    pub(super) const fn new(mounts: Arc<Mounts>, client: Arc<Client>) -> Self {
         Self {
-            service,
+            mounts,
             client,
             at: None,
             kept: None,
@@ -158,18 +157,19 @@ impl Claim {
     }
 
     async fn call_for_writer(&mut self, deadline: Instant) -> WriterResult {
-        let service = &self.service;
+        let mounts = &self.mounts;
         if let Some(HoldAt { leader, hold }) = self.at {
-            return service
-                .call_writer(leader, WriterCall::Renew { hold })
-                .await;
+            return mounts.call_writer(leader, WriterCall::Renew { hold }).await;
         }
         let wait_max = deadline.saturating_duration_since(Instant::now());
-        let leader = service.member.leader(wait_max).await?;
-        let (hold, client) = (service.env.entropy.next(), self.client.description.clone());
+        let leader = mounts.peers.member.leader(wait_max).await?;
+        let (hold, client) = (
+            mounts.storage.env().entropy.next(),
+            self.client.description.clone(),
+        );
         self.at = Some(HoldAt { leader, hold });
         let call = WriterCall::Reserve { hold, client };
-        service.call_writer(leader, call).await
+        mounts.call_writer(leader, call).await
     }
 
     /// Keeps the writer for `limit` from now on. If `is_in_use`, the client has been told that it
@@ -177,37 +177,31 @@ impl Claim {
     pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
         let Some(at) = self.at else { return };
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
-        let (service, client) = (self.service.clone(), self.client.clone());
+        let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
-        service
-            .pages
-            .writer_process
-            .store(process, Ordering::Relaxed);
+        mounts.writer_process.store(process, Ordering::Relaxed);
         let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
         let was_extended = is_decided.clone();
         task.spawn(async move {
-            let has_ended = timeout_at(until, renew(&service, at)).await.is_ok();
+            let has_ended = timeout_at(until, renew(&mounts, at)).await.is_ok();
             if was_extended.swap(true, Ordering::AcqRel) {
                 return;
             }
             if has_ended {
                 // The hold has ended early. The commit will obtain the writer again.
-                service.forget_writer_process(&client);
+                mounts.forget_writer_process(&client);
                 return;
             }
             if is_in_use {
-                service
-                    .pages
-                    .writer_timeouts
-                    .fetch_add(1, Ordering::Relaxed);
+                mounts.writer_timeouts.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     client = %client.description,
                     ?limit,
                     "took the writer from a transaction that reached --mount-writer-timeout"
                 );
             }
-            service.forget_writer_process(&client);
-            service.release_hold(at).await;
+            mounts.forget_writer_process(&client);
+            mounts.release_hold(at).await;
         });
         self.kept = Some(Kept {
             until,
@@ -219,7 +213,7 @@ impl Claim {
     /// Stops renewing the hold, and returns it.
     pub(super) fn take(&mut self) -> Option<HoldAt> {
         if self.has_writer() {
-            self.service.forget_writer_process(&self.client);
+            self.mounts.forget_writer_process(&self.client);
         }
         self.kept = None;
         self.at.take()
@@ -228,41 +222,48 @@ impl Claim {
     /// Leaves the queue or releases the writer, and waits until the leader has done so.
     pub(super) async fn release(&mut self) {
         if let Some(at) = self.take() {
-            self.service.release_hold(at).await;
+            self.mounts.release_hold(at).await;
         }
     }
 
     /// Like [`release`](Self::release), but doesn't wait.
     fn abandon(&mut self) {
         if let Some(at) = self.take() {
-            self.service.abandon_hold(at);
+            self.mounts.abandon_hold(at);
         }
     }
 }
 
 /// Renews a hold, and returns when the leader reports that the hold has ended.
-async fn renew(service: &NodeService, HoldAt { leader, hold }: HoldAt) {
+async fn renew(mounts: &Mounts, HoldAt { leader, hold }: HoldAt) {
     loop {
         sleep(RENEW_INTERVAL).await;
-        let renewed = service.call_writer(leader, WriterCall::Renew { hold });
+        let renewed = mounts.call_writer(leader, WriterCall::Renew { hold });
         if renewed.await == Err(WriteError::NotDone) {
             return;
         }
     }
 }
 
-impl NodeService {
+impl Mounts {
     /// Sends a call to `leader`, which may be this node.
     pub(super) async fn call_writer(&self, leader: NodeId, call: WriterCall) -> WriterResult {
-        if leader == self.info.node {
-            return Box::pin(self.serve_writer_call(call)).await;
+        if leader == self.peers.node {
+            return Box::pin(self.holds.serve(call)).await;
         }
         let wait_max = match call {
             WriterCall::Commit { .. } | WriterCall::Stage { .. } => WRITE_WAIT_MAX + LEASE,
             _ => LEASE,
         };
         let request = PeerRequest::Writer(call);
-        match Box::pin(peer::call_leader(&self.member, leader, &request, wait_max)).await {
+        match Box::pin(peer::call_leader(
+            &self.peers.member,
+            leader,
+            &request,
+            wait_max,
+        ))
+        .await
+        {
             Ok(PeerResponse::Writer(result)) => result,
             // The leader couldn't decode the call.
             Ok(PeerResponse::Rejected(_)) => Err(WriteError::Unsupported {
@@ -291,12 +292,12 @@ impl NodeService {
 
     /// Releases a hold in the background, because its leader may not respond.
     pub(super) fn abandon_hold(self: &Arc<Self>, at: HoldAt) {
-        let service = self.clone();
-        tokio::spawn(async move { service.release_hold(at).await });
+        let mounts = self.clone();
+        tokio::spawn(async move { mounts.release_hold(at).await });
     }
 
     fn forget_writer_process(&self, client: &Client) {
-        let (process, order) = (&self.pages.writer_process, Ordering::Relaxed);
+        let (process, order) = (&self.writer_process, Ordering::Relaxed);
         // The exchange fails if another client has obtained the writer in the meantime.
         process
             .compare_exchange(client.process.into(), 0, order, order)

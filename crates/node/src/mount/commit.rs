@@ -2,9 +2,10 @@
 //! whose response was lost.
 
 use super::claim::{Claim, HoldAt, Turn, back_off, is_transient};
-use super::messages::{Chunk, CommitHeader, Progress, WriterCall, commit_key};
+use super::state::Mounts;
 use super::unavailable;
-use crate::service::NodeService;
+use super::workers::PageWorkers;
+use crate::peer::{Chunk, CommitHeader, Progress, WriterCall, commit_key};
 use crate::session::{Recorded, settle};
 use sqlrep_core::{EntryId, LogIndex, WriteError};
 use sqlrep_pages_wire::{Commit, CommitKey, Failure, FailureKind, Pages, Response, State};
@@ -29,7 +30,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    pub(super) async fn add(&mut self, service: &NodeService, pages: Pages) {
+    pub(super) async fn add(&mut self, workers: &PageWorkers, pages: Pages) {
         if self.error.is_some() {
             return;
         }
@@ -37,7 +38,7 @@ impl Written {
         self.digest = self.digest.wrapping_add(pages.digest());
         let (numbers, images) = (pages.numbers, pages.images.into());
         let chunk = PageChunk { numbers, images };
-        match service.stage_pages(self.staged.take(), chunk).await {
+        match workers.stage_pages(self.staged.take(), chunk).await {
             Ok(staged) => self.staged = Some(staged),
             Err(error) => self.error = Some(error),
         }
@@ -78,7 +79,7 @@ pub(super) fn write_failure(error: &WriteError) -> Failure {
     }
 }
 
-impl NodeService {
+impl Mounts {
     /// Commits the written pages, and waits until this node has applied them.
     pub(super) async fn commit_pages(
         self: &Arc<Self>,
@@ -97,9 +98,11 @@ impl NodeService {
             self.replicate_pages(claim, header, &pages, wait_max).await
         };
         let at = committed.await.map_err(|error| write_failure(&error))?;
-        self.pages.commits.fetch_add(1, Ordering::Relaxed);
+        self.commits.fetch_add(1, Ordering::Relaxed);
         self.expose_commit(at.index, wait_max).await;
-        Ok(Response::Committed(self.state_after(at, commit.size)))
+        Ok(Response::Committed(
+            self.reader.state_after(at, commit.size),
+        ))
     }
 
     /// Makes attempts until one of them may have taken effect, or fails for a lasting reason.
@@ -138,8 +141,8 @@ impl NodeService {
         commit: CommitHeader,
         pages: &Arc<StagedPages>,
     ) -> Result<EntryId, WriteError> {
-        let progress = if leader == self.info.node {
-            self.commit_hold(hold, commit, pages.clone()).await?
+        let progress = if leader == self.peers.node {
+            self.holds.commit_hold(hold, commit, pages.clone()).await?
         } else {
             let (mut first, count) = (0, pages.chunk_count());
             while count - first > CHUNKS_PER_CALL {
@@ -185,7 +188,7 @@ impl NodeService {
             })
         };
         match has_spilled {
-            true => self.on_page_worker(read).await?,
+            true => self.workers.run(read).await?,
             false => read(),
         }
     }
@@ -198,9 +201,9 @@ impl NodeService {
     ) -> Result<Response, Failure> {
         let key = commit_key(key.0, LogIndex(base.index));
         // The look-up doesn't wait for the writer, and a commit that is found needs no fence.
-        let recorded = match Box::pin(self.member.find_key(&key)).await {
+        let recorded = match Box::pin(self.peers.member.find_key(&key)).await {
             Ok(Some((at, None))) => Ok(Some(Recorded::Committed(at.index))),
-            Ok(_) => settle(&self.member, &key, wait_max).await,
+            Ok(_) => settle(&self.peers.member, &key, wait_max).await,
             Err(error) => return Err(unavailable(error)),
         };
         match recorded {
@@ -220,7 +223,7 @@ impl NodeService {
     /// Ensures that every later transaction on this node sees the commit at `index` (invariant 3).
     async fn expose_commit(&self, index: LogIndex, wait_max: Duration) {
         // The commit has succeeded even if this node can't apply it now. Reads then wait for it.
-        drop(self.wait_for_index(index, wait_max).await);
-        self.pages.boards.require(index);
+        drop(self.reader.wait_for_index(index, wait_max).await);
+        self.reader.boards.require(index);
     }
 }

@@ -6,8 +6,9 @@ use super::claim::{Claim, Client, Turn};
 use super::commit::{Written, write_failure};
 use super::frames::Frames;
 use super::reading::snapshot_lost;
-use super::{GRACE, Mount, stopped};
-use crate::service::NodeService;
+use super::socket::Mount;
+use super::state::Mounts;
+use super::{GRACE, stopped};
 use sqlrep_core::{ClusterId, LogIndex};
 use sqlrep_pages_wire::{
     Failure, FailureKind, Hello, Level, OFFER_TIME, Request, Response, State, Welcome, WireError,
@@ -24,7 +25,7 @@ const HELLO_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Connection {
     mount: Arc<Mount>,
-    service: Arc<NodeService>,
+    mounts: Arc<Mounts>,
     client: Arc<Client>,
     /// The cluster that the client expects, until this node knows its own cluster.
     expected_cluster: Option<String>,
@@ -126,15 +127,15 @@ impl Connection {
     }
 
     fn open(mount: Arc<Mount>, hello: Hello) -> Self {
-        let service = mount.service.clone();
-        service.pages.connections.fetch_add(1, Ordering::Relaxed);
-        let client = Arc::new(Client::new(&hello, service.info.node));
+        let mounts = mount.mounts.clone();
+        mounts.connections.fetch_add(1, Ordering::Relaxed);
+        let client = Arc::new(Client::new(&hello, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
-        let slot = board.and_then(|board| Some((board, service.pages.boards.take_slot(board)?)));
+        let slot = board.and_then(|board| Some((board, mounts.reader.boards.take_slot(board)?)));
         Self {
-            claim: Claim::new(service.clone(), client.clone()),
+            claim: Claim::new(mounts.clone(), client.clone()),
             mount,
-            service,
+            mounts,
             client,
             expected_cluster: Some(hello.cluster).filter(|cluster| !cluster.is_empty()),
             pin: match slot {
@@ -146,13 +147,13 @@ impl Connection {
     }
 
     fn welcome(&mut self) -> Result<Response, Halt> {
-        if self.service.member.cluster() != ClusterId(0) {
+        if self.mounts.peers.member.cluster() != ClusterId(0) {
             self.check_cluster()?;
         }
-        let settings = self.service.shared_settings.get();
+        let settings = self.mounts.storage.settings.get();
         Ok(Response::Welcome(Welcome {
             read_only: self.mount.options.read_only,
-            page_size: self.service.info.store.page_size().bytes(),
+            page_size: self.mounts.storage.store().page_size().bytes(),
             transaction_pages_max: settings.sql.transaction_pages_max,
             board_id: self.mount.board.unwrap_or(0),
             slot: match self.pin {
@@ -166,13 +167,13 @@ impl Connection {
         let Some(expected) = &self.expected_cluster else {
             return Ok(());
         };
-        let ours = self.service.member.cluster();
+        let ours = self.mounts.peers.member.cluster();
         if ours == ClusterId(0) {
             return Err(super::unavailable("the node hasn't joined its cluster yet").into());
         }
         if ours.to_string() != *expected {
             // A recovered cluster has its former ID until the log has been replayed.
-            if !self.service.is_caught_up() {
+            if !self.mounts.peers.is_caught_up() {
                 return Err(super::unavailable("the node hasn't caught up yet").into());
             }
             return Err(incompatible(format!(
@@ -196,7 +197,7 @@ impl Connection {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
             Request::Write(_) if self.mount.options.read_only => {}
-            Request::Write(pages) => self.written.add(&self.service, pages).await,
+            Request::Write(pages) => self.written.add(&self.mounts.workers, pages).await,
             Request::Release => return Ok(Some(self.release().await)),
             Request::Status => return Ok(Some(self.status())),
             Request::Begin { level, since } => {
@@ -219,8 +220,8 @@ impl Connection {
             Request::Commit(commit) => {
                 let written = std::mem::take(&mut self.written);
                 self.check_writable()?;
-                let (service, claim) = (&self.service, &mut self.claim);
-                let committed = service.commit_pages(claim, (commit, written), wait_max);
+                let (mounts, claim) = (&self.mounts, &mut self.claim);
+                let committed = mounts.commit_pages(claim, (commit, written), wait_max);
                 let committed = Box::pin(committed).await;
                 self.claim.release().await;
                 return Ok(Some(committed?));
@@ -229,7 +230,7 @@ impl Connection {
                 self.check_writable()?;
                 // Settling may need the writer.
                 self.release().await;
-                let settled = self.service.settle_commit((key, base), wait_max);
+                let settled = self.mounts.settle_commit((key, base), wait_max);
                 return Ok(Some(Box::pin(settled).await?));
             }
         }
@@ -247,23 +248,31 @@ impl Connection {
     fn pin(&self) -> Option<Arc<Pin>> {
         match self.pin {
             PinOwner::Connection(ref pin) => pin.clone(),
-            PinOwner::Slot(board, slot) => self.service.pages.boards.slot_pin(board, slot),
+            PinOwner::Slot(board, slot) => self.mounts.reader.boards.slot_pin(board, slot),
         }
     }
 
     fn set_pin(&mut self, pin: Option<Arc<Pin>>) {
         match self.pin {
             PinOwner::Connection(ref mut kept) => *kept = pin,
-            PinOwner::Slot(board, slot) => self.service.pages.boards.set_slot_pin(board, slot, pin),
+            PinOwner::Slot(board, slot) => self.mounts.reader.boards.set_slot_pin(board, slot, pin),
         }
     }
 
     async fn begin(&mut self, level: Level, since: Option<State>) -> Result<Response, Halt> {
         self.set_pin(None);
         self.check_cluster()?;
-        let (pin, counter) = self.service.pin_newest(level, self.client.wait_max).await?;
+        let (pin, counter) = self
+            .mounts
+            .reader
+            .pin_newest(level, self.client.wait_max)
+            .await?;
         self.set_pin(Some(pin.clone()));
-        let pinned = self.service.describe_pin((&pin, counter), since).await;
+        let pinned = self
+            .mounts
+            .reader
+            .describe_pin((&pin, counter), since)
+            .await;
         Ok(Response::Pinned(
             pinned.inspect_err(|_| self.set_pin(None))?,
         ))
@@ -271,23 +280,25 @@ impl Connection {
 
     async fn read(&mut self, state: State, first: u32, count: u32) -> Result<Response, Halt> {
         self.check_cluster()?;
-        let (service, wait_max) = (self.service.clone(), self.client.wait_max);
-        let fits =
-            |pin: &Arc<Pin>| !pin.is_revoked() && service.pinned_state(pin).has_same_pages(&state);
+        let (mounts, wait_max) = (self.mounts.clone(), self.client.wait_max);
+        let fits = |pin: &Arc<Pin>| {
+            !pin.is_revoked() && mounts.reader.pinned_state(pin).has_same_pages(&state)
+        };
         let pin = match self.pin().filter(fits) {
             Some(pin) => pin,
             None => {
-                service
+                mounts
+                    .reader
                     .wait_for_index(LogIndex(state.index), wait_max)
                     .await?;
-                let (newest, _) = service.pages.boards.pin_newest();
+                let (newest, _) = mounts.reader.boards.pin_newest();
                 let pin = Some(newest).filter(fits).ok_or_else(snapshot_lost)?;
                 self.set_pin(Some(pin.clone()));
                 pin
             }
         };
-        let pages = service.read_range(&pin, first, count).await?;
-        service.check_in_service(wait_max).await?;
+        let pages = mounts.reader.read_range(&pin, first, count).await?;
+        mounts.reader.check_in_service(wait_max).await?;
         Ok(Response::Pages(pages))
     }
 
@@ -298,9 +309,9 @@ impl Connection {
         offer: bool,
     ) -> Result<Response, Halt> {
         self.check_writable()?;
-        let service = self.service.clone();
+        let mounts = self.mounts.clone();
         let is_outdated = |newest: State| base.is_some_and(|base| !base.has_same_pages(&newest));
-        let newest = service.newest_state();
+        let newest = mounts.reader.newest_state();
         let is_hopeless =
             !offer && is_outdated(newest) && base.is_some_and(|base| base.index < newest.index);
         if !is_hopeless && !self.claim.cancel_limit() {
@@ -310,7 +321,7 @@ impl Connection {
                 return granted.map(|_| released);
             }
         }
-        if !is_outdated(service.newest_state()) {
+        if !is_outdated(mounts.reader.newest_state()) {
             self.claim.keep(self.mount.options.writer_timeout, true);
             return Ok(Response::Granted);
         }
@@ -345,8 +356,8 @@ impl Connection {
             }
         };
         // The hold isn't renewed in the meantime, so a node that lags far behind loses the writer.
-        if self.service.newest_state().checksum != checksum {
-            self.service.wait_for_index(index, wait_max).await?;
+        if self.mounts.reader.newest_state().checksum != checksum {
+            self.mounts.reader.wait_for_index(index, wait_max).await?;
         }
         Ok(true)
     }
@@ -358,16 +369,19 @@ impl Connection {
     }
 
     fn status(&self) -> Response {
-        let status = self.service.member.status();
+        let status = self.mounts.peers.member.status();
         let leader = status.leader.map(|leader| leader.name().to_string());
-        let writer = self.service.member.writer_holder();
+        let writer = self.mounts.peers.member.writer_holder();
         let lines = [
             ("node", Some(status.node.name().to_string())),
-            ("cluster", Some(self.service.member.cluster().to_string())),
+            (
+                "cluster",
+                Some(self.mounts.peers.member.cluster().to_string()),
+            ),
             ("leader", leader.or_else(|| Some("none".to_owned()))),
             (
                 "applied_index",
-                Some(self.service.newest_state().index.to_string()),
+                Some(self.mounts.reader.newest_state().index.to_string()),
             ),
             ("writer", writer.map(|writer| writer.client)),
             ("out_of_service", status.out_of_service),
@@ -379,10 +393,9 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let pages = &self.service.pages;
-        pages.connections.fetch_sub(1, Ordering::Relaxed);
+        self.mounts.connections.fetch_sub(1, Ordering::Relaxed);
         if let PinOwner::Slot(board, slot) = self.pin {
-            pages.boards.free_slot(board, slot);
+            self.mounts.reader.boards.free_slot(board, slot);
         }
     }
 }

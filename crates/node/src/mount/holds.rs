@@ -8,12 +8,10 @@
 //! The client's node keeps renewing the lease, so a node that has died blocks writes only briefly.
 
 use super::GRACE;
-use super::messages::{
-    Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
-};
+use super::workers::PageWorkers;
 use crate::WRITE_WAIT_MAX;
 use crate::machine::{Machine, Member, ModeEpoch};
-use crate::service::NodeService;
+use crate::peer::{Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key};
 use sqlrep_core::{LogIndex, ReserveOptions, Reserved, Step, WriteError};
 use sqlrep_store::{Checksum, PageCount, Store};
 use sqlrep_wal_sm::{PageChunk, PageCommit, StagedPages};
@@ -31,7 +29,7 @@ pub(super) const LEASE: Duration = Duration::from_secs(3);
 const POLL_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub(super) struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
+struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
 
 /// Dropping a hold releases the writer and aborts its task.
 struct Hold {
@@ -118,9 +116,26 @@ impl HoldTask {
     }
 }
 
-impl NodeService {
+/// Serves the claims on the writer while this node is the leader.
+pub(crate) struct HoldService {
+    member: Member,
+    store: Arc<Store>,
+    workers: Arc<PageWorkers>,
+    holds: Arc<Holds>,
+}
+
+impl HoldService {
+    pub(super) fn new(member: Member, store: Arc<Store>, workers: Arc<PageWorkers>) -> Self {
+        Self {
+            member,
+            store,
+            workers,
+            holds: Arc::default(),
+        }
+    }
+
     /// Serves a call as the leader.
-    pub(crate) async fn serve_writer_call(&self, call: WriterCall) -> WriterResult {
+    pub(crate) async fn serve(&self, call: WriterCall) -> WriterResult {
         match call {
             WriterCall::Reserve { hold, client } => {
                 self.start_hold(hold, client);
@@ -132,7 +147,7 @@ impl NodeService {
                 self.wait_for_hold(hold, is_granted).await
             }
             WriterCall::Release { hold } => {
-                if let Some(mut hold) = self.pages.holds.remove(hold) {
+                if let Some(mut hold) = self.holds.remove(hold) {
                     // The task owns the position in the queue.
                     hold.task.shutdown().await;
                 }
@@ -140,7 +155,7 @@ impl NodeService {
             }
             WriterCall::Stage { hold, chunks } => {
                 let staged = self.stage_chunks(hold, chunks).await?;
-                self.pages.holds.renew(hold, |hold| {
+                self.holds.renew(hold, |hold| {
                     hold.staged = Some(staged);
                     hold.progress.borrow().clone()
                 })?
@@ -161,9 +176,9 @@ impl NodeService {
         let task = HoldTask {
             id,
             client,
-            holds: Arc::downgrade(&self.pages.holds),
+            holds: Arc::downgrade(&self.holds),
             member: self.member.clone(),
-            store: self.info.store.clone(),
+            store: self.store.clone(),
             progress: sender,
         };
         let mut hold = Hold {
@@ -174,19 +189,19 @@ impl NodeService {
             task: JoinSet::new(),
         };
         // The lock keeps the task from looking for the hold before it has been inserted.
-        let mut holds = self.pages.holds.lock();
+        let mut holds = self.holds.lock();
         hold.task.spawn(task.run());
         holds.insert(id, hold);
     }
 
     async fn wait_for_hold(&self, id: HoldId, is_due: fn(Progress) -> bool) -> WriterResult {
-        let mut progress = self.pages.holds.renew(id, |hold| hold.progress.clone())?;
+        let mut progress = self.holds.renew(id, |hold| hold.progress.clone())?;
         let due = progress.wait_for(|now| now.as_ref().map_or(true, |now| is_due(*now)));
         if let Ok(Err(_)) = timeout(POLL_MAX, due).await {
             return Err(WriteError::NotDone);
         }
         let progress = progress.borrow().clone();
-        progress.inspect_err(|_| drop(self.pages.holds.remove(id)))
+        progress.inspect_err(|_| drop(self.holds.remove(id)))
     }
 
     /// Takes the pages that a hold has received, and adds `chunks` to them. If this call fails or
@@ -196,10 +211,10 @@ impl NodeService {
         id: HoldId,
         chunks: Vec<Chunk>,
     ) -> Result<StagedPages, WriteError> {
-        let mut staged = self.pages.holds.renew(id, |hold| hold.staged.take())?;
+        let mut staged = self.holds.renew(id, |hold| hold.staged.take())?;
         for (numbers, images) in chunks {
             let chunk = PageChunk { numbers, images };
-            staged = Some(self.stage_pages(staged, chunk).await?);
+            staged = Some(self.workers.stage_pages(staged, chunk).await?);
         }
         staged.ok_or(WriteError::NotDone)
     }
@@ -211,7 +226,7 @@ impl NodeService {
         header: CommitHeader,
         pages: Arc<StagedPages>,
     ) -> WriterResult {
-        let writer = self.pages.holds.remove(id).and_then(|hold| hold.writer);
+        let writer = self.holds.remove(id).and_then(|hold| hold.writer);
         let mut writer = writer.ok_or(WriteError::NotDone)?;
         let commit = PageCommit {
             base_index: header.base_index,

@@ -1,14 +1,19 @@
 //! Pins states for connections, and reads their pages.
 
+use super::boards::Boards;
 use super::unavailable;
-use crate::service::{NodeService, handle_read_failure, inline_writes_max};
+use super::workers::PageWorkers;
+use crate::inline::inline_writes_max;
+use crate::machine::Member;
+use crate::requests::{Gate, handle_read_failure};
+use crate::storage::Storage;
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
 use sqlrep_pages_wire::{
     CHANGED_PAGES_MAX, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Pages, Pinned, State,
 };
-use sqlrep_store::{Checksum, EntryEnd, PageNumber, Pin, StoreError};
+use sqlrep_store::{Checksum, EntryEnd, PageNumber, Pin, Store, StoreError};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Maximum number of pages that are sent without a request, or read on the connection's thread.
@@ -32,16 +37,48 @@ fn read_images(pin: &Pin, numbers: Vec<u32>) -> Result<Pages, StoreError> {
     Ok(Pages { numbers, images })
 }
 
-impl NodeService {
+pub(super) struct PageReader {
+    member: Member,
+    store: Arc<Store>,
+    gate: Arc<Gate>,
+    workers: Arc<PageWorkers>,
+    pub(super) boards: Arc<Boards>,
+    /// Number of reads that are running on the threads of their connections.
+    inline_reads: AtomicUsize,
+    /// A random number that distinguishes this process's generations from those before a restart.
+    boot: u64,
+    /// One more than the last generation that a linearizable read has found to be current.
+    current_generation: AtomicU64,
+}
+
+impl PageReader {
+    pub(super) fn new(
+        member: Member,
+        storage: &Storage,
+        gate: Arc<Gate>,
+        workers: Arc<PageWorkers>,
+    ) -> Self {
+        Self {
+            member,
+            store: storage.store().clone(),
+            gate,
+            workers,
+            boards: Arc::new(Boards::new(storage.store().clone())),
+            inline_reads: AtomicUsize::new(0),
+            boot: storage.env().entropy.next(),
+            current_generation: AtomicU64::new(0),
+        }
+    }
+
     fn describe_state(&self, generation: u64, end: &EntryEnd) -> State {
         let position = end.position.unwrap_or_default();
         State {
-            generation: self.pages.boot.wrapping_add(generation),
+            generation: self.boot.wrapping_add(generation),
             term: position.term,
             index: position.index,
             checksum: end.checksum.0,
             pages: end.pages.0,
-            page_size: self.info.store.page_size().bytes(),
+            page_size: self.store.page_size().bytes(),
         }
     }
 
@@ -51,12 +88,12 @@ impl NodeService {
 
     /// Returns the newest applied state, whose generation is only valid for comparing pages.
     pub(super) fn newest_state(&self) -> State {
-        self.describe_state(0, &self.info.store.committed())
+        self.describe_state(0, &self.store.committed())
     }
 
     /// Returns the state after the entry `at`, if this node has applied that entry recently.
     pub(super) fn state_after(&self, at: EntryId, pages: u32) -> Option<State> {
-        let store = &self.info.store;
+        let store = &self.store;
         let generation = store.generation();
         let state = State {
             term: at.term.0,
@@ -99,9 +136,9 @@ impl NodeService {
         level: Level,
         wait_max: Duration,
     ) -> Result<(Arc<Pin>, u64), Failure> {
-        let wait_max = self.admit(wait_max).await.map_err(unavailable)?;
+        let wait_max = self.gate.admit(wait_max).await.map_err(unavailable)?;
         // After a restart or a repair, this node may lack entries that it has served before.
-        let current = &self.pages.current_generation;
+        let current = &self.current_generation;
         if self.member.status().removed {
             // The node forgets its removal when it can no longer reach the cluster.
             current.store(0, Ordering::Release);
@@ -109,15 +146,15 @@ impl NodeService {
                            start it with an empty data directory and --join";
             return Err(Failure::new(FailureKind::Rejected, message));
         }
-        let generation = self.info.store.generation() + 1;
+        let generation = self.store.generation() + 1;
         let level = match level {
             Level::Local if current.load(Ordering::Acquire) == generation => ReadLevel::None,
             _ => ReadLevel::Linearizable,
         };
-        let required = self.pages.boards.required();
+        let required = self.boards.required();
         self.permit_pages(level, required, wait_max).await?;
         current.fetch_max(generation, Ordering::AcqRel);
-        let pinned = self.pages.boards.pin_newest();
+        let pinned = self.boards.pin_newest();
         self.check_in_service(wait_max).await?;
         Ok(pinned)
     }
@@ -178,7 +215,7 @@ impl NodeService {
             return Ok(Pages::default());
         }
         // A few pages take less time than the switch to a worker, unless the disk hangs.
-        let (running, order) = (&self.pages.inline_reads, Ordering::Relaxed);
+        let (running, order) = (&self.inline_reads, Ordering::Relaxed);
         let enter = |running: usize| (running < inline_writes_max()).then_some(running + 1);
         let is_few = numbers.len() <= FEW_PAGES_MAX;
         let read = if is_few && running.fetch_update(order, order, enter).is_ok() {
@@ -187,13 +224,13 @@ impl NodeService {
             read
         } else {
             let pin = pin.clone();
-            let read = self.on_page_worker(move || read_images(&pin, numbers));
+            let read = self.workers.run(move || read_images(&pin, numbers));
             read.await.map_err(unavailable)?
         };
         read.map_err(|error| match error {
             StoreError::PinEnded => snapshot_lost(),
             // An error in a database that has been replaced says nothing about the live database.
-            _ if pin.generation() != self.info.store.generation() => snapshot_lost(),
+            _ if pin.generation() != self.store.generation() => snapshot_lost(),
             error => unavailable(handle_read_failure(&self.member, error.into())),
         })
     }

@@ -1,7 +1,8 @@
 //! Determines whether this node's cluster continues the database of another cluster.
 
-use crate::identity::Identity;
-use crate::{Lineage, Node, NodeError};
+use super::handle::Node;
+use crate::directory::Identity;
+use crate::{Lineage, NodeError};
 use futures_util::FutureExt;
 use sqlrep_core::ClusterId;
 
@@ -29,11 +30,14 @@ impl Ancestry {
     /// applies older entries can have the ID of an ancestor.
     #[must_use]
     pub fn current(node: &Node) -> Option<Self> {
-        if !node.service.is_caught_up() {
+        if !node.service.peers.is_caught_up() {
             return None;
         }
         let restored_from = node.initial_data().restored_from().now_or_never()?;
-        Some(Self::new(node.service.member.cluster(), restored_from))
+        Some(Self::new(
+            node.service.peers.member.cluster(),
+            restored_from,
+        ))
     }
 
     /// Returns what the `identity` file shows, which is available without a quorum.

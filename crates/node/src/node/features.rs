@@ -1,14 +1,53 @@
-//! Support for background tasks, such as uploads of the whole database. The application schedules
-//! and runs them.
+//! The methods through which an application uses mounts and initial data, and runs background tasks
+//! such as VACUUM and uploads of the whole database.
 
-use super::authority::confirm_leadership;
-use crate::Node;
+use super::handle::Node;
+use crate::backup::confirm_leadership;
+use crate::initial_data::InitialData;
+use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
 use sqlrep_backup::BackupError;
 use sqlrep_core::{ReadLevel, Term};
-use sqlrep_service::{AutoBackupStatus, Task, TaskOutcome};
+use sqlrep_service::{AutoBackupStatus, FileError, Task, TaskOutcome};
 
 impl Node {
+    /// Returns a service for the connections of `libsqlrep`. Its background task runs on the
+    /// current runtime, and the service ends when the node stops.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Refused`] in statement mode, or if the board can't be written.
+    pub fn page_service(&self, options: PageServiceOptions) -> Result<PageService, NodeError> {
+        let mounts = self.service.database.mounts.clone();
+        PageService::start(mounts, &self.pages_stop, options)
+    }
+
+    /// Returns a handle to the cluster's initial data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn initial_data(&self) -> InitialData {
+        let database = &self.service.database;
+        InitialData {
+            state: database.initial_data.clone(),
+            gate: database.gate.clone(),
+            loads: database.loads.clone(),
+        }
+    }
+
+    /// Compacts the cluster's database like `VACUUM`, but preserves the rowids of all tables. Other
+    /// writes wait in the meantime.
+    ///
+    /// # Errors
+    ///
+    /// Nothing has changed unless the error is [`FileError::Unknown`].
+    pub async fn vacuum(&self) -> Result<(), FileError> {
+        self.vacuum_boxed().await
+    }
+
+    fn vacuum_boxed(&self) -> BoxFuture<'_, Result<(), FileError>> {
+        Box::pin(self.service.database.vacuum.run())
+    }
+
     /// Confirms with a majority that this node is the leader, and returns its term. On success the
     /// node has applied every write that was acknowledged before the call.
     ///
@@ -16,18 +55,21 @@ impl Node {
     ///
     /// Fails if this node isn't the leader, or if no majority responds within ten seconds.
     pub fn confirm_leadership(&self) -> BoxFuture<'_, Result<Term, BackupError>> {
-        let member = &self.service.member;
+        let member = &self.service.peers.member;
         Box::pin(confirm_leadership(member, ReadLevel::Linearizable))
     }
 
     /// Publishes the state of scheduled uploads in this node's status.
     pub fn report_auto_backup(&self, status: AutoBackupStatus) {
-        self.service.info.auto_backup.send_replace(Some(status));
+        self.service
+            .database
+            .backups
+            .scheduled
+            .send_replace(Some(status));
     }
 
     /// Records a run of a background task in this node's status and metrics.
     pub fn report_task(&self, task: Task, outcome: TaskOutcome) {
-        let (tasks, now) = (&self.service.info.tasks, self.env.clock.wall().0);
-        tasks.send_modify(|tasks| tasks.entry(task).or_default().record(outcome, now));
+        self.service.info.tasks.record(task, outcome);
     }
 }

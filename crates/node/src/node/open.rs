@@ -6,16 +6,14 @@
 //! whereas `core` rejects a store that is ahead of the log.
 
 use crate::changes::Recorder;
-use crate::identity::Identity;
-use crate::locked_disk::DirectoryLock;
+use crate::cluster::SettingOptions;
+use crate::directory::{DirectoryLock, Identity, check_no_data, check_options, leave, platform};
 use crate::machine::Machine;
-use crate::options::{Net, Platform};
-use crate::settings_change::{SettingOptions, Values};
-use crate::shared_settings::SharedSettings;
-use crate::stored_settings::{StoredSettings, switch_rules};
-use crate::{Failure, Mode, NodeError, NodeOptions, extensions, leave, recovery};
+use crate::service::Replay;
+use crate::settings::{SharedSettings, StoredSettings, Values, switch_rules};
+use crate::{Failure, Mode, Net, NodeError, NodeOptions, extensions, recovery};
 use sqlrep_core::{ClusterId, DirectoryId, EntryId, LogStore, NodeId, StateMachine};
-use sqlrep_disk::{Disk, DiskError, RealDisk, SyncFloor, SyncFloorDisk};
+use sqlrep_disk::Disk;
 use sqlrep_env::Env;
 use sqlrep_raft_log::{LogIdentity, RaftLog};
 use sqlrep_replica::Replica;
@@ -27,15 +25,6 @@ use tokio::sync::watch;
 
 /// The subdirectories of a data directory.
 const DIRECTORIES: [&str; 3] = ["log", "db", "tmp"];
-
-/// The part of the log after the last checkpoint. A restart replays it once it is known to be
-/// committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Replay {
-    pub(crate) entries: u64,
-    /// Size in bytes of the frames to replay.
-    pub(crate) bytes: u64,
-}
 
 /// An open data directory.
 pub(crate) struct Opened {
@@ -135,23 +124,6 @@ fn replay(log: &RaftLog, machine: &impl StateMachine) -> Replay {
     replay
 }
 
-pub(crate) fn platform(options: &NodeOptions) -> Result<(Arc<dyn Disk>, Env), NodeError> {
-    match &options.surroundings {
-        Some(Platform { disk, env, .. }) => Ok((disk.clone(), env.clone())),
-        None => {
-            let (disk, mut env) = (Arc::new(RealDisk::open(&options.directory)?), Env::real());
-            env.clock = options.clock.clone().unwrap_or(env.clock);
-            Ok(match options.sync_floor {
-                None => (disk, env),
-                Some(lasts) => {
-                    let floor = SyncFloor::new(lasts, env.clock.clone());
-                    (Arc::new(SyncFloorDisk::new(disk, floor)), env)
-                }
-            })
-        }
-    }
-}
-
 /// Loads the identity and checks it against the options, or creates a new identity.
 fn identity(
     options: &NodeOptions,
@@ -185,28 +157,6 @@ fn identity(
     Ok((identity, setting_options))
 }
 
-/// Fails if a directory without an `identity` file contains log or database files, which means that
-/// it is damaged or was partly deleted.
-pub(crate) fn check_no_data(disk: &dyn Disk) -> Result<(), NodeError> {
-    for directory in ["log", "db"] {
-        let held = match disk.list(directory) {
-            Ok(names) => !names.is_empty(),
-            Err(DiskError::NotFound { .. }) => false,
-            Err(error) => return Err(error.into()),
-        };
-        if held {
-            return Err(NodeError::Identity {
-                what: format!(
-                    "the file is missing, but {directory}/ contains data; restore the file from a \
-                     backup, or empty the directory and restart the node so that it rejoins its \
-                     cluster"
-                ),
-            });
-        }
-    }
-    Ok(())
-}
-
 /// Upper bound for generated node IDs. They have at most eight digits so that they are easy to
 /// type.
 const GENERATED_ID_LIMIT: u64 = 100_000_000;
@@ -235,28 +185,6 @@ fn new_identity(options: &NodeOptions, env: &Env) -> Result<Identity, NodeError>
         settings,
         switches: Values::new(),
     })
-}
-
-pub(crate) fn check_options(options: &NodeOptions, identity: &Identity) -> Result<(), NodeError> {
-    if let Some(asked) = options.node_id
-        && asked.name() != identity.node.name()
-    {
-        return Err(NodeError::refused(format!(
-            "this data directory belongs to node {}, not {asked}; start it with --node-id {} or \
-             choose another --data-dir",
-            identity.node, identity.node
-        )));
-    }
-    if let Some(asked) = options.mode
-        && asked != identity.mode
-    {
-        return Err(NodeError::refused(format!(
-            "this data directory uses {} mode, not {asked}; the mode of a cluster cannot be \
-             changed",
-            identity.mode
-        )));
-    }
-    options.check_functions(identity.mode)
 }
 
 fn store(

@@ -1,169 +1,28 @@
 //! Starts a node on an open data directory: the Raft member, readers, client service and background
 //! tasks.
 
-use crate::admin::NodeInfo;
-use crate::advertised::AdvertisedAddresses;
-use crate::authorize::Authorizer;
-use crate::backup::{self, BackupState, BackupThread, Tracker};
-use crate::changes::Feed;
-use crate::extensions::{self, ExtensionState};
-use crate::files::{Loading, ScratchSpace};
-use crate::identity::IdentityWriter;
-use crate::initial_data::{self, LocalState};
+use super::assemble::node_service;
+use super::handle::Node;
+use super::open::{Opened, explain_denial, open};
+use crate::backup::{self, BackupThread, Tracker};
+use crate::cluster::{MembershipWatcher, join_cluster};
+use crate::directory::{IdentityWriter, leave};
 use crate::machine::{Machine, Member};
-use crate::membership_watcher::{MembershipWatcher, join_cluster};
-use crate::mirror::{self, MirrorStatus};
-use crate::node::{JoinState, Node};
-use crate::open::{Opened, explain_denial, open};
-use crate::options::Net;
-use crate::pages::{PagesState, PagesStop};
-use crate::peer::{self, Description, PeerRequest, PeerResponse};
-use crate::probe::Probes;
+use crate::mount::PagesStop;
+use crate::peer::{Authorizer, Peers, rules, sql_memory};
 use crate::recovery::peers;
-use crate::service::{NodeService, RunOn};
-use crate::session::{Registry, SessionContext, SessionResponse};
-use crate::{NodeError, NodeOptions, leave, rendezvous, rules};
-use async_trait::async_trait;
-use bytes::Bytes;
+use crate::service::{NodeService, PeerHandler};
+use crate::{JoinState, Net, NodeError, NodeOptions, extensions, initial_data, mirror, rendezvous};
 use futures_util::future::BoxFuture;
 use sqlrep_core::{
-    BootstrapPlan, Genesis, LogStore, MemberError, NodeId, Parts, Peer, PeerService, ReadError,
-    Transport,
+    BootstrapPlan, Genesis, LogStore, MemberError, Parts, Peer, PeerService, Transport,
 };
-use sqlrep_env::{Latency, MemoryBudget};
-use sqlrep_replica::{ReaderOptions, Readers};
 use sqlrep_transport_tcp::TcpTransport;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// Handles requests from other nodes once this node has fully started.
-#[derive(Default)]
-struct PeerHandler {
-    service: OnceLock<Weak<NodeService>>,
-    /// `None` if no join authorizer is configured, in which case every node is authorized.
-    authorizer: Option<Authorizer>,
-}
-
-impl PeerHandler {
-    /// Responds to `request`. `voucher` is `Some` if `from` is not a voter.
-    async fn respond(&self, from: NodeId, voucher: Option<Bytes>, request: Bytes) -> PeerResponse {
-        let Some(service) = self.service.get().and_then(Weak::upgrade) else {
-            return PeerResponse::Rejected(peer::NOT_SERVING.to_owned());
-        };
-        let request = match peer::decode(&request) {
-            Ok(request) => request,
-            Err(what) => return PeerResponse::Rejected(what),
-        };
-        if let (Some(authorizer), Some(voucher)) = (&self.authorizer, voucher)
-            && let Some(rejection) = authorizer.rejection(from, &voucher, &request).await
-        {
-            return rejection;
-        }
-        dispatch(&service, request).await
-    }
-}
-
-#[async_trait]
-impl PeerService for PeerHandler {
-    async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
-        peer::encode(&self.respond(from, None, request).await)
-    }
-
-    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, request: Bytes) -> Bytes {
-        peer::encode(&self.respond(from, Some(voucher), request).await)
-    }
-
-    fn pass(&self) -> Bytes {
-        let pass = self.authorizer.as_ref().map(|own| own.door.pass());
-        pass.unwrap_or_default().into()
-    }
-
-    async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
-        match &self.authorizer {
-            Some(authorizer) => authorizer.door.admits(&pass, voter).await,
-            None => Ok(()),
-        }
-    }
-
-    fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
-        let voucher = self
-            .authorizer
-            .as_ref()
-            .map(|own| own.voucher(to, with_pass));
-        voucher.unwrap_or_default()
-    }
-
-    async fn authorize(&self, from: NodeId, voucher: Bytes) -> Result<(), String> {
-        match &self.authorizer {
-            Some(authorizer) => authorizer.authorize(from, &voucher).await,
-            None => Ok(()),
-        }
-    }
-
-    fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
-        Some(self.service.get()?.upgrade()?.genesis_settings(&agreed))
-    }
-
-    async fn unclaimed(&self, from: NodeId, response: Bytes) {
-        let Ok(PeerResponse::Session(Ok(SessionResponse::Opened(session)))) =
-            peer::decode(&response)
-        else {
-            return;
-        };
-        if let Some(service) = self.service.get().and_then(Weak::upgrade)
-            && session.owner() == from
-        {
-            service.abandon(session);
-        }
-    }
-}
-
-async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
-    match request {
-        PeerRequest::Describe => PeerResponse::Describe(service.info.description.clone()),
-        PeerRequest::Session { session, call } => {
-            PeerResponse::Session(service.sessions.call(session, call).await)
-        }
-        PeerRequest::Open { options } => {
-            let opened = service.open_as_leader(&options, None).await;
-            PeerResponse::Session(opened.map(SessionResponse::Opened))
-        }
-        PeerRequest::OpenWriter { options, wait } => {
-            let opened = service.open_as_leader(&options, Some(wait)).await;
-            PeerResponse::Session(opened.map(SessionResponse::Opened))
-        }
-        PeerRequest::Writer(call) => PeerResponse::Writer(service.serve_writer_call(call).await),
-        PeerRequest::Changes(call) => PeerResponse::Changes(service.feed.serve(call).await),
-        PeerRequest::LegacyAddress => service.info.advertised.respond_legacy(),
-        PeerRequest::Address { protocol } => service.info.advertised.respond(&protocol),
-        PeerRequest::Load(step) => PeerResponse::Loaded(service.load_locally(step).await),
-        PeerRequest::Compact { wait_max } => {
-            PeerResponse::Loaded(service.compact_as_leader(wait_max).await)
-        }
-        PeerRequest::BackedUp {
-            index,
-            urgent,
-            wait_max,
-        } => service.serve_backup_status(index, urgent, wait_max).await,
-        PeerRequest::Query {
-            request,
-            level,
-            bound,
-            run_max,
-        } => {
-            let here = service.query_locally(&request, level, bound, run_max, RunOn::Worker);
-            let here = here.await;
-            // Do not forward the query again. The requesting node looks up the new leader itself.
-            let elsewhere = |leader| ReadError::NotLeader {
-                leader: Some(leader),
-            };
-            PeerResponse::Query(here.and_then(|outcome| outcome.map_err(elsewhere)))
-        }
-    }
-}
 
 /// The transport to other nodes, and this node's own addresses.
 struct Network {
@@ -173,8 +32,22 @@ struct Network {
     peer: Peer,
 }
 
+impl Node {
+    /// Opens the data directory and starts the node. Forming or joining a cluster continues in the
+    /// background; [`entered`](Self::entered) waits for it. Opening the directory syncs files,
+    /// which blocks the calling task. If the directory contains `raft/peers.json`, this call may
+    /// first wait for the other nodes that the file lists.
+    ///
+    /// # Errors
+    ///
+    /// See [`NodeError`].
+    pub async fn start(options: NodeOptions) -> Result<Self, NodeError> {
+        start(options).await
+    }
+}
+
 /// Implements [`Node::start`]. The `node` module explains why this returns a boxed future.
-pub(crate) fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
+fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let mut options = options;
         options.check()?;
@@ -199,14 +72,12 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
         .backup
         .is_some()
         .then(|| Tracker::new(opened.store.clone()));
-    let handler = Arc::new(PeerHandler {
-        service: OnceLock::new(),
-        authorizer: options.door.clone().map(|door| Authorizer {
-            node: opened.identity.node,
-            door,
-            tcp: network.tcp.clone(),
-        }),
+    let authorizer = options.door.clone().map(|door| Authorizer {
+        node: opened.identity.node,
+        door,
+        tcp: network.tcp.clone(),
     });
+    let handler = Arc::new(PeerHandler::new(authorizer));
     let parts = parts(&options, &opened, &network, handler.clone());
     let member = Box::pin(Member::start(parts)).await;
     let member = member.map_err(|error| cause(&opened, error))?;
@@ -216,12 +87,15 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
         &member,
         network.tcp.as_ref(),
     );
-    crate::sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
-    let service = Arc::new(build_service(&options, &opened, &network, member)?);
-    for handle in [&handler.service, &service.loading.service] {
-        let set = handle.set(Arc::downgrade(&service));
-        set.expect("the service is set only here");
-    }
+    sql_memory::follow(&opened.replica, &member, network.tcp.as_ref());
+    let peers = Peers {
+        node: opened.identity.node,
+        member,
+        tcp: network.tcp.clone(),
+        rules_max: options.rules_max,
+    };
+    let service = Arc::new(node_service(&options, &opened, peers, &network.peer)?);
+    handler.attach(&service);
     Ok(run(&options, opened, network, plan, service, tracker))
 }
 
@@ -260,97 +134,6 @@ fn parts(
     }
 }
 
-fn build_service(
-    options: &NodeOptions,
-    opened: &Opened,
-    network: &Network,
-    member: Member,
-) -> Result<NodeService, NodeError> {
-    let shared_settings = opened.shared_settings.clone();
-    let pool = ReaderOptions {
-        readers: options.readers,
-        queue_max: options.read_queue_max,
-    };
-    let readers = Readers::start(&opened.replica, &shared_settings.get().sql, pool)
-        .map_err(NodeError::database)?;
-    let (replica, env) = (opened.replica.clone(), opened.env.clone());
-    let context = SessionContext::new(
-        member.clone(),
-        replica,
-        env,
-        shared_settings.clone(),
-        opened.identity.mode,
-        MemoryBudget::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX)),
-        readers.inline_writes(&opened.replica),
-    );
-    let (node, recorder) = (opened.identity.node, opened.recorder.clone());
-    Ok(NodeService {
-        feed: Feed::new(node, member.clone(), recorder, &opened.env),
-        member,
-        readers,
-        sessions: Registry::new(opened.identity.node, opened.env.clone()),
-        context: Arc::new(context),
-        env: opened.env.clone(),
-        shared_settings,
-        info: node_info(options, opened, network),
-        pages: PagesState::new(&opened.store, &opened.env),
-        loading: Loading::default(),
-        initial_data: LocalState::open(options, opened)?,
-        probes: Probes::default(),
-        digests: crate::writes::DigestHistory::new(opened.identity.cluster.0 != 0),
-        writes: Latency::default(),
-        queries: Latency::default(),
-    })
-}
-
-fn node_info(options: &NodeOptions, opened: &Opened, network: &Network) -> NodeInfo {
-    let (identity, peer) = (&opened.identity, &network.peer);
-    NodeInfo {
-        node: identity.node,
-        directory: identity.directory,
-        directory_path: options.directory.display().to_string(),
-        scratch: ScratchSpace {
-            store: opened.store.clone(),
-            directory: match options.surroundings {
-                None => Some(options.directory.clone()),
-                Some(_) => options.scratch_directory.clone(),
-            },
-        },
-        mode: identity.mode,
-        description: Description {
-            http_address: peer.http_address().to_owned(),
-            release: crate::RELEASE.to_owned(),
-        },
-        advertised: AdvertisedAddresses::new(options),
-        raft_address: peer.raft.clone(),
-        node_tls: options.tls.as_ref().map(|tls| sqlrep_service::NodeTls {
-            plain_too: tls.plain_too,
-        }),
-        engine: opened.engine.clone(),
-        extensions: ExtensionState::new(opened.extensions.clone()),
-        store: opened.store.clone(),
-        replica: opened.replica.clone(),
-        log: opened.log.clone(),
-        replay: opened.replay,
-        tcp: network.tcp.clone(),
-        mismatches: {
-            let machine = opened.machine.clone();
-            Arc::new(move || sqlrep_replica::Mode::checksum_mismatches(&*machine))
-        },
-        mirror: options.mirror.is_some().then(Arc::<MirrorStatus>::default),
-        backup: options
-            .backup
-            .as_ref()
-            .map(|backup| Arc::new(BackupState::new(backup.store.name()))),
-        auto_backup: watch::Sender::new(None),
-        tasks: watch::Sender::default(),
-        is_configuring: AtomicBool::new(opened.setting_options.has_pending()),
-        rules_max: options.rules_max,
-        started: opened.env.clock.now(),
-        started_wall: opened.env.clock.wall(),
-    }
-}
-
 fn run(
     options: &NodeOptions,
     opened: Opened,
@@ -371,7 +154,8 @@ fn run(
         setting_options,
         ..
     } = opened;
-    let (member, mut tasks) = (service.member.clone(), JoinSet::new());
+    let (peers, database) = (&service.peers, &service.database);
+    let (member, mut tasks) = (peers.member.clone(), JoinSet::new());
     let settings = identity.settings.clone();
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
     let called = network.tcp.clone().filter(|_| awaits_calls);
@@ -389,12 +173,15 @@ fn run(
         has_two_voters: false,
         failed: settings_failure,
     };
-    tasks.spawn(setting_options.apply(service.clone(), watcher.identity_writer.clone()));
+    tasks.spawn(setting_options.apply(service.settings.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
-    tasks.spawn(service.feed.clone().run());
-    tasks.spawn(extensions::follow(service.clone()));
-    tasks.spawn(initial_data::watch(service.clone()));
-    if let (Some(path), Some(status)) = (&options.mirror, &service.info.mirror) {
+    tasks.spawn(database.feed.clone().run());
+    tasks.spawn(extensions::follow(
+        peers.clone(),
+        service.info.extensions.clone(),
+    ));
+    tasks.spawn(initial_data::watch(database.initial_data.clone()));
+    if let (Some(path), Some(status)) = (&options.mirror, &database.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
         let (member, status) = (member.clone(), status.clone());
         tasks.spawn(mirror::follow(
@@ -406,7 +193,7 @@ fn run(
         ));
     }
     let backup = (options.backup.clone())
-        .zip(service.info.backup.clone())
+        .zip(database.backups.continuous.clone())
         .zip(tracker)
         .map(|((backup, shared), tracker)| {
             BackupThread::start(backup::BackupManager {
@@ -424,16 +211,13 @@ fn run(
     Node {
         service,
         machine,
-        replica,
         log,
         env,
         join_state,
         failed: [failed, settings_failed],
-        raft_address: network.peer.raft,
         tasks,
         pages_stop: PagesStop::new(),
         backup,
-        last_node: Default::default(),
         disk,
         _lock: lock,
         left: AtomicBool::new(false),
@@ -505,25 +289,4 @@ async fn listen(options: &NodeOptions, opened: &Opened) -> Result<Arc<TcpTranspo
     // The cluster ID comes from the identity file. The members are unknown until the log is read.
     tcp.set_cluster(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use sqlrep_core::PeerError;
-
-    #[tokio::test]
-    async fn starting_node_counts_as_unreachable() {
-        let node = NodeId::new(2).unwrap();
-        let response = PeerHandler::default()
-            .call(node, peer::encode(&PeerRequest::Describe))
-            .await;
-        let error = peer::decode_response(node, &response).unwrap_err();
-        assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
-        // An unreachable node is safe to retry, whereas an undecodable response may mean that the
-        // request ran.
-        assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
-        let error = peer::decode_response(node, &[2, 1]).unwrap_err();
-        assert_eq!(error, PeerError::Mismatch { node });
-    }
 }

@@ -4,8 +4,8 @@
 //! peer request for the dqlite address and do not understand the general request. The dedicated
 //! request is therefore always used for that protocol, so that mixed clusters work.
 
+use super::messages::{PeerRequest, PeerResponse};
 use crate::NodeOptions;
-use crate::peer::{PeerRequest, PeerResponse};
 use std::collections::BTreeMap;
 
 /// The protocol whose address is requested with [`PeerRequest::LegacyAddress`].

@@ -10,9 +10,10 @@
 //! The voucher is checked for each request and nothing is cached, so a new leader, a restart or a
 //! changed users file needs no special handling.
 
-use crate::changes::ChangesCall;
-use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::{JoinAuthorizer, rules};
+use super::changes_calls::ChangesCall;
+use super::messages::{self, PeerRequest, PeerResponse};
+use super::rules;
+use crate::JoinAuthorizer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::{NodeId, WriteError};
@@ -44,7 +45,7 @@ impl Authorizer {
         if !is_understood {
             return Bytes::new();
         }
-        peer::encode(&Voucher {
+        messages::encode(&Voucher {
             proof: self.door.prove(to),
             pass: if with_pass {
                 self.door.pass()
@@ -57,7 +58,7 @@ impl Authorizer {
     /// See [`sqlrep_core::PeerService::authorize`].
     pub(crate) async fn authorize(&self, from: NodeId, voucher: &[u8]) -> Result<(), String> {
         // A missing or malformed voucher proves nothing, but the authorizer may admit every node.
-        let Voucher { proof, pass } = peer::decode(voucher).unwrap_or_default();
+        let Voucher { proof, pass } = messages::decode(voucher).unwrap_or_default();
         if self.door.verify(self.node, &proof) || self.door.admits(&pass, true).await.is_ok() {
             return Ok(());
         }
@@ -103,9 +104,7 @@ impl Authorizer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::LoadStep;
-    use crate::pages::WriterCall;
-    use crate::session::SessionCall;
+    use crate::peer::{LoadStep, SessionCall, WriterCall};
     use async_trait::async_trait;
     use sqlrep_service::{SessionId, SessionOptions, WriterWait};
     use sqlrep_sql::Begin;

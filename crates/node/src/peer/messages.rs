@@ -4,16 +4,19 @@
 //! `core` carries these messages as opaque bytes on its client lane. Each consists of a format byte
 //! and bincode's variable-length encoding, and decoding is bounded.
 
-use crate::changes::{ChangesCall, ChangesResult};
-use crate::files::{LoadStep, StepResult};
+use super::changes_calls::{ChangesCall, ChangesResult};
+use super::writer_calls::{WriterCall, WriterResult};
 use crate::machine::Member;
-use crate::pages::{WriterCall, WriterResult};
-use crate::session::{SessionCall, SessionResponse};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use sqlrep_core::{EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel};
+use sqlrep_core::{
+    EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel, WriteError,
+};
 use sqlrep_replica::codec;
-use sqlrep_service::{BackupStatus, SessionError, SessionId, SessionOptions, WriterWait};
+use sqlrep_service::{
+    BackupStatus, CallNumber, CommitName, Committed, SessionError, SessionId, SessionOptions,
+    WriterWait,
+};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
 
@@ -46,7 +49,7 @@ pub(crate) enum PeerRequest {
         wait_max: Duration,
     },
     /// Requests the dqlite address, which is the only protocol address that older releases
-    /// advertise. See [`crate::advertised`].
+    /// advertise. See [`super::advertised`].
     LegacyAddress,
     /// Requests the address at which the node serves clients of `protocol`.
     Address {
@@ -81,6 +84,50 @@ pub(crate) enum PeerResponse {
     Writer(WriterResult),
     Changes(ChangesResult),
 }
+
+/// A call to a session on another node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum SessionCall {
+    Run(Request),
+    Commit,
+    Rollback,
+    RunOnce(CallNumber, Request),
+    CommitOnce,
+    CommitNamed(CommitName),
+}
+
+/// The response to a session call.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum SessionResponse {
+    Ran(Reply),
+    Committed(Committed),
+    RolledBack,
+    Opened(SessionId),
+}
+
+/// A step of a load, as sent to the leader.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum LoadStep {
+    Part {
+        load: u64,
+        part: u32,
+        chunks: Vec<Bytes>,
+        base: Option<u64>,
+    },
+    End {
+        load: u64,
+        parts: u32,
+    },
+}
+
+impl LoadStep {
+    pub(crate) const fn is_last(&self) -> bool {
+        matches!(self, Self::End { .. })
+    }
+}
+
+/// The result of a step. For the last step, it contains the entry that replaced the database.
+pub(crate) type StepResult = Result<Option<EntryId>, WriteError>;
 
 /// A node's HTTP address and release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

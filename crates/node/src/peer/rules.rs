@@ -6,10 +6,11 @@
 //! assumed of a member that has not connected since this node started, unless the log already
 //! contains newer rules.
 
+use super::peers::Peers;
+use super::sql_memory;
 use crate::RELEASE;
 use crate::machine::{Kind, Machine, Member};
-use crate::service::NodeService;
-use crate::stored_settings::{StoredSettings, switch_rules};
+use crate::settings::{StoredSettings, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_sql::Rules;
@@ -30,7 +31,7 @@ const CONTACT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the release string that this node announces in the handshake.
 pub(crate) fn release_string(newest: Rules, sql_memory_bytes: u64) -> String {
-    let memory = crate::sql_memory::announce(sql_memory_bytes);
+    let memory = sql_memory::announce(sql_memory_bytes);
     format!(
         "{RELEASE}{LOADS}{VOUCHERS}{memory}{MARK}{}",
         newest.number()
@@ -68,7 +69,7 @@ pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<
     }
 }
 
-impl NodeService {
+impl Peers {
     /// Fails unless every member is known to support a change of the switch `name`.
     pub(crate) async fn check_members_support_switch(
         &self,
@@ -91,8 +92,8 @@ impl NodeService {
 
     /// Returns the newest rules that `node` supports, or `None` if its release is unknown.
     pub(crate) async fn rules_of_member(&self, node: NodeId, wait_max: Duration) -> Option<Rules> {
-        let Some(tcp) = self.info.tcp.as_ref().filter(|_| node != self.info.node) else {
-            return Some(self.info.rules_max);
+        let Some(tcp) = self.tcp.as_ref().filter(|_| node != self.node) else {
+            return Some(self.rules_max);
         };
         // Followers don't normally connect to each other, so the last handshake may be outdated.
         if let Err(error) = self.describe(node, wait_max.min(CONTACT_MAX)).await {
@@ -105,7 +106,7 @@ impl NodeService {
     /// Version 5 added forwarded write batches and named COMMITs. Without handshakes, all members
     /// are assumed to run this release.
     pub(crate) fn supports(&self, node: NodeId, rules: Rules) -> bool {
-        self.info.tcp.as_ref().is_none_or(|tcp| {
+        self.tcp.as_ref().is_none_or(|tcp| {
             let release = tcp.release_of(node);
             release.and_then(|release| parse_rules(&release)) >= Some(rules)
         })
@@ -115,13 +116,13 @@ impl NodeService {
     /// an entry would take the member out of service. A member that has not connected since this
     /// node started is assumed to run this release.
     pub(crate) fn check_members_support(&self, what: &str) -> Result<(), String> {
-        let Some(tcp) = &self.info.tcp else {
+        let Some(tcp) = &self.tcp else {
             return Ok(());
         };
         let cluster = self.member.membership().borrow().clone();
         let is_old = |node: &&NodeId| {
             let release = tcp.release_of(**node);
-            **node != self.info.node && release.is_some_and(|release| !supports_loads(&release))
+            **node != self.node && release.is_some_and(|release| !supports_loads(&release))
         };
         match cluster.members.keys().find(is_old) {
             None => Ok(()),

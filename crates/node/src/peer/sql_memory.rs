@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_announcement_is_read_from_the_release() {
-        let release = crate::rules::release_string(Rules::V5, 32 << 20);
+        let release = crate::peer::rules::release_string(Rules::V5, 32 << 20);
         assert_eq!(parse(&release), Some(32 << 20));
         // Earlier releases parse everything after `+rules.` as a number, so it must come last.
         assert!(release.ends_with("+rules.5"), "{release}");

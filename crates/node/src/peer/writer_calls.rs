@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use sqlrep_core::{EntryId, IdempotencyKey, LogIndex, WriteError};
 
 /// The random ID of one claim on the writer.
-pub(super) type HoldId = u64;
+pub(crate) type HoldId = u64;
 
 /// Page numbers, and the concatenated images of those pages.
-pub(super) type Chunk = (Vec<u32>, Bytes);
+pub(crate) type Chunk = (Vec<u32>, Bytes);
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum WriterCall {
@@ -32,11 +32,11 @@ pub(crate) enum WriterCall {
 /// Everything about a commit except its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CommitHeader {
-    pub(super) key: [u8; 16],
-    pub(super) base_index: LogIndex,
-    pub(super) base_checksum: u64,
+    pub(crate) key: [u8; 16],
+    pub(crate) base_index: LogIndex,
+    pub(crate) base_checksum: u64,
     /// The new size of the database in pages.
-    pub(super) size: u32,
+    pub(crate) size: u32,
 }
 
 /// The state of a hold.
@@ -59,7 +59,7 @@ pub(crate) enum Progress {
 pub(crate) type WriterResult = Result<Progress, WriteError>;
 
 /// Returns the idempotency key of a commit. Keys are replicated, so their format must not change.
-pub(super) fn commit_key(key: [u8; 16], base_index: LogIndex) -> IdempotencyKey {
+pub(crate) fn commit_key(key: [u8; 16], base_index: LogIndex) -> IdempotencyKey {
     let name = format!("pages {:032x}", u128::from_be_bytes(key));
     let key = IdempotencyKey::new(&name).expect("the key has 38 printable characters");
     key.short_lived().known_at(base_index)

@@ -5,9 +5,9 @@
 //! `identity` file. If the process is interrupted in between, the next start still succeeds and
 //! reads the ID from the log.
 
-use super::{StoppedDirectory, open_log, wait};
+use super::stopped::{StoppedDirectory, wait};
 use crate::changes::mark_former_cluster;
-use crate::identity::Identity;
+use crate::directory::Identity;
 use crate::machine::last_stamp;
 use crate::{Lineage, Mode, NodeError};
 use sqlrep_core::{
@@ -45,52 +45,66 @@ pub struct Survivor {
 /// its log cannot be read or written.
 pub fn force_new_cluster(directory: &Path) -> Result<Survivor, NodeError> {
     // Validate the directory read-only before anything is written.
-    drop(StoppedDirectory::at(directory)?);
+    drop(StoppedDirectory::read_only(directory)?);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(directory)?);
-    let _lock = disk.lock()?;
+    let lock = disk.lock()?;
     let identity = Identity::load(&*disk)?;
     let identity = identity.ok_or_else(|| NodeError::refused("the identity file is missing"))?;
-    recover(&disk, &identity, &Env::real())
+    let stopped = StoppedDirectory {
+        disk,
+        identity,
+        env: Env::real(),
+        _lock: lock,
+    };
+    stopped.recover()
 }
 
-pub(super) fn recover(
-    disk: &Arc<dyn Disk>,
-    identity: &Identity,
-    env: &Env,
-) -> Result<Survivor, NodeError> {
-    if identity.cluster.0 == 0 {
-        let what =
-            "this node does not belong to a cluster yet; start it normally to form a new cluster";
-        return Err(NodeError::refused(what));
+impl StoppedDirectory {
+    /// Makes this node the only member of a new cluster.
+    pub(super) fn recover(&self) -> Result<Survivor, NodeError> {
+        let (disk, identity) = (&self.disk, &self.identity);
+        if identity.cluster.0 == 0 {
+            let what = "this node does not belong to a cluster yet; start it normally to form a new cluster";
+            return Err(NodeError::refused(what));
+        }
+        let node = identity.node;
+        let log = self.open_log()?;
+        let state = log.state();
+        let LastKnown {
+            written,
+            mut members,
+            ..
+        } = find_last_known(&log, identity, disk)?;
+        let own = members.remove(&node).map(|member| member.peer);
+        let peer =
+            own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
+        mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
+        let cluster = Lineage(identity.cluster).new_survivor(self.env.entropy.next());
+        let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &state);
+        wait(|done| log.save_vote(vote, done))?;
+        wait(|done| log.append(entries, done))?;
+        close(&log);
+        let survivor = Survivor {
+            node,
+            clusters: [identity.cluster, cluster],
+            last: state.last,
+            written,
+        };
+        let identity = Identity {
+            cluster,
+            ..identity.clone()
+        };
+        identity.save(&**disk)?;
+        Ok(survivor)
     }
-    let node = identity.node;
-    let log = open_log(disk, identity, env)?;
-    let state = log.state();
-    let LastKnown {
-        written,
-        mut members,
-        ..
-    } = find_last_known(&log, identity, disk)?;
-    let own = members.remove(&node).map(|member| member.peer);
-    let peer = own.ok_or_else(|| NodeError::refused("this node is not a member of its cluster"))?;
-    mark_former_cluster(disk.clone(), identity.cluster).map_err(NodeError::database)?;
-    let cluster = Lineage(identity.cluster).new_survivor(env.entropy.next());
-    let (vote, entries) = sqlrep_core::force_new_cluster(node, peer, cluster, &state);
-    wait(|done| log.save_vote(vote, done))?;
-    wait(|done| log.append(entries, done))?;
-    close(&log);
-    let survivor = Survivor {
-        node,
-        clusters: [identity.cluster, cluster],
-        last: state.last,
-        written,
-    };
-    let identity = Identity {
-        cluster,
-        ..identity.clone()
-    };
-    identity.save(&**disk)?;
-    Ok(survivor)
+
+    /// Reads what a recovery of this node would be based on.
+    pub(super) fn inspect(&self) -> Result<LastKnown, NodeError> {
+        let log = self.open_log()?;
+        let known = find_last_known(&log, &self.identity, &self.disk);
+        close(&log);
+        known
+    }
 }
 
 fn close(log: &RaftLog) {
@@ -109,18 +123,6 @@ pub(super) struct LastKnown {
     written: Option<UnixMillis>,
     /// The most recent membership that includes the node. It is empty if there is none.
     pub(super) members: BTreeMap<NodeId, ClusterMember>,
-}
-
-/// Reads what a recovery of this node would be based on.
-pub(super) fn inspect(
-    disk: &Arc<dyn Disk>,
-    identity: &Identity,
-    env: &Env,
-) -> Result<LastKnown, NodeError> {
-    let log = open_log(disk, identity, env)?;
-    let known = find_last_known(&log, identity, disk);
-    close(&log);
-    known
 }
 
 /// Searches the log entries after the last checkpoint, newest first, and then the database

@@ -9,7 +9,7 @@
 //! still contain their entries.
 
 use crate::NodeError;
-use crate::replace::replace;
+use crate::directory::replace;
 use sqlrep_core::{EntryId, LogIndex, Term};
 use sqlrep_disk::{Disk, DiskError, OpenMode};
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 //! [`Rules::V8`] include it, and reject a retry whose digest differs. A node therefore records
 //! their digest while such a release is a member, and always accepts both digests.
 
-use crate::service::NodeService;
+use crate::peer::Peers;
 use futures_util::future::join_all;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
 use sqlrep_sql::{Reply, Request, Rules};
@@ -47,7 +47,8 @@ impl Digest {
 }
 
 /// What this node knows about the digests that the cluster has recorded.
-pub(crate) struct DigestHistory {
+pub(super) struct DigestHistory {
+    peers: Peers,
     /// Whether this node has tried to learn the releases of all members.
     has_contacted: AtomicBool,
     /// The last log index at which a digest may include a time limit, or `u64::MAX` if unknown.
@@ -55,25 +56,23 @@ pub(crate) struct DigestHistory {
 }
 
 impl DigestHistory {
-    /// `is_restart` is whether the node has run before, possibly with an earlier release.
-    pub(crate) fn new(is_restart: bool) -> Self {
+    pub(super) fn new(peers: Peers, is_restart: bool) -> Self {
         Self {
+            peers,
             has_contacted: AtomicBool::new(false),
             timed_through: AtomicU64::new(if is_restart { u64::MAX } else { 0 }),
         }
     }
-}
 
-impl NodeService {
     /// Returns the digest to record for a request that has a time limit.
-    pub(super) async fn choose_digest(&self) -> Digest {
-        let timed_through = &self.digests.timed_through;
+    pub(super) async fn choose(&self) -> Digest {
+        let timed_through = &self.timed_through;
         if self.has_earlier_release().await {
             timed_through.store(u64::MAX, Ordering::Relaxed);
             return Digest::WithTimeout;
         }
         if timed_through.load(Ordering::Relaxed) == u64::MAX
-            && let Some(last) = self.member.status().last
+            && let Some(last) = self.peers.member.status().last
         {
             timed_through.store(last.index.0, Ordering::Relaxed);
         }
@@ -82,26 +81,26 @@ impl NodeService {
 
     /// A member that has never been reachable is assumed to run this release.
     async fn has_earlier_release(&self) -> bool {
-        let (Some(tcp), true) = (&self.info.tcp, self.info.rules_max >= Rules::V8) else {
-            return self.info.rules_max < Rules::V8;
+        let (Some(tcp), true) = (&self.peers.tcp, self.peers.rules_max >= Rules::V8) else {
+            return self.peers.rules_max < Rules::V8;
         };
-        let has_contacted = self.digests.has_contacted.load(Ordering::Relaxed);
-        let cluster = self.member.membership().borrow().clone();
+        let has_contacted = self.has_contacted.load(Ordering::Relaxed);
+        let cluster = self.peers.member.membership().borrow().clone();
         let doubtful = cluster.members.keys().filter(|node| {
-            !self.supports(**node, Rules::V8)
+            !self.peers.supports(**node, Rules::V8)
                 && (!has_contacted || tcp.release_of(**node).is_some())
         });
         let contacts: Vec<_> = doubtful
-            .map(|node| self.rules_of_member(*node, CONTACT_MAX))
+            .map(|node| self.peers.rules_of_member(*node, CONTACT_MAX))
             .collect();
         let found = join_all(contacts).await;
-        self.digests.has_contacted.store(true, Ordering::Relaxed);
+        self.has_contacted.store(true, Ordering::Relaxed);
         found.into_iter().flatten().any(|rules| rules < Rules::V8)
     }
 
     /// Submits a request with a time limit again, after its key didn't match the digest `tried`.
     /// Returns `None` if the key may belong to the same request with another limit.
-    pub(super) async fn write_with_other_digest(
+    pub(super) async fn write_with_other(
         &self,
         mut request: Request,
         key: IdempotencyKey,
@@ -110,6 +109,7 @@ impl NodeService {
     ) -> Option<Result<Written<Reply>, WriteError>> {
         let attempt = Some(tried.other().apply(key.clone(), &mut request));
         match self
+            .peers
             .member
             .write_keyed(request, attempt, Route::Forward, wait_max)
             .await
@@ -117,8 +117,8 @@ impl NodeService {
             Err(WriteError::KeyReused) => {}
             result => return Some(result),
         }
-        let timed_through = LogIndex(self.digests.timed_through.load(Ordering::Relaxed));
-        match self.member.find_key(&key).await {
+        let timed_through = LogIndex(self.timed_through.load(Ordering::Relaxed));
+        match self.peers.member.find_key(&key).await {
             Ok(Some((at, _))) if at.index > timed_through => Some(Err(WriteError::KeyReused)),
             Ok(_) => None,
             Err(error) => Some(Err(WriteError::Unknown {

@@ -1,8 +1,9 @@
 //! Delays the requests of clients until the cluster has its initial data.
 
-use super::POLL_INTERVAL;
-use super::record::Phase;
-use crate::service::{NodeService, QUERY_WAIT_MAX, WRITE_WAIT_MAX};
+use crate::machine::Member;
+use crate::settings::{Phase, StoredSettings};
+use crate::storage::Storage;
+use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{ReadBound, ReadError, ReadLevel, Role, WriteError};
 use sqlrep_service::{FileError, SessionError, SessionOptions, WriteOptions};
 use sqlrep_sql::Begin;
@@ -10,18 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-#[derive(Default)]
-pub(crate) struct Gate {
-    is_held: AtomicBool,
-    /// Set once the cluster has a database, after which requests skip the cluster settings.
-    is_established: AtomicBool,
-}
-
-impl Gate {
-    pub(super) fn hold(&self, is_held: bool) {
-        self.is_held.store(is_held, Ordering::Release);
-    }
-}
+/// Interval at which a waiting request checks the gate.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason why a request wasn't admitted. The request had no effect, and can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,29 +26,25 @@ pub(crate) enum Closed {
     Stopped,
 }
 
-impl From<Closed> for WriteError {
-    fn from(closed: Closed) -> Self {
-        match closed {
-            Closed::NoCluster => Self::NotLeader { leader: None },
-            Closed::Pending => Self::Failed {
-                what: closed.to_string(),
-            },
-            Closed::Stopped => Self::Stopped,
+/// Reads and writes report a closed gate with variants of the same names.
+macro_rules! from_closed {
+    ($error:ty) => {
+        impl From<Closed> for $error {
+            fn from(closed: Closed) -> Self {
+                match closed {
+                    Closed::NoCluster => Self::NotLeader { leader: None },
+                    Closed::Pending => Self::Failed {
+                        what: closed.to_string(),
+                    },
+                    Closed::Stopped => Self::Stopped,
+                }
+            }
         }
-    }
+    };
 }
 
-impl From<Closed> for ReadError {
-    fn from(closed: Closed) -> Self {
-        match closed {
-            Closed::NoCluster => Self::NotLeader { leader: None },
-            Closed::Pending => Self::Failed {
-                what: closed.to_string(),
-            },
-            Closed::Stopped => Self::Stopped,
-        }
-    }
-}
+from_closed!(ReadError);
+from_closed!(WriteError);
 
 impl From<Closed> for FileError {
     fn from(closed: Closed) -> Self {
@@ -69,39 +56,64 @@ impl From<Closed> for FileError {
     }
 }
 
-impl NodeService {
+/// Admits the requests of clients to the database.
+pub(crate) struct Gate {
+    member: Member,
+    storage: Storage,
+    /// Whether the data directory belonged to a cluster at startup.
+    pub(crate) was_member: bool,
+    is_held: AtomicBool,
+    /// Set once the cluster has a database, after which requests skip the cluster settings.
+    is_established: AtomicBool,
+}
+
+impl Gate {
+    pub(crate) fn new(member: Member, storage: Storage, was_member: bool) -> Self {
+        Self {
+            member,
+            storage,
+            was_member,
+            is_held: AtomicBool::new(false),
+            is_established: AtomicBool::new(false),
+        }
+    }
+
+    /// Sets whether clients wait even if the cluster has no pending initial data.
+    pub(crate) fn hold(&self, is_held: bool) {
+        self.is_held.store(is_held, Ordering::Release);
+    }
+
     /// Fails if clients have to wait.
-    pub(crate) fn check_gate(&self) -> Result<(), Closed> {
-        let gate = &self.initial_data.gate;
-        if gate.is_held.load(Ordering::Acquire) {
+    pub(crate) fn check(&self) -> Result<(), Closed> {
+        if self.is_held.load(Ordering::Acquire) {
             return Err(Closed::Pending);
         }
-        if gate.is_established.load(Ordering::Acquire) {
+        if self.is_established.load(Ordering::Acquire) {
             return Ok(());
         }
-        let has_data = self.data_checksum().is_some();
-        let record = match self.local_view() {
-            Some(view) => view.settings.initial_data,
+        let has_data = self.storage.data_checksum().is_some();
+        let record = match StoredSettings::decode(&self.member.status().settings) {
+            Ok(settings) => settings.initial_data,
             // The log hasn't been replayed yet, but the `identity` file has the settings.
-            None if self.initial_data.was_member => self.shared_settings.get().initial_data.clone(),
-            None => return Err(Closed::NoCluster),
+            Err(_) if self.was_member => self.storage.settings.get().initial_data.clone(),
+            Err(_) => return Err(Closed::NoCluster),
         };
         if record.is_some_and(|record| record.phase == Phase::Pending) {
             return Err(Closed::Pending);
         }
-        gate.is_established.fetch_or(has_data, Ordering::AcqRel);
+        self.is_established.fetch_or(has_data, Ordering::AcqRel);
         Ok(())
     }
 
     /// Waits until clients may use the database. Returns what is left of `wait_max`.
     pub(crate) async fn admit(&self, wait_max: Duration) -> Result<Duration, Closed> {
-        if self.check_gate().is_ok() {
+        if self.check().is_ok() {
             return Ok(wait_max);
         }
         let since = Instant::now();
         loop {
             let left = wait_max.saturating_sub(since.elapsed());
-            match self.check_gate() {
+            match self.check() {
                 Ok(()) => return Ok(left),
                 Err(_) if self.member.role() == Role::Stopped => return Err(Closed::Stopped),
                 Err(closed) if left.is_zero() => return Err(closed),
@@ -116,7 +128,7 @@ impl NodeService {
         level: ReadLevel,
         bound: &mut ReadBound,
     ) -> Result<(), Closed> {
-        match self.check_gate() {
+        match self.check() {
             Ok(()) => {}
             // This level doesn't wait for a leader.
             Err(Closed::NoCluster) if level == ReadLevel::None => {}
@@ -133,7 +145,7 @@ impl NodeService {
         &self,
         mut options: WriteOptions,
     ) -> Result<WriteOptions, Closed> {
-        if self.check_gate().is_err() {
+        if self.check().is_err() {
             let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
             options.wait_max = Some(self.admit(wait_max).await?);
         }

@@ -2,22 +2,47 @@
 //! a request with an idempotency key that was not started because its log entry had run out of
 //! capacity.
 
-mod digest;
-
-pub(crate) use digest::DigestHistory;
-
-use crate::files::is_vacuum;
-use crate::service::{NodeService, WRITE_WAIT_MAX};
-use digest::Digest;
+use super::digest::{self, Digest, DigestHistory};
+use crate::WRITE_WAIT_MAX;
+use crate::peer::Peers;
+use crate::settings::SharedSettings;
 use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
-use sqlrep_service::{Database, Executed, Response, WriteOptions};
+use sqlrep_env::{Clock, Latency};
+use sqlrep_service::{Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request, Rules};
+use std::sync::Arc;
 use std::time::Duration;
 
-impl NodeService {
+/// The write path of the database, for requests that the gate has admitted.
+pub(crate) struct Writes {
+    peers: Peers,
+    settings: SharedSettings,
+    clock: Arc<dyn Clock>,
+    digests: DigestHistory,
+    /// Latency of acknowledged writes, including forwarded writes.
+    pub(crate) latency: Latency,
+}
+
+impl Writes {
+    /// `is_restart` is whether the node has run before, possibly with an earlier release.
+    pub(crate) fn new(
+        peers: Peers,
+        settings: SharedSettings,
+        clock: Arc<dyn Clock>,
+        is_restart: bool,
+    ) -> Self {
+        Self {
+            digests: DigestHistory::new(peers.clone(), is_restart),
+            peers,
+            settings,
+            clock,
+            latency: Latency::default(),
+        }
+    }
+
     pub(crate) fn check_size(&self, request: &Request) -> Result<(), WriteError> {
         let bytes = u64::try_from(request.size_bytes()).unwrap_or(u64::MAX);
-        let limit_bytes = self.shared_settings.get().request_bytes_max;
+        let limit_bytes = self.settings.get().request_bytes_max;
         if bytes > limit_bytes {
             return Err(WriteError::TooLarge { bytes, limit_bytes });
         }
@@ -27,7 +52,7 @@ impl NodeService {
     pub(crate) fn check_statement_count(&self, request: &Request) -> Result<(), WriteError> {
         let (count, max) = (
             request.statements.len(),
-            self.shared_settings.get().sql.statements_max,
+            self.settings.get().sql.statements_max,
         );
         if count as u64 <= u64::from(max) {
             return Ok(());
@@ -38,32 +63,25 @@ impl NodeService {
         Err(WriteError::Unsupported { what })
     }
 
-    /// Executes one request. The reply may still be marked as partly applied.
+    /// Submits a request to the leader's writer. The reply may still be marked as partly applied.
     pub(crate) async fn write(
-        &self,
-        request: Request,
-        options: WriteOptions,
-    ) -> Result<Response, WriteError> {
-        match is_vacuum(&request) {
-            true => Box::pin(self.write_vacuum(request, options)).await,
-            false => self.write_sql(request, options).await,
-        }
-    }
-
-    /// Submits a request to the leader's writer.
-    pub(crate) async fn write_sql(
         &self,
         request: Request,
         options: WriteOptions,
     ) -> Result<Response, WriteError> {
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
-        let since = self.env.clock.now();
+        let since = self.clock.now();
         let written = match options.key {
             Some(key) => self.write_until_started(&request, key, wait_max).await?,
-            None => self.member.write(request, Route::Forward, wait_max).await?,
+            None => {
+                self.peers
+                    .member
+                    .write(request, Route::Forward, wait_max)
+                    .await?
+            }
         };
-        self.writes.observe(self.env.clock.now().since(since));
+        self.latency.observe(self.clock.now().since(since));
         Ok(self.to_response(written))
     }
 
@@ -76,21 +94,25 @@ impl NodeService {
         mut key: IdempotencyKey,
         wait_max: Duration,
     ) -> Result<Written<Reply>, WriteError> {
-        let since = self.env.clock.now();
+        let since = self.clock.now();
         let mut left = wait_max;
         let has_timeout = request.timeout().is_some();
         let digest = match has_timeout {
-            true => Box::pin(self.choose_digest()).await,
+            true => Box::pin(self.digests.choose()).await,
             false => Digest::WithoutTimeout,
         };
         loop {
             let mut copy = request.clone();
             let attempt = Some(digest.apply(key.clone(), &mut copy));
-            let written = self.member.write_keyed(copy, attempt, Route::Forward, left);
+            let written = self
+                .peers
+                .member
+                .write_keyed(copy, attempt, Route::Forward, left);
             let written = match written.await {
                 Err(WriteError::KeyReused) if has_timeout => {
                     let again =
-                        self.write_with_other_digest(request.clone(), key.clone(), digest, left);
+                        self.digests
+                            .write_with_other(request.clone(), key.clone(), digest, left);
                     Box::pin(again).await.ok_or_else(digest::undecidable)??
                 }
                 written => written?,
@@ -98,7 +120,7 @@ impl NodeService {
             if !written.reply.is_not_started(request) {
                 return Ok(written);
             }
-            let waited = self.env.clock.now().since(since);
+            let waited = self.clock.now().since(since);
             left = wait_max.saturating_sub(waited);
             // After a replayed reply, continue despite the timeout: the next key may belong to an
             // attempt that ran.
@@ -109,39 +131,21 @@ impl NodeService {
         }
     }
 
+    /// Submits writes in order. The caller has checked their sizes.
     pub(crate) async fn write_batch(
         &self,
-        mut writes: Vec<(Request, IdempotencyKey)>,
+        writes: Vec<(Request, IdempotencyKey)>,
     ) -> Vec<Result<Executed, WriteError>> {
-        let too_large = |(index, (request, _)): (usize, &(Request, _))| {
-            Some((index, self.check_size(request).err()?))
-        };
-        match writes.iter().enumerate().find_map(too_large) {
-            Some((0, error)) => return vec![Err(error)],
-            Some((index, _)) => writes.truncate(index),
-            None => {}
-        }
-        // A VACUUM is sent alone, because it may take many log entries.
-        match writes.iter().position(|(request, _)| is_vacuum(request)) {
-            Some(0) => {
-                let (request, key) = writes.swap_remove(0);
-                let (wait_max, key) = (None, Some(key));
-                let executed = self.execute_with_effect(request, WriteOptions { wait_max, key });
-                return vec![executed.await];
-            }
-            Some(index) => writes.truncate(index),
-            None => {}
-        }
         let transactions: Vec<bool> = writes
             .iter()
             .map(|(request, _)| request.is_transaction())
             .collect();
-        let since = self.env.clock.now();
+        let since = self.clock.now();
         let results = self.submit_batch(writes).await;
-        let latency = self.env.clock.now().since(since);
+        let latency = self.clock.now().since(since);
         let executed = |(result, transaction): (Result<_, WriteError>, bool)| {
             let response = self.to_response(result?);
-            self.writes.observe(latency);
+            self.latency.observe(latency);
             Ok(Executed::new(response, transaction))
         };
         results
@@ -161,19 +165,22 @@ impl NodeService {
                 continue;
             }
             if timed.is_empty() {
-                digest = Box::pin(self.choose_digest()).await;
+                digest = Box::pin(self.digests.choose()).await;
             }
             timed.push((index, request.clone(), key.clone()));
             *key = digest.apply(key.clone(), request);
         }
-        let accepts_batches = |leader| self.supports(leader, Rules::V5);
+        let accepts_batches = |leader| self.peers.supports(leader, Rules::V5);
         let mut results = self
+            .peers
             .member
             .write_batch(writes, accepts_batches, WRITE_WAIT_MAX)
             .await;
         for (index, request, key) in timed {
             if let Some(result @ Err(WriteError::KeyReused)) = results.get_mut(index) {
-                let again = self.write_with_other_digest(request, key, digest, WRITE_WAIT_MAX);
+                let again = self
+                    .digests
+                    .write_with_other(request, key, digest, WRITE_WAIT_MAX);
                 // This is the only unknown outcome that the write queue doesn't retry.
                 *result = Box::pin(again).await.unwrap_or(Err(WriteError::KeyExpired));
             }
@@ -185,7 +192,7 @@ impl NodeService {
         Response {
             reply: written.reply,
             entry: Some(written.at),
-            served_by: self.address(written.by),
+            served_by: self.peers.address(written.by),
             replayed: written.replayed,
         }
     }

@@ -2,7 +2,9 @@
 //! blocking calls.
 
 use crate::machine::Member;
-use crate::shared_settings::SharedSettings;
+use crate::requests::handle_read_failure;
+use crate::settings::SharedSettings;
+use crate::storage::Storage;
 use crate::{Mode, QUERY_RUN_MAX};
 use sqlrep_core::{LogIndex, ReadBound, ReadError, ReadLevel};
 use sqlrep_env::{Env, MemoryBudget, Pool};
@@ -22,14 +24,14 @@ const JOBS_MAX: usize = 2 * super::SESSIONS_MAX;
 
 /// The resources shared by all transactions of a node.
 pub(crate) struct SessionContext {
-    pub(crate) member: Member,
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) env: Env,
-    pub(crate) shared_settings: SharedSettings,
-    pub(crate) mode: Mode,
+    pub(super) member: Member,
+    pub(super) replica: Arc<Replica>,
+    pub(super) env: Env,
+    pub(super) shared_settings: SharedSettings,
+    pub(super) mode: Mode,
     /// The memory budget for the rows that queries and sessions read.
-    pub(crate) read_budget: Arc<MemoryBudget>,
-    pub(crate) inline_writes: InlineWrites,
+    pub(super) read_budget: Arc<MemoryBudget>,
+    pub(super) inline_writes: InlineWrites,
     pool: Pool,
 }
 
@@ -50,20 +52,18 @@ impl Version {
 impl SessionContext {
     pub(crate) fn new(
         member: Member,
-        replica: Arc<Replica>,
-        env: Env,
-        shared_settings: SharedSettings,
-        mode: Mode,
+        storage: Storage,
         read_budget: Arc<MemoryBudget>,
         inline_writes: InlineWrites,
     ) -> Self {
+        let env = storage.env().clone();
         let pool = Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX);
         Self {
             member,
-            replica,
+            replica: storage.replica,
             env,
-            shared_settings,
-            mode,
+            shared_settings: storage.settings,
+            mode: storage.mode,
             read_budget,
             inline_writes,
             pool,
@@ -126,7 +126,7 @@ impl SessionContext {
         if self.replica.store().generation() != version.generation {
             return end;
         }
-        crate::service::handle_read_failure(&self.member, error);
+        handle_read_failure(&self.member, error);
         end
     }
 }

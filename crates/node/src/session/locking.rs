@@ -19,8 +19,8 @@ use super::lock::{LeadingPragmas, lock_writer, lost, session_error};
 use super::read_only::{NeedsWriter, ReadTransaction};
 use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
+use crate::inline::inline_writes_max;
 use crate::machine::Machine;
-use crate::service::inline_writes_max;
 use async_trait::async_trait;
 use sqlrep_core::{
     CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,

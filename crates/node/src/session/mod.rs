@@ -34,9 +34,9 @@ mod task;
 mod transaction;
 
 pub(crate) use context::SessionContext;
-pub(crate) use registry::Registry;
+pub(crate) use open::SessionOpener;
 pub(crate) use resolve_commit::{Recorded, settle};
-pub(crate) use routing::{SessionCall, SessionResponse};
+pub(crate) use routing::SessionRouter;
 
 /// Maximum number of sessions that a node has open at the same time.
 pub const SESSIONS_MAX: usize = 256;

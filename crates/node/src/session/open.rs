@@ -1,21 +1,24 @@
 //! Opens sessions. A session that may lock the writer is opened on the leader, whichever node
 //! receives the request.
 
+use super::context::SessionContext;
 use super::lock::lock_wait_max;
 use super::locking::LockingTransaction;
 use super::optimistic::OptimisticTransaction;
 use super::read_only::ReadTransaction;
+use super::registry::Registry;
 use super::replayed::ReplayedTransaction;
-use super::routing::{GRACE, SessionResponse, session_response, unexpected_response};
+use super::routing::{GRACE, session_response, unexpected_response};
 use super::transaction::Transaction;
-use crate::Mode;
-use crate::peer::{self, PeerRequest};
-use crate::service::{NodeService, QUERY_WAIT_MAX};
+use crate::peer::{self, PeerRequest, Peers, SessionResponse};
+use crate::requests::Gate;
+use crate::{Mode, QUERY_WAIT_MAX};
 use sqlrep_core::{NodeId, WriteError};
 use sqlrep_service::{
     SESSION_MAX, SessionError, SessionId, SessionOptions, WRITER_WAIT_MAX, WriterWait,
 };
 use sqlrep_sql::{Begin, Rules};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,7 +33,29 @@ enum Concurrency {
     Locking(Option<WriterWait>),
 }
 
-impl NodeService {
+/// Opens sessions on the database.
+pub(crate) struct SessionOpener {
+    peers: Peers,
+    gate: Arc<Gate>,
+    registry: Arc<Registry>,
+    context: Arc<SessionContext>,
+}
+
+impl SessionOpener {
+    pub(crate) fn new(
+        peers: Peers,
+        gate: Arc<Gate>,
+        registry: Arc<Registry>,
+        context: SessionContext,
+    ) -> Self {
+        Self {
+            peers,
+            gate,
+            registry,
+            context: Arc::new(context),
+        }
+    }
+
     /// Begins the type of transaction that the options select.
     async fn transaction(
         &self,
@@ -70,21 +95,22 @@ impl NodeService {
         options: &SessionOptions,
         concurrency: Concurrency,
     ) -> Result<SessionId, SessionError> {
-        let slot = self.sessions.reserve()?;
+        let slot = self.registry.reserve()?;
         let options = SessionOptions {
             idle_max: options.idle_max.min(SESSION_MAX),
             total_max: options.total_max.min(SESSION_MAX),
             ..options.clone()
         };
         let transaction = Box::pin(self.transaction(&options, concurrency)).await?;
-        Ok(self.sessions.spawn(slot, transaction, &options))
+        Ok(self.registry.spawn(slot, transaction, &options))
     }
 
     /// Opens a session on this node that never blocks other writers.
-    pub(super) async fn open_optimistic(
+    pub(crate) async fn open_optimistic(
         &self,
         options: &SessionOptions,
     ) -> Result<SessionId, SessionError> {
+        self.gate.admit_session(options).await?;
         self.open_locally(options, Concurrency::Optimistic).await
     }
 
@@ -95,8 +121,8 @@ impl NodeService {
         wait: Option<WriterWait>,
     ) -> Result<SessionId, SessionError> {
         let name = wait.as_ref().and_then(|wait| wait.attempt_of);
-        if let Some(earlier) = name.and_then(|name| self.sessions.writer_named(name)) {
-            self.sessions.rollback(earlier).await.or_else(|error| {
+        if let Some(earlier) = name.and_then(|name| self.registry.writer_named(name)) {
+            self.registry.rollback(earlier).await.or_else(|error| {
                 // The session has ended in some other way, so it doesn't hold the writer either.
                 let has_ended = matches!(error, SessionError::Ended(_) | SessionError::NotFound);
                 has_ended.then_some(()).ok_or(error)
@@ -105,28 +131,30 @@ impl NodeService {
         let session = self
             .open_locally(options, Concurrency::Locking(wait))
             .await?;
-        self.sessions.name_writer(name, session);
+        self.registry.name_writer(name, session);
         Ok(session)
     }
 
     /// Opens a session that may lock the writer, if the cluster's settings allow that. Like a
     /// write, it waits for a leader to be elected.
-    pub(super) async fn open_locking(
+    pub(crate) async fn open_locking(
         &self,
         options: SessionOptions,
         mut wait: Option<WriterWait>,
     ) -> Result<SessionId, SessionError> {
-        let may_lock = self.context.mode == Mode::Page || self.shared_settings.get().writers_wait;
+        self.gate.admit_session(&options).await?;
+        let may_lock =
+            self.context.mode == Mode::Page || self.context.shared_settings.get().writers_wait;
         if options.begin == Begin::Read || !may_lock {
-            return self.open_optimistic(&options).await;
+            return self.open_locally(&options, Concurrency::Optimistic).await;
         }
         let since = Instant::now();
         let busy_max = wait.as_ref().map_or(Duration::ZERO, |wait| wait.wait_max);
         let until = since + lock_wait_max(busy_max);
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let leader = self.member.leader(left).await?;
-            let opened = match leader == self.info.node {
+            let leader = self.peers.member.leader(left).await?;
+            let opened = match leader == self.peers.node {
                 true => self.open_as_leader(&options, wait.clone()).await,
                 false => Box::pin(self.open_remotely(leader, &options, wait.clone())).await,
             };
@@ -154,7 +182,7 @@ impl NodeService {
     ) -> Result<SessionId, SessionError> {
         let options = options.clone();
         let permit_max = options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX);
-        let (lock_max, request) = match wait.filter(|_| self.supports(leader, Rules::V6)) {
+        let (lock_max, request) = match wait.filter(|_| self.peers.supports(leader, Rules::V6)) {
             Some(wait) => (
                 lock_wait_max(wait.wait_max),
                 PeerRequest::OpenWriter { options, wait },
@@ -162,7 +190,7 @@ impl NodeService {
             None => (WRITER_WAIT_MAX, PeerRequest::Open { options }),
         };
         let wait_max = lock_max + permit_max + GRACE;
-        let response = peer::call_leader(&self.member, leader, &request, wait_max).await;
+        let response = peer::call_leader(&self.peers.member, leader, &request, wait_max).await;
         match session_response(response) {
             Ok(SessionResponse::Opened(session)) => Ok(session),
             Ok(other) => Err(unexpected_response(other)),

@@ -1,60 +1,28 @@
 //! Routes session calls to the node that owns the session.
 
-use super::Registry;
+use super::registry::Registry;
 use super::resolve_commit::{find_commit, is_uncertain, named_key, resolve, session_key};
 use crate::WRITE_WAIT_MAX;
-use crate::machine::Member;
-use crate::peer::{self, PeerRequest, PeerResponse};
-use crate::service::NodeService;
+use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionResponse};
 use async_trait::async_trait;
-use serde::{Deserialize, Serialize};
 use sqlrep_core::{NodeId, PeerError, WriteError};
+use sqlrep_env::Env;
 use sqlrep_service::{
-    CallNumber, CommitName, Committed, ConnectionDefaults, FoundCommit, SESSION_MAX, Session,
-    SessionError, SessionId, SessionOptions, Sessions, WriterWait,
+    CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
 };
-use sqlrep_sql::{Begin, Reply, Request, Rules};
+use sqlrep_sql::{Reply, Request, Rules};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Extra time to wait for a response from a session's node, beyond the session's own timeout.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// A call to a session on another node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum SessionCall {
-    Run(Request),
-    Commit,
-    Rollback,
-    RunOnce(CallNumber, Request),
-    CommitOnce,
-    CommitNamed(CommitName),
-}
-
-/// The response to a session call.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum SessionResponse {
-    Ran(Reply),
-    Committed(Committed),
-    RolledBack,
-    Opened(SessionId),
-}
-
-/// Sends calls to local and remote sessions.
-pub(super) struct SessionRouter {
-    node: NodeId,
-    member: Member,
-    registry: Arc<Registry>,
-}
-
-impl Clone for SessionRouter {
-    fn clone(&self) -> Self {
-        Self {
-            node: self.node,
-            member: self.member.clone(),
-            registry: self.registry.clone(),
-        }
-    }
+/// Sends calls to local and remote sessions. Their IDs name a node, but no database.
+#[derive(Clone)]
+pub(crate) struct SessionRouter {
+    peers: Peers,
+    /// The sessions that run on this node.
+    pub(crate) registry: Arc<Registry>,
 }
 
 impl Registry {
@@ -93,29 +61,29 @@ impl Registry {
     }
 }
 
-impl NodeService {
-    /// Rolls back a session whose ID never reached its client.
-    pub(crate) fn abandon(&self, session: SessionId) {
-        self.router().abandon(session);
-    }
-
-    fn router(&self) -> SessionRouter {
-        SessionRouter {
-            node: self.info.node,
-            member: self.member.clone(),
-            registry: self.sessions.clone(),
-        }
-    }
-}
-
 impl SessionRouter {
+    pub(crate) fn new(peers: Peers, env: Env) -> Self {
+        let registry = Registry::new(peers.node, env);
+        Self { peers, registry }
+    }
+
+    /// Returns the handle of a session that has a single in-process client.
+    pub(crate) fn handle(&self, id: SessionId) -> Box<dyn Session> {
+        let router = self.clone();
+        Box::new(Handle { router, id })
+    }
+
+    pub(crate) async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        Ok(find_commit(&self.peers.member, name).await?)
+    }
+
     async fn call_peer(
         &self,
         node: NodeId,
         request: &PeerRequest,
         wait_max: Duration,
     ) -> Result<SessionResponse, SessionError> {
-        session_response(peer::call(&self.member, node, request, wait_max + GRACE).await)
+        session_response(peer::call(&self.peers.member, node, request, wait_max + GRACE).await)
     }
 
     async fn session_call(
@@ -124,7 +92,7 @@ impl SessionRouter {
         call: SessionCall,
     ) -> Result<SessionResponse, SessionError> {
         let owner = session.owner();
-        if owner == self.node {
+        if owner == self.peers.node {
             return self.registry.call(session, call).await;
         }
         let wait_max = match call {
@@ -139,7 +107,7 @@ impl SessionRouter {
             .await
     }
 
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         session: SessionId,
         request: Request,
@@ -155,7 +123,7 @@ impl SessionRouter {
         }
     }
 
-    async fn commit(
+    pub(crate) async fn commit(
         &self,
         session: SessionId,
         call: SessionCall,
@@ -166,22 +134,27 @@ impl SessionRouter {
         }
     }
 
-    async fn commit_once(
+    pub(crate) async fn commit_once(
         &self,
         session: SessionId,
         name: Option<CommitName>,
     ) -> Result<Committed, SessionError> {
+        let owner = session.owner();
+        let name =
+            name.filter(|_| owner == self.peers.node || self.peers.supports(owner, Rules::V5));
         let (call, key) = match name {
             Some(name) => (SessionCall::CommitNamed(name), named_key(name)),
             None => (SessionCall::CommitOnce, session_key(session)),
         };
         match self.commit(session, call).await {
-            Err(error) if is_uncertain(&error) => resolve(&self.member, session, key, error).await,
+            Err(error) if is_uncertain(&error) => {
+                resolve(&self.peers.member, session, key, error).await
+            }
             outcome => outcome,
         }
     }
 
-    pub(super) async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
+    pub(crate) async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
         match self.session_call(session, SessionCall::Rollback).await? {
             SessionResponse::RolledBack => Ok(()),
             other => Err(unexpected_response(other)),
@@ -190,8 +163,8 @@ impl SessionRouter {
 
     /// Rolls back a session whose only client has disconnected. If the rollback does not reach a
     /// remote session, that session ends at its idle timeout.
-    pub(super) fn abandon(&self, session: SessionId) {
-        if session.owner() == self.node {
+    pub(crate) fn abandon(&self, session: SessionId) {
+        if session.owner() == self.peers.node {
             return self.registry.abandon(session);
         }
         let router = self.clone();
@@ -239,85 +212,6 @@ fn peer_error(error: PeerError) -> SessionError {
 
 pub(super) fn unexpected_response(_: SessionResponse) -> SessionError {
     unknown("the session's node sent a response of the wrong type")
-}
-
-#[async_trait]
-impl Sessions for NodeService {
-    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.admit_session(&options).await?;
-        self.open_locking(options, None).await
-    }
-
-    async fn open_writer(
-        &self,
-        options: SessionOptions,
-        wait: WriterWait,
-    ) -> Result<SessionId, SessionError> {
-        let begin = Begin::Immediate;
-        let options = SessionOptions { begin, ..options };
-        self.admit_session(&options).await?;
-        self.open_locking(options, Some(wait)).await
-    }
-
-    fn connection_defaults(&self) -> ConnectionDefaults {
-        self.shared_settings.get().connection_defaults()
-    }
-
-    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.admit_session(&options).await?;
-        self.open_optimistic(&options).await
-    }
-
-    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
-        self.router().run(session, request, None).await
-    }
-
-    async fn run_once(
-        &self,
-        session: SessionId,
-        number: CallNumber,
-        request: Request,
-    ) -> Result<Reply, SessionError> {
-        self.router().run(session, request, Some(number)).await
-    }
-
-    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
-        self.router().commit(session, SessionCall::Commit).await
-    }
-
-    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
-        Box::pin(self.router().commit_once(session, None)).await
-    }
-
-    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
-        Ok(find_commit(&self.member, name).await?)
-    }
-
-    async fn commit_named(
-        &self,
-        session: SessionId,
-        name: CommitName,
-    ) -> Result<Committed, SessionError> {
-        let owner = session.owner();
-        let name = (owner == self.info.node || self.supports(owner, Rules::V5)).then_some(name);
-        Box::pin(self.router().commit_once(session, name)).await
-    }
-
-    async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
-        self.router().rollback(session).await
-    }
-}
-
-impl NodeService {
-    /// Opens a session for a single in-process client.
-    pub(crate) async fn session(
-        &self,
-        options: SessionOptions,
-    ) -> Result<Box<dyn Session>, SessionError> {
-        let id = self.open(options).await?;
-        let router = self.router();
-        Ok(Box::new(Handle { router, id }))
-    }
 }
 
 /// The exclusive handle of a session. Dropping it rolls the session back.

@@ -1,13 +1,4 @@
-//! Cluster settings: values that must be equal on all nodes, because the replicas would otherwise
-//! diverge.
-//!
-//! The settings are chosen when the cluster is formed, stored in its log and in each node's
-//! `identity` file, and shown by `/status`. Limits and switches can be changed later through a log
-//! entry. All other settings are immutable, and a node that is started with a different value is
-//! rejected with an error that names the setting. The settings are encoded as a JSON object, so
-//! that operators can read them and newer releases can add keys.
-//!
-//! Per-node options, such as addresses, timeouts and queue sizes, are not cluster settings.
+//! The public cluster settings, their defaults and their validation.
 
 use crate::NodeError;
 use serde::{Deserialize, Serialize};
@@ -238,7 +229,7 @@ pub(crate) fn differences(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stored_settings::StoredSettings;
+    use crate::settings::StoredSettings;
     use proptest::prelude::*;
 
     fn values(name: &str, value: &str) -> BTreeMap<String, String> {

@@ -1,6 +1,6 @@
 //! The current cluster settings, shared by the node's components. Most can change at run time.
 
-use crate::stored_settings::StoredSettings;
+use super::stored::StoredSettings;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// A handle to the current cluster settings. All clones share one value.

@@ -5,9 +5,9 @@
 //! setting is omitted from the JSON if it is zero or false. That value selects the behavior of
 //! earlier releases, which ignore the setting, so it is also the value in an upgraded cluster.
 
-use crate::initial_data::Record;
-use crate::settings::{differences, unknown_setting};
-use crate::{ClusterSettings, Difference, NodeError};
+use super::cluster::{ClusterSettings, Difference, differences, unknown_setting};
+use super::initial_data::Record;
+use crate::NodeError;
 use serde::{Deserialize, Serialize};
 use sqlrep_replica::SQL_MEMORY_BYTES_MIN;
 use sqlrep_service::ConnectionDefaults;
@@ -21,6 +21,9 @@ const WRITERS_WAIT: &str = "writers_wait";
 const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
+
+/// Settings by name, in the form that `/status` shows.
+pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
 pub(crate) const SWITCHES: [&str; 5] = [

@@ -1,10 +1,11 @@
 //! Dropping a node is equivalent to a crash, after which the next node replays the log.
 
 use crate::small_segments;
-use sqlrep_node::{Mode, Node};
+use sqlrep_node::{Mode, Node, PageServiceOptions};
 use sqlrep_service::{SessionOptions, WriteOptions};
-use sqlrep_sql::{Begin, Request};
+use sqlrep_sql::{Begin, Request, Value};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -67,4 +68,30 @@ async fn directory_and_address_of_a_dropped_node_can_be_used_immediately() {
     let next = Box::pin(next.raft_address(address).start()).await.unwrap();
     Box::pin(next.ready(LIMIT)).await.unwrap();
     Box::pin(next.stop()).await;
+}
+
+/// Every component refers to the replica, at least through Raft, and the replica owns the function.
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_node_frees_its_components() {
+    let (directory, captured) = (tempfile::tempdir().unwrap(), Arc::new(1));
+    let remains = Arc::downgrade(&captured);
+    let node = Node::builder(directory.path())
+        .with(small_segments)
+        .function("one", Some(0), move |_| Ok(Value::Integer(*captured)));
+    let node = Box::pin(node.start()).await.unwrap();
+    Box::pin(node.ready(LIMIT)).await.unwrap();
+    let create = Request::execute("CREATE TABLE t AS SELECT one()");
+    node.execute(create).await.unwrap();
+    node.vacuum().await.unwrap();
+    node.page_service(PageServiceOptions::default()).unwrap();
+    let session = SessionOptions::new(Begin::Immediate);
+    node.database().open(session).await.unwrap();
+    assert!(remains.strong_count() > 0);
+    drop(node);
+    let freed = async {
+        while remains.strong_count() > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, freed).await.unwrap();
 }

@@ -15,11 +15,11 @@
 mod decision;
 mod file;
 
-use super::new_cluster::{self, LastKnown};
-use crate::identity::Identity;
-use crate::options::Net;
+use super::new_cluster::LastKnown;
+use super::stopped::StoppedDirectory;
+use crate::directory::{Identity, check_options, leave, platform};
 use crate::rendezvous::{self, NOTICE_BYTES_MAX, Rendezvous};
-use crate::{JoinState, NodeError, NodeOptions, leave, open};
+use crate::{JoinState, Net, NodeError, NodeOptions};
 use decision::{Decision, Notice, Seen, View};
 use file::{Listed, PEERS};
 use futures_util::future::{join, join_all};
@@ -35,25 +35,31 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// Acts on the file if it exists, and adapts `options` to it. Returns whether the file is still in
 /// place, in which case the caller must run [`retire_once_entered`].
 pub(crate) async fn prepare(options: &mut NodeOptions) -> Result<bool, NodeError> {
-    let (disk, env) = open::platform(options)?;
+    let (disk, env) = platform(options)?;
     let Some(listed) = file::read(&*disk)? else {
         return Ok(false);
     };
-    let _lock = disk.lock()?;
+    let lock = disk.lock()?;
     leave::finish(&*disk)?;
     let identity = Identity::load(&*disk)?;
     if let Some(identity) = &identity {
-        open::check_options(options, identity)?;
+        check_options(options, identity)?;
     }
     let own = find_own(&listed, options, identity.as_ref())?;
     let Some(identity) = identity.filter(|identity| identity.cluster.0 != 0) else {
         start_empty(options, own, &listed)?;
         return Ok(true);
     };
-    let known = new_cluster::inspect(&disk, &identity, &env)?;
-    match agree(options, &identity, &known, own, &listed).await? {
+    let stopped = StoppedDirectory {
+        disk: disk.clone(),
+        identity,
+        env,
+        _lock: lock,
+    };
+    let (identity, known) = (&stopped.identity, stopped.inspect()?);
+    match agree(options, identity, &known, own, &listed).await? {
         Decision::Recover => {
-            let survivor = new_cluster::recover(&disk, &identity, &env)?;
+            let survivor = stopped.recover()?;
             file::retire(&*disk)?;
             tracing::warn!(
                 node = %survivor.node,

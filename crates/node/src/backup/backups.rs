@@ -1,0 +1,56 @@
+//! The state of the backups that the rest of the node uses.
+
+use super::status::BackupState;
+use crate::ContinuousBackup;
+use crate::machine::Member;
+use sqlrep_core::Term;
+use sqlrep_service::AutoBackupStatus;
+use sqlrep_store::Store;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
+
+/// The position of a node that has stopped without leaving a leader behind.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LastNode {
+    /// Whether the node was the leader in the latest term that it knows.
+    pub was_leader: bool,
+    /// Whether no other node can have newer data.
+    pub is_sole_voter: bool,
+    /// The latest term whose leader is known to be gone. A follower may merely be partitioned from
+    /// the leader of its current term.
+    pub ended_term: Term,
+}
+
+/// This node's view of the database's backups.
+pub(crate) struct Backups {
+    pub(super) member: Member,
+    pub(super) store: Arc<Store>,
+    /// `None` if no continuous backup is configured.
+    pub(crate) continuous: Option<Arc<BackupState>>,
+    /// `None` if no scheduled uploads are configured.
+    pub(crate) scheduled: watch::Sender<Option<AutoBackupStatus>>,
+    /// Set when Raft stops. Holds `None` if another node continues the backups.
+    pub(super) last_node: OnceLock<Option<LastNode>>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        member: Member,
+        store: Arc<Store>,
+        backup: Option<&ContinuousBackup>,
+    ) -> Self {
+        Self {
+            member,
+            store,
+            continuous: backup.map(|backup| Arc::new(BackupState::new(backup.store.name()))),
+            scheduled: watch::Sender::new(None),
+            last_node: OnceLock::new(),
+        }
+    }
+
+    /// Returns this node's position if Raft has stopped and no other node continues the backups.
+    pub(crate) fn last_node(&self) -> Option<LastNode> {
+        self.last_node.get().copied().flatten()
+    }
+}

@@ -1,0 +1,26 @@
+//! The node's part in running its cluster: joining, membership, settings, health checks and
+//! checkpoints.
+
+mod checkpoint;
+mod members;
+mod membership_watcher;
+mod probe;
+mod settings_change;
+
+pub(crate) use checkpoint::checkpoint_all;
+pub(crate) use members::Members;
+pub use membership_watcher::JoinState;
+pub(crate) use membership_watcher::{MembershipWatcher, join_cluster};
+pub(crate) use probe::Probes;
+pub(crate) use settings_change::{SettingOptions, SettingsChanges};
+
+use sqlrep_core::MemberError;
+use sqlrep_service::AdminError;
+
+fn admin_error(error: MemberError) -> AdminError {
+    match error {
+        MemberError::NotLeader { .. } => AdminError::NoLeader,
+        MemberError::Timeout { waited } => AdminError::Timeout(waited),
+        other => AdminError::Refused(other.to_string()),
+    }
+}

@@ -1,0 +1,44 @@
+//! The handle through which the application supplies the initial data.
+
+use super::POLL_INTERVAL;
+use super::state::InitialState;
+use crate::files::Loads;
+use crate::requests::Gate;
+use crate::settings::Phase;
+use sqlrep_core::ClusterId;
+use std::sync::Arc;
+
+/// A handle to the initial data of a node's cluster.
+#[derive(Clone)]
+pub struct InitialData {
+    pub(crate) state: Arc<InitialState>,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) loads: Arc<Loads>,
+}
+
+impl InitialData {
+    /// Sets whether this node's clients wait even if the cluster has no pending initial data.
+    pub fn hold_clients(&self, is_held: bool) {
+        self.gate.hold(is_held);
+    }
+
+    /// Returns whether the node belonged to no cluster at startup.
+    #[must_use]
+    pub fn is_new_node(&self) -> bool {
+        !self.gate.was_member
+    }
+
+    /// Waits until the cluster exists and has no pending initial data. Returns the cluster from
+    /// whose backup it was restored, if any.
+    pub async fn restored_from(&self) -> Option<ClusterId> {
+        loop {
+            match self.state.local_view().map(|view| view.record()) {
+                Some(record) if record.phase == Phase::Loaded => {
+                    return record.candidates.first()?.origin.map(ClusterId);
+                }
+                Some(record) if record.phase != Phase::Pending => return None,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+}

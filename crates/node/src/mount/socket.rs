@@ -1,0 +1,43 @@
+//! The options and the state of one socket.
+
+use super::boards::{BoardFile, BoardId};
+use super::state::Mounts;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+
+/// The options of a [`PageService`](super::PageService).
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct PageServiceOptions {
+    /// Whether clients can only read. Default: false.
+    pub read_only: bool,
+    /// Maximum time for which one transaction may hold the cluster's writer. It can still commit
+    /// later if nothing else has been written. Default: 30 s.
+    pub writer_timeout: Duration,
+    /// Maximum number of open connections. Default: 4096.
+    pub connections_max: usize,
+    /// An empty file that clients map as their board. Without a board, every read transaction
+    /// begins with a request to the node.
+    pub board: Option<Arc<dyn BoardFile>>,
+}
+
+impl Default for PageServiceOptions {
+    fn default() -> Self {
+        Self {
+            read_only: false,
+            writer_timeout: Duration::from_secs(30),
+            connections_max: 4096,
+            board: None,
+        }
+    }
+}
+
+/// The state that the connections of one socket share.
+pub(super) struct Mount {
+    pub(super) mounts: Arc<Mounts>,
+    pub(super) options: PageServiceOptions,
+    pub(super) board: Option<BoardId>,
+    pub(super) connections: Semaphore,
+    pub(super) stopping: Weak<watch::Sender<bool>>,
+}

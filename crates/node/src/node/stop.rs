@@ -1,0 +1,157 @@
+//! Stops a node: gracefully, after it has left its cluster, or because it was dropped.
+
+use super::handle::Node;
+use crate::directory::leave;
+use crate::{LastNode, NodeError};
+use futures_util::future::BoxFuture;
+use sqlrep_backup::BackupError;
+use sqlrep_core::{LogStore, MemberError, NodeId, StateMachine, Transport};
+use sqlrep_env::Actor;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+impl Node {
+    /// Rolls back open sessions, transfers leadership and stops Raft. From then on, other nodes
+    /// must serve writes and consistent reads, but protocol servers may still respond to their
+    /// clients. Call [`stop`](Self::stop) next.
+    pub async fn retire(&self) {
+        self.retire_boxed().await;
+    }
+
+    fn retire_boxed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.service.sessions.registry.stop();
+            self.pages_stop.drain().await;
+            self.service.database.backups.stop_member(&self.left).await;
+            self.service.sessions.registry.wait_until_empty().await;
+        })
+    }
+
+    /// Returns this node's position if it has retired and no other node continues the backups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_node(&self) -> Option<LastNode> {
+        self.service.database.backups.last_node()
+    }
+
+    /// Retires the node and ends its continuous backup. Fails unless the backup is complete or
+    /// another node continues it.
+    #[doc(hidden)]
+    pub async fn finish_backup(&mut self) -> Result<(), BackupError> {
+        self.retire().await;
+        match self.backup.take() {
+            Some(backup) => backup.end(self.last_node()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes this node from the cluster. After a successful removal, [`stop`](Self::stop) empties
+    /// the data directory, so that the node joins as a new member on its next start.
+    ///
+    /// Returns `false` if the removal was rejected or was not confirmed within `wait_max`. The node
+    /// then keeps its data. A removal that timed out may still commit, so `false` does not
+    /// guarantee that the node remains a member.
+    ///
+    /// The last voter cannot leave, nor can a voter whose removal would leave no reachable
+    /// majority.
+    pub async fn leave(&self, wait_max: Duration) -> bool {
+        let node = self.service.peers.node;
+        match self.remove_boxed(node, wait_max).await {
+            Ok(()) => self.left.store(true, Ordering::Release),
+            Err(error) => {
+                tracing::warn!(
+                    %node,
+                    %error,
+                    "failed to leave the cluster; this node keeps its data and may still be a \
+                     member"
+                )
+            }
+        }
+        self.left.load(Ordering::Acquire)
+    }
+
+    fn remove_boxed(
+        &self,
+        node: NodeId,
+        wait_max: Duration,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(self.service.peers.member.remove(node, wait_max))
+    }
+
+    /// Shuts down gracefully: stops accepting requests, transfers leadership, stops Raft, writes a
+    /// checkpoint, closes the log and unlocks the data directory.
+    pub async fn stop(self) {
+        self.stop_boxed().await;
+    }
+
+    fn stop_boxed(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.shut_down())
+    }
+
+    async fn shut_down(mut self) {
+        self.retire().await;
+        let trusted = self.service.peers.member.status().out_of_service.is_none();
+        if let Err(error) = self.finish_backup().await {
+            tracing::error!(%error, "the backup is incomplete");
+        }
+        self.tasks.abort_all();
+        while self.tasks.join_next().await.is_some() {}
+        self.service.database.feed.close().await;
+        let (machine, log) = (self.machine.clone(), self.log.clone());
+        let (sender, receiver) = oneshot::channel();
+        let last = Actor::start(&*self.env.executor, "stop", 1, ());
+        let queued = last.send(move |()| {
+            // Never checkpoint a quarantined state (safety rule 16: repair below Raft).
+            if trusted
+                && let Some(durable) = log.durable()
+                && let Err(error) = machine.checkpoint(durable, true)
+            {
+                tracing::warn!(
+                    %error,
+                    "failed to checkpoint at shutdown; the next start will replay the log"
+                );
+            }
+            log.close(Box::new(move || {
+                sender.send(()).ok();
+            }));
+        });
+        assert_eq!(queued, Ok(()), "the queue of a new worker cannot be full");
+        receiver.await.ok();
+        if self.left.load(Ordering::Acquire)
+            && let Err(error) = self.empty_directory()
+        {
+            tracing::warn!(%error, "failed to empty the data directory after leaving the cluster");
+        }
+    }
+
+    fn empty_directory(&self) -> Result<(), NodeError> {
+        if self.forms_alone {
+            let mut members = self
+                .service
+                .peers
+                .member
+                .membership()
+                .borrow()
+                .members
+                .clone();
+            members.remove(&self.service.peers.node);
+            let addresses: BTreeSet<_> = members.into_values().map(|one| one.peer.raft).collect();
+            leave::save_members(&*self.disk, &Vec::from_iter(addresses))?;
+        }
+        leave::empty(&*self.disk)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // The service can't be left to stop with its last reference, because the application's
+        // handles, open sessions and the calls of other members all hold one.
+        self.service.sessions.registry.stop();
+        self.service.peers.member.abort();
+        if let Some(tcp) = &self.service.peers.tcp {
+            tcp.close();
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Contact with the other members outside of Raft: the messages, their authorization, and what each
+//! member's release supports. `service` dispatches incoming requests to the features.
+
+pub(crate) mod advertised;
+mod authorize;
+mod changes_calls;
+mod messages;
+mod peers;
+pub(crate) mod rules;
+pub(crate) mod sql_memory;
+mod writer_calls;
+
+pub(crate) use advertised::AdvertisedAddresses;
+pub(crate) use authorize::Authorizer;
+pub(crate) use changes_calls::{ChangesCall, ChangesResponse, ChangesResult, Fetch};
+pub(crate) use messages::{
+    Description, LoadStep, NOT_SERVING, PeerRequest, PeerResponse, SessionCall, SessionResponse,
+    StepResult, call, call_leader, decode, encode,
+};
+pub(crate) use peers::Peers;
+pub(crate) use writer_calls::{
+    Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
+};
+
+#[cfg(test)]
+pub(crate) use messages::decode_response;

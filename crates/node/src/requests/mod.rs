@@ -1,0 +1,10 @@
+//! Single queries and writes, and the gate that all client requests pass first.
+
+mod digest;
+mod gate;
+mod queries;
+mod writes;
+
+pub(crate) use gate::Gate;
+pub(crate) use queries::{Queries, handle_read_failure};
+pub(crate) use writes::Writes;

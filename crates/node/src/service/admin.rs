@@ -1,0 +1,172 @@
+//! The components of a node, and its implementation of [`Admin`].
+
+use super::database::DatabaseService;
+use super::status::{NodeInfo, service_role};
+use crate::cluster::{Members, Probes, SettingsChanges, checkpoint_all};
+use crate::files::find_missing_parts;
+use crate::peer::{Peers, advertised};
+use crate::session::SessionRouter;
+use async_trait::async_trait;
+use sqlrep_core::{ClusterId, Comparison, LogIndex, NodeId};
+use sqlrep_service::{
+    Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, ChangeFeed, FileError,
+    Health, LoadOptions, Loaded, NodeStatus, Role as ServiceRole, Status, Task, TaskStatus,
+};
+use sqlrep_sql::Counters;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The components that a node has once, and its database.
+pub(crate) struct NodeService {
+    pub(crate) peers: Peers,
+    pub(crate) info: NodeInfo,
+    pub(crate) members: Members,
+    pub(crate) settings: Arc<SettingsChanges>,
+    pub(crate) probes: Probes,
+    pub(crate) sessions: SessionRouter,
+    pub(crate) database: Arc<DatabaseService>,
+}
+
+#[async_trait]
+impl Admin for NodeService {
+    fn status(&self) -> Status {
+        self.info.status(&self.members, &self.database)
+    }
+
+    fn role(&self) -> ServiceRole {
+        service_role(self.peers.member.role())
+    }
+
+    fn writer_holder(&self) -> Option<sqlrep_core::WriterHolder> {
+        self.peers.member.writer_holder()
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.peers.member.cluster()
+    }
+
+    fn applied_index(&self) -> Option<LogIndex> {
+        self.peers
+            .member
+            .applied()
+            .borrow()
+            .map(|entry| entry.index)
+    }
+
+    async fn nodes(&self, wait_max: Duration) -> Vec<NodeStatus> {
+        self.members.nodes(wait_max).await
+    }
+
+    async fn health(&self, sync: bool, wait_max: Duration) -> Health {
+        self.probes.health(sync, wait_max).await
+    }
+
+    async fn leader(&self, wait_max: Duration) -> Option<NodeStatus> {
+        self.members.leader(wait_max).await
+    }
+
+    async fn dqlite_address(
+        &self,
+        node: NodeId,
+        wait_max: Duration,
+    ) -> Result<Option<String>, AdminError> {
+        self.advertised_address(node, advertised::LEGACY_PROTOCOL, wait_max)
+            .await
+    }
+
+    async fn advertised_address(
+        &self,
+        node: NodeId,
+        protocol: &str,
+        wait_max: Duration,
+    ) -> Result<Option<String>, AdminError> {
+        self.members
+            .advertised_address(node, protocol, wait_max)
+            .await
+    }
+
+    async fn compare(&self, wait_max: Duration) -> Comparison {
+        self.members.compare(wait_max).await
+    }
+
+    async fn remove(&self, node: NodeId, wait_max: Duration) -> Result<(), AdminError> {
+        self.members.remove(node, wait_max).await
+    }
+
+    async fn set_vote(
+        &self,
+        node: NodeId,
+        votes: bool,
+        wait_max: Duration,
+    ) -> Result<(), AdminError> {
+        self.members.set_vote(node, votes, wait_max).await
+    }
+
+    async fn step_down(&self, to: Option<NodeId>, wait_max: Duration) -> Result<(), AdminError> {
+        self.members.step_down(to, wait_max).await
+    }
+
+    async fn checkpoint(&self) -> Result<bool, AdminError> {
+        Box::pin(checkpoint_all(&self.peers.member, &self.database.storage)).await
+    }
+
+    async fn change_settings(
+        &self,
+        values: BTreeMap<String, String>,
+        wait_max: Duration,
+    ) -> Result<BTreeMap<String, String>, AdminError> {
+        self.settings.change(&values, wait_max).await
+    }
+
+    async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
+        self.database.downloads.stream(options).await
+    }
+
+    fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
+        self.database.backups.scheduled.borrow().clone()
+    }
+
+    fn tasks(&self) -> BTreeMap<Task, TaskStatus> {
+        self.info.tasks.statuses()
+    }
+
+    fn extensions(&self) -> sqlrep_service::ExtensionStatus {
+        self.info.extensions.status(&self.info.directory_path)
+    }
+
+    fn backed_up_index(&self) -> Option<LogIndex> {
+        self.database.backups.continuous.as_ref()?.index()
+    }
+
+    fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
+        Some(self.database.feed.clone())
+    }
+
+    async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {
+        self.database
+            .backups
+            .wait_until_stored(index, wait_max)
+            .await
+    }
+
+    async fn load(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<Loaded, FileError> {
+        Ok(self.load_with_counters(file, options).await?.0)
+    }
+
+    async fn load_with_counters(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<(Loaded, Counters), FileError> {
+        self.database.loads.load(file, options).await
+    }
+
+    async fn missing_parts(&self) -> Result<Vec<String>, FileError> {
+        find_missing_parts(&self.database.storage.replica).await
+    }
+}

@@ -1,0 +1,191 @@
+//! The components of the database, and its implementation of [`Database`] and [`Sessions`].
+
+use crate::backup::Backups;
+use crate::changes::Feed;
+use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
+use crate::initial_data::InitialState;
+use crate::mirror::MirrorStatus;
+use crate::mount::Mounts;
+use crate::peer::SessionCall;
+use crate::requests::{Gate, Queries, Writes};
+use crate::session::{SessionOpener, SessionRouter};
+use crate::storage::Storage;
+use async_trait::async_trait;
+use sqlrep_core::{IdempotencyKey, ReadError, WriteError};
+use sqlrep_service::{
+    CallNumber, CommitName, Committed, ConnectionDefaults, Database, Executed, FoundCommit,
+    QueryOptions, Response, Session, SessionError, SessionId, SessionOptions, Sessions,
+    WriteOptions, WriterWait,
+};
+use sqlrep_sql::{Begin, Reply, Request};
+use std::sync::Arc;
+
+/// The components that belong to the database rather than to the node.
+pub(crate) struct DatabaseService {
+    pub(crate) storage: Storage,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) queries: Arc<Queries>,
+    pub(crate) writes: Arc<Writes>,
+    pub(crate) sessions: SessionOpener,
+    /// The node's router, which serves a session once it is open.
+    pub(crate) router: SessionRouter,
+    pub(crate) mounts: Arc<Mounts>,
+    pub(crate) loads: Arc<Loads>,
+    pub(crate) downloads: Downloads,
+    pub(crate) vacuum: Vacuum,
+    pub(crate) initial_data: Arc<InitialState>,
+    pub(crate) backups: Backups,
+    pub(crate) feed: Arc<Feed>,
+    /// `None` if no mirror is configured.
+    pub(crate) mirror: Option<Arc<MirrorStatus>>,
+}
+
+impl DatabaseService {
+    /// Executes one request. The reply may still be marked as partly applied.
+    async fn write(&self, request: Request, options: WriteOptions) -> Result<Response, WriteError> {
+        let options = self.gate.admit_write(options).await?;
+        match is_vacuum(&request) {
+            true => Box::pin(self.vacuum.write(request, options)).await,
+            false => self.writes.write(request, options).await,
+        }
+    }
+
+    /// Executes as many of the first `writes` as can be submitted together.
+    async fn write_batch(
+        &self,
+        mut writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        let too_large = |(index, (request, _)): (usize, &(Request, _))| {
+            Some((index, self.writes.check_size(request).err()?))
+        };
+        match writes.iter().enumerate().find_map(too_large) {
+            Some((0, error)) => return vec![Err(error)],
+            Some((index, _)) => writes.truncate(index),
+            None => {}
+        }
+        // A VACUUM is sent alone, because it may take many log entries.
+        match writes.iter().position(|(request, _)| is_vacuum(request)) {
+            Some(0) => {
+                let (request, key) = writes.swap_remove(0);
+                let (wait_max, key) = (None, Some(key));
+                let executed = self.execute_with_effect(request, WriteOptions { wait_max, key });
+                return vec![executed.await];
+            }
+            Some(index) => writes.truncate(index),
+            None => {}
+        }
+        self.writes.write_batch(writes).await
+    }
+}
+
+#[async_trait]
+impl Database for DatabaseService {
+    async fn execute(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
+        let mut response = self.write(request, options).await?;
+        response.reply.take_partly_applied();
+        Ok(response)
+    }
+
+    async fn execute_with_effect(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Executed, WriteError> {
+        let transaction = request.is_transaction();
+        let response = self.write(request, options).await?;
+        Ok(Executed::new(response, transaction))
+    }
+
+    async fn execute_batch(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        match self.gate.admit_batch().await {
+            Ok(()) => self.write_batch(writes).await,
+            Err(error) => vec![Err(error)],
+        }
+    }
+
+    fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
+        self.writes.check_size(request)?;
+        self.writes.check_statement_count(request)
+    }
+
+    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
+        self.queries.query(&request, options).await
+    }
+
+    async fn is_read_only(&self, request: &Request) -> bool {
+        self.queries.is_read_only(request).await
+    }
+
+    async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
+        Ok(self.router.handle(self.open(options).await?))
+    }
+}
+
+#[async_trait]
+impl Sessions for DatabaseService {
+    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        self.sessions.open_locking(options, None).await
+    }
+
+    async fn open_writer(
+        &self,
+        options: SessionOptions,
+        wait: WriterWait,
+    ) -> Result<SessionId, SessionError> {
+        let begin = Begin::Immediate;
+        let options = SessionOptions { begin, ..options };
+        self.sessions.open_locking(options, Some(wait)).await
+    }
+
+    fn connection_defaults(&self) -> ConnectionDefaults {
+        self.storage.settings.get().connection_defaults()
+    }
+
+    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        self.sessions.open_optimistic(&options).await
+    }
+
+    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
+        self.router.run(session, request, None).await
+    }
+
+    async fn run_once(
+        &self,
+        session: SessionId,
+        number: CallNumber,
+        request: Request,
+    ) -> Result<Reply, SessionError> {
+        self.router.run(session, request, Some(number)).await
+    }
+
+    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
+        self.router.commit(session, SessionCall::Commit).await
+    }
+
+    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
+        Box::pin(self.router.commit_once(session, None)).await
+    }
+
+    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        self.router.find_commit(name).await
+    }
+
+    async fn commit_named(
+        &self,
+        session: SessionId,
+        name: CommitName,
+    ) -> Result<Committed, SessionError> {
+        Box::pin(self.router.commit_once(session, Some(name))).await
+    }
+
+    async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
+        self.router.rollback(session).await
+    }
+}

@@ -1,0 +1,170 @@
+//! Passes the requests of other members to the features that serve them.
+
+use super::admin::NodeService;
+use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
+use async_trait::async_trait;
+use bytes::Bytes;
+use sqlrep_core::{NodeId, PeerService};
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Handles requests from other nodes once this node has fully started.
+#[derive(Default)]
+pub(crate) struct PeerHandler {
+    /// Weak, because the service's member owns this handler.
+    service: OnceLock<Weak<NodeService>>,
+    /// `None` if no join authorizer is configured, in which case every node is authorized.
+    authorizer: Option<Authorizer>,
+}
+
+impl PeerHandler {
+    pub(crate) fn new(authorizer: Option<Authorizer>) -> Self {
+        Self {
+            authorizer,
+            ..Self::default()
+        }
+    }
+
+    /// Begins to serve requests.
+    pub(crate) fn attach(&self, service: &Arc<NodeService>) {
+        self.service.get_or_init(|| Arc::downgrade(service));
+    }
+
+    /// Responds to `request`. `voucher` is `Some` if `from` is not a voter.
+    async fn respond(&self, from: NodeId, voucher: Option<Bytes>, request: Bytes) -> PeerResponse {
+        let Some(service) = self.service.get().and_then(Weak::upgrade) else {
+            return PeerResponse::Rejected(peer::NOT_SERVING.to_owned());
+        };
+        let request = match peer::decode(&request) {
+            Ok(request) => request,
+            Err(what) => return PeerResponse::Rejected(what),
+        };
+        if let (Some(authorizer), Some(voucher)) = (&self.authorizer, voucher)
+            && let Some(rejection) = authorizer.rejection(from, &voucher, &request).await
+        {
+            return rejection;
+        }
+        dispatch(&service, request).await
+    }
+}
+
+#[async_trait]
+impl PeerService for PeerHandler {
+    async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, None, request).await)
+    }
+
+    async fn call_from_non_voter(&self, from: NodeId, voucher: Bytes, request: Bytes) -> Bytes {
+        peer::encode(&self.respond(from, Some(voucher), request).await)
+    }
+
+    fn pass(&self) -> Bytes {
+        let pass = self.authorizer.as_ref().map(|own| own.door.pass());
+        pass.unwrap_or_default().into()
+    }
+
+    async fn admits(&self, pass: Bytes, voter: bool) -> Result<(), String> {
+        match &self.authorizer {
+            Some(authorizer) => authorizer.door.admits(&pass, voter).await,
+            None => Ok(()),
+        }
+    }
+
+    fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
+        let voucher = self
+            .authorizer
+            .as_ref()
+            .map(|own| own.voucher(to, with_pass));
+        voucher.unwrap_or_default()
+    }
+
+    async fn authorize(&self, from: NodeId, voucher: Bytes) -> Result<(), String> {
+        match &self.authorizer {
+            Some(authorizer) => authorizer.authorize(from, &voucher).await,
+            None => Ok(()),
+        }
+    }
+
+    fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
+        let service = self.service.get()?.upgrade()?;
+        Some(service.database.initial_data.genesis_settings(&agreed))
+    }
+
+    async fn unclaimed(&self, from: NodeId, response: Bytes) {
+        let Ok(PeerResponse::Session(Ok(SessionResponse::Opened(session)))) =
+            peer::decode(&response)
+        else {
+            return;
+        };
+        if let Some(service) = self.service.get().and_then(Weak::upgrade)
+            && session.owner() == from
+        {
+            // The session's ID never reached its client.
+            service.sessions.abandon(session);
+        }
+    }
+}
+
+async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
+    let (members, database) = (&service.members, &service.database);
+    match request {
+        PeerRequest::Describe => PeerResponse::Describe(members.description.clone()),
+        PeerRequest::Session { session, call } => {
+            PeerResponse::Session(service.sessions.registry.call(session, call).await)
+        }
+        PeerRequest::Open { options } => {
+            let opened = database.sessions.open_as_leader(&options, None).await;
+            PeerResponse::Session(opened.map(SessionResponse::Opened))
+        }
+        PeerRequest::OpenWriter { options, wait } => {
+            let opened = database.sessions.open_as_leader(&options, Some(wait)).await;
+            PeerResponse::Session(opened.map(SessionResponse::Opened))
+        }
+        PeerRequest::Writer(call) => PeerResponse::Writer(database.mounts.holds.serve(call).await),
+        PeerRequest::Changes(call) => PeerResponse::Changes(database.feed.serve(call).await),
+        PeerRequest::LegacyAddress => members.advertised.respond_legacy(),
+        PeerRequest::Address { protocol } => members.advertised.respond(&protocol),
+        PeerRequest::Load(step) => {
+            PeerResponse::Loaded(database.loads.replicator.load_locally(step).await)
+        }
+        PeerRequest::Compact { wait_max } => {
+            PeerResponse::Loaded(database.vacuum.compact_as_leader(wait_max).await)
+        }
+        PeerRequest::BackedUp {
+            index,
+            urgent,
+            wait_max,
+        } => database.backups.serve_status(index, urgent, wait_max).await,
+        PeerRequest::Query {
+            request,
+            level,
+            bound,
+            run_max,
+        } => PeerResponse::Query(
+            database
+                .queries
+                .serve(&request, level, bound, run_max)
+                .await,
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_core::PeerError;
+
+    #[tokio::test]
+    async fn starting_node_counts_as_unreachable() {
+        let node = NodeId::new(2).unwrap();
+        let response = PeerHandler::default()
+            .call(node, peer::encode(&PeerRequest::Describe))
+            .await;
+        let error = peer::decode_response(node, &response).unwrap_err();
+        assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
+        // An unreachable node is safe to retry, whereas an undecodable response may mean that the
+        // request ran.
+        assert_eq!(error.retry(), sqlrep_core::Retry::Safe);
+        let error = peer::decode_response(node, &[2, 1]).unwrap_err();
+        assert_eq!(error, PeerError::Mismatch { node });
+    }
+}

@@ -1,0 +1,20 @@
+//! Cluster settings: values that must be equal on all nodes, because the replicas would otherwise
+//! diverge.
+//!
+//! The settings are chosen when the cluster is formed, stored in its log and in each node's
+//! `identity` file, and shown by `/status`. Limits and switches can be changed later through a log
+//! entry. All other settings are immutable, and a node that is started with a different value is
+//! rejected with an error that names the setting. The settings are encoded as a JSON object, so
+//! that operators can read them and newer releases can add keys.
+//!
+//! Per-node options, such as addresses, timeouts and queue sizes, are not cluster settings.
+
+mod cluster;
+mod initial_data;
+mod shared;
+mod stored;
+
+pub use cluster::{ClusterSettings, Difference};
+pub(crate) use initial_data::{Candidate, Phase, Record};
+pub(crate) use shared::SharedSettings;
+pub(crate) use stored::{SWITCHES, StoredSettings, Values, switch_rules};

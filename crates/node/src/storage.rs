@@ -1,0 +1,37 @@
+//! The handle through which features access this node's copy of the database.
+
+use crate::Mode;
+use crate::settings::SharedSettings;
+use sqlrep_env::Env;
+use sqlrep_replica::{LocalReader, Replica};
+use sqlrep_store::Store;
+use std::sync::Arc;
+
+/// This node's copy of the database, and the settings that apply to it.
+#[derive(Clone)]
+pub(crate) struct Storage {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) mode: Mode,
+    pub(crate) settings: SharedSettings,
+}
+
+impl Storage {
+    pub(crate) fn store(&self) -> &Arc<Store> {
+        self.replica.store()
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        self.replica.env()
+    }
+
+    /// Returns the checksum of the database, or `None` if the database is empty.
+    pub(crate) fn data_checksum(&self) -> Option<u64> {
+        let end = self.store().committed();
+        (end.pages.0 > 0).then_some(end.checksum.0)
+    }
+
+    /// Returns a reader that runs queries on the caller's thread.
+    pub(crate) fn reader(&self) -> LocalReader {
+        self.replica.reader(&self.settings.get().sql)
+    }
+}
