@@ -31,7 +31,9 @@ const CORE: Layout = Layout {
         ("divergence", 6),
         ("cluster", 6),
         ("member", 7),
-        ("conformance", 8),
+        ("memory", 8),
+        ("conformance", 9),
+        ("deprecated", 10),
     ],
     allows_cycles: true,
 };
