@@ -221,9 +221,8 @@ impl Replicator {
         let reader = Actor::start(&*self.env.executor, "load", 1, chunks);
         loop {
             let load = self.env.entropy.next();
-            let attempt = self.attempt(&reader, load, base).await;
-            self.set_progress(0, 0);
-            match attempt? {
+            let _progress = ResetProgress(self);
+            match self.attempt(&reader, load, base).await? {
                 Some(at) => return Ok(at),
                 None if Instant::now() >= until => {
                     return Err(failed(
@@ -269,6 +268,15 @@ impl Replicator {
         };
         let missing = || FileError::Unknown("the response contains no log index".to_owned());
         at.map(Some).ok_or_else(missing)
+    }
+}
+
+/// Clears the progress when an attempt ends, even if the load is cancelled.
+struct ResetProgress<'a>(&'a Replicator);
+
+impl Drop for ResetProgress<'_> {
+    fn drop(&mut self) {
+        self.0.set_progress(0, 0);
     }
 }
 

@@ -14,6 +14,7 @@ use sqlrep_service::{
 use sqlrep_sql::{Request, Value};
 use sqlrep_vfs::rusqlite::{Connection, types};
 use std::cell::Cell;
+use std::task::Poll;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -530,4 +531,22 @@ async fn a_vector_table_from_a_later_version_is_loaded_with_a_warning() {
         let error = fixture.load(file(shared_page)).await.unwrap_err();
         assert!(error.to_string().contains("is damaged"), "{error}");
     }
+}
+
+/// On a single thread, no part can be replicated between the poll and the look at the metric.
+#[tokio::test]
+async fn cancelled_load_reports_no_progress() {
+    let fixture = Box::pin(Fixture::start(Mode::Page, &[])).await;
+    let pages = || fixture.node.status().metrics["load_pages"];
+    let mut load = Box::pin(fixture.load(fixture.file("CREATE TABLE t (x)")));
+    let has_begun = std::future::poll_fn(|context| {
+        assert!(load.as_mut().poll(context).is_pending());
+        match pages() > 0.0 {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    });
+    tokio::time::timeout(TIMEOUT, has_begun).await.unwrap();
+    drop(load);
+    assert_eq!(pages(), 0.0);
 }
