@@ -6,13 +6,15 @@ use std::path::Path;
 use std::process::Command;
 
 /// Shell commands that copy the file `$DB`.
-const COPIES: [&str; 6] = [
+const COPIES: [&str; 8] = [
     r#"php -r 'copy(getenv("DB"), "copy");'"#,
     r#"ruby -rfileutils -e 'FileUtils.cp(ENV["DB"], "copy")'"#,
     r#"node -e 'fs.copyFileSync(process.env.DB, "copy")'"#,
     r#"node -e 'fs.promises.copyFile(process.env.DB, "copy")'"#,
     r#"node -e 'fs.createReadStream(process.env.DB).pipe(fs.createWriteStream("copy"))'"#,
     r#"gzip -c "$DB" > copy"#,
+    r#"sqlite3 :memory: "SELECT writefile('copy', readfile('$DB'))""#,
+    r#"sqlite3 "$DB" ".archive -cf copy.sqlar $DB""#,
 ];
 
 /// The shell opens the file to determine its type, which isn't a copy.

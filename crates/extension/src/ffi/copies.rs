@@ -5,6 +5,9 @@
 //!
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
 //! allocates nor locks. Cancellation of a thread unwinds through it, so it has no destructors.
+//!
+//! The kernel offers no substitute. inotify doesn't say who has read a file, and the library and the
+//! node read the marker too. fanotify needs privileges, and a seccomp filter disables setuid.
 
 use std::ffi::{CStr, c_int, c_uint};
 use std::fs::File;
@@ -30,6 +33,9 @@ const WARNING: &str = ": the program opened this marker as an ordinary file, but
                        copy the database\n";
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+/// Whether the program is SQLite's shell, which opens each database to determine its type.
+static IS_SHELL: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
@@ -60,7 +66,9 @@ unsafe fn check(descriptor: c_int, path: Text) {
     }
     // SAFETY: The pointer is valid in this thread.
     let errno = unsafe { __errno_location().read() };
-    if is_marker(&borrow(descriptor)) && !IS_IN_EXTENSION.get() {
+    // The shell copies a file only in SQL functions such as `readfile()`, and may allocate there.
+    let is_type_check = || IS_SHELL.load(Relaxed) && preload::is_outside_system_sqlite();
+    if is_marker(&borrow(descriptor)) && !IS_IN_EXTENSION.get() && !is_type_check() {
         // SAFETY: Guaranteed by the caller.
         let path = unsafe { CStr::from_ptr(path) }.to_bytes();
         let parts = [b"libsqlrep: warning: ", path, WARNING.as_bytes()].map(IoSlice::new);
@@ -151,10 +159,18 @@ wrappers!(__openat_2, __openat64_2: {
 
 extern "C" fn enable() {
     catching((), || {
-        // sqlrep knows what a marker is, and SQLite's shell checks the type of every database.
-        let is_exempt = std::env::current_exe()
-            .is_ok_and(|program| program.ends_with("sqlrep") || program.ends_with("sqlite3"));
-        IS_ENABLED.store(warnings::are_enabled() && !is_exempt, Relaxed);
+        let program = std::env::current_exe().unwrap_or_default();
+        // sqlrep knows what a marker is.
+        let is_enabled = warnings::are_enabled() && !program.ends_with("sqlrep");
+        IS_ENABLED.store(is_enabled, Relaxed);
+        IS_SHELL.store(program.ends_with("sqlite3"), Relaxed);
+        if is_enabled && preload::is_go_program() {
+            warnings::print(&format!(
+                "warning: {} is a Go program, whose file copies can't be detected; a copy of a \
+                 mount's file contains no data, so use `sqlrep backup` or SQLite's backup API",
+                program.display()
+            ));
+        }
     });
 }
 

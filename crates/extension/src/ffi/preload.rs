@@ -130,6 +130,25 @@ impl Drop for Library {
     }
 }
 
+/// Returns whether the program uses the system's SQLite, but the current call doesn't come from it.
+pub(super) fn is_outside_system_sqlite() -> bool {
+    Library::system_sqlite(RTLD_NOLOAD).is_some_and(|sqlite| {
+        let mut callers = return_addresses()
+            .into_iter()
+            .filter_map(Library::containing);
+        callers.all(|caller| caller.0 != sqlite.0)
+    })
+}
+
+/// Returns whether the program contains Go's runtime, which makes its own system calls.
+pub(super) fn is_go_program() -> bool {
+    // SAFETY: The name is a C string.
+    let symbol = unsafe { dlsym(ptr::null_mut(), c"_cgo_topofstack".as_ptr()) };
+    // The application must not see the error of this lookup.
+    dlerror();
+    !symbol.is_null()
+}
+
 /// Returns the function of the C library that the wrapper `name` replaces.
 ///
 /// # Safety
