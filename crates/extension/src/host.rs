@@ -36,6 +36,10 @@ pub(crate) trait Host {
     /// Calls the application's busy handler, and returns whether to keep waiting.
     fn call_busy_handler(&self) -> bool;
 
+    /// Returns whether the file's name in the connection is known without a query. For an attached
+    /// file, that takes SQLite 3.39.
+    fn knows_schema(&self) -> bool;
+
     /// Returns the quoted name under which the connection has this file, if it is known. The
     /// session must not be in use.
     fn quoted_schema(&self) -> Option<String>;

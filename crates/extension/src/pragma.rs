@@ -37,12 +37,47 @@ pub(crate) struct Pragmas {
     is_entering_wal: Cell<bool>,
     /// Whether a read-only connection has requested WAL mode, which it can't enter.
     has_requested_wal: Cell<bool>,
+    has_locked: Cell<bool>,
+    /// Whether the connection's exclusive mode is off until SQLite unlocks the mount.
+    is_exclusive_suspended: Cell<bool>,
 }
 
 impl Pragmas {
     /// Returns whether the running transaction only enters WAL mode, and returns no data.
     pub(crate) fn is_entering_wal(&self) -> bool {
         self.is_entering_wal.get()
+    }
+
+    /// Ensures that SQLite will release the lock that it is taking on an attached mount. SQLite
+    /// applies `PRAGMA locking_mode=EXCLUSIVE` to all files, but tells only the main file.
+    pub(crate) fn before_lock(&self, host: &dyn Host) -> Result<(), i32> {
+        let is_attaching = !self.has_locked.replace(true);
+        if self.is_nested.get() || host.execute("PRAGMA locking_mode").as_deref() != Ok("exclusive")
+        {
+            return Ok(());
+        }
+        host.warn(NOT_EXCLUSIVE);
+        // SQLite rejects a pragma that names a database while it reads a schema, as ATTACH does.
+        let schema = (!is_attaching && host.knows_schema()).then(|| host.quoted_schema());
+        let leave = |schema| host.execute(&format!("PRAGMA {schema}.locking_mode = NORMAL"));
+        self.is_nested.set(true);
+        let left = schema.flatten().map(leave);
+        self.is_nested.set(false);
+        if !matches!(left, Some(Ok(_))) {
+            // The other files keep their locks, unless they take part in this transaction.
+            host.execute("PRAGMA locking_mode = NORMAL")?;
+            self.is_exclusive_suspended.set(true);
+        }
+        Ok(())
+    }
+
+    /// Restores the mode that [`before_lock`](Self::before_lock) has suspended.
+    pub(crate) fn on_unlock(&self, host: &dyn Host) {
+        if self.is_exclusive_suspended.take()
+            && host.execute("PRAGMA locking_mode = EXCLUSIVE").is_err()
+        {
+            host.warn("failed to return the connection's other files to exclusive locking mode");
+        }
     }
 
     /// Prepares a pragma, whose name and value are in lowercase. An error is SQLite's result code.
@@ -128,17 +163,6 @@ impl Pragmas {
 
 const NOT_EXCLUSIVE: &str = "locking_mode stays NORMAL, because one program must not lock the \
                              cluster; other connections can still read and write";
-
-/// Warns if a mount that is being attached inherits exclusive mode. The mode can't be ended yet,
-/// because SQLite rejects a pragma that names a database while it reads a schema.
-pub(crate) fn warn_if_exclusive(host: &dyn Host) {
-    if host.execute("PRAGMA locking_mode").as_deref() == Ok("exclusive") {
-        host.warn(
-            "the mount was attached in exclusive locking mode, so this connection won't see the \
-             writes of others; use PRAGMA main.locking_mode to lock only the main database",
-        );
-    }
-}
 
 /// Ends the exclusive mode that an attached mount has inherited from its connection. In that mode,
 /// SQLite would keep reading one state forever.

@@ -117,7 +117,8 @@ impl Session {
         if lock == Lock::Write && !self.holds_writer && !host.is_setting_journal_mode() {
             let base = self.snapshot.as_ref().and_then(Snapshot::base);
             // Waiting is futile after a read, because the transaction ahead will outdate it.
-            let handler = (!host.has_read()).then_some(&busy_handler as &dyn Fn() -> bool);
+            let is_futile = host.has_read() && host.knows_schema();
+            let handler = (!is_futile).then_some(&busy_handler as &dyn Fn() -> bool);
             (self.client).reserve(Some(base.ok_or(Error::Outdated)?), handler)?;
             self.start_writing();
         }

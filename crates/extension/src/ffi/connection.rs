@@ -83,6 +83,17 @@ impl Connection {
             .is_some_and(|db| !self.is_own(db, c"main".as_ptr()))
     }
 
+    /// Has SQLite send `operation`, which has no argument, to this file. Returns `None` if the
+    /// file's name in the connection is unknown.
+    pub(super) fn control(&self, operation: c_int) -> Option<Result<(), c_int>> {
+        let db = self.db().filter(|_| self.knows_schema())?;
+        // SAFETY: The connection is open, and has a database of this name.
+        match unsafe { (self.api.file_control)(db, self.schema(db), operation, ptr::null_mut()) } {
+            types::OK => Some(Ok(())),
+            code => Some(Err(code)),
+        }
+    }
+
     fn is_own(&self, db: *mut Db, schema: Text) -> bool {
         // SAFETY: The connection is open, and has a database of this name.
         self.name == unsafe { (self.api.db_filename)(db, schema) }
@@ -200,6 +211,10 @@ impl Host for Connection {
             }
         }
         order
+    }
+
+    fn knows_schema(&self) -> bool {
+        self.db().is_some_and(|db| !self.schema(db).is_null())
     }
 
     fn quoted_schema(&self) -> Option<String> {

@@ -13,7 +13,7 @@ use super::file::Methods;
 use super::types::{self, Text};
 use crate::error::{self, Error};
 use crate::markers::OpenMarker;
-use crate::pragma::{Action, Pragmas, warn_if_exclusive};
+use crate::pragma::{Action, Pragmas};
 use crate::session::{Lock, Session};
 
 const FCNTL_VFSNAME: c_int = 12;
@@ -23,6 +23,10 @@ const FCNTL_MMAP_SIZE: c_int = 18;
 const FCNTL_SYNC: c_int = 21;
 const FCNTL_COMMIT_PHASETWO: c_int = 22;
 const FCNTL_PDB: c_int = 30;
+
+/// The extension's own operation, which calls [`Pragmas::before_lock`]. Any statement restarts the
+/// busy timeout, unless it runs within a file control.
+const FCNTL_BEFORE_LOCK: c_int = c_int::from_be_bytes(*b"SRlk");
 
 /// The argument of `FCNTL_PRAGMA`.
 #[repr(C)]
@@ -61,7 +65,6 @@ pub(super) struct Database {
     api: &'static Api,
     connection: Connection,
     pragmas: Pragmas,
-    has_locked: Cell<bool>,
     /// Empty during a call. A panic drops the session, which releases everything on the node and
     /// makes all later calls fail.
     session: Cell<Option<Box<Session>>>,
@@ -74,7 +77,6 @@ impl Database {
             api,
             connection: Connection::new(api, name, path),
             pragmas: Pragmas::default(),
-            has_locked: Cell::new(false),
             session: Cell::new(Some(Box::new(session))),
             _open: OpenMarker::new(path),
         }
@@ -157,8 +159,9 @@ impl Methods for Database {
 
     fn lock(&self, level: c_int) -> Result<(), c_int> {
         let host = &self.connection;
-        if !self.has_locked.replace(true) && host.is_attached() {
-            warn_if_exclusive(host);
+        if host.is_attached() {
+            let prepared = host.control(FCNTL_BEFORE_LOCK);
+            prepared.unwrap_or_else(|| self.pragmas.before_lock(host))?;
         }
         self.with_session(types::IOERR_WRITE, |session| session.confirm_writer(host))?;
         self.with_session(types::IOERR_LOCK, |session| {
@@ -170,6 +173,9 @@ impl Methods for Database {
     }
 
     fn unlock(&self, level: c_int) -> Result<(), c_int> {
+        if lock_of(level) == Lock::None {
+            self.pragmas.on_unlock(&self.connection);
+        }
         self.with_session(types::IOERR_LOCK, |session| {
             session.unlock(lock_of(level));
             Ok(())
@@ -188,6 +194,7 @@ impl Methods for Database {
                     session.sync(has_super_journal, host)
                 })?;
             }
+            FCNTL_BEFORE_LOCK => self.pragmas.before_lock(host)?,
             FCNTL_PDB => host.db.set(argument.cast()),
             FCNTL_BUSYHANDLER => {
                 // SAFETY: The argument has this type.

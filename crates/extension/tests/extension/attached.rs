@@ -1,6 +1,6 @@
 //! Transactions that write both the mount and another database.
 
-use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_FSYNC, SQLITE_IOERR_WRITE};
+use rusqlite::ffi::{SQLITE_BUSY, SQLITE_FULL, SQLITE_IOERR_FSYNC, SQLITE_IOERR_WRITE};
 
 use crate::application::{Application, Connection};
 use crate::stand_in::Node;
@@ -93,4 +93,60 @@ fn rollback_of_spilled_pages_is_not_taken_for_a_commit() {
     connection.run("ROLLBACK");
     assert_eq!(connection.run(COUNTS), "1|0");
     assert_eq!(observer.run("PRAGMA data_version"), version);
+}
+
+#[test]
+fn exclusive_mode_locks_the_main_file_but_hides_no_write_to_the_mount() {
+    for application in [Application::Bundled, Application::python()] {
+        for steps in [
+            "LOCK; ATTACH",
+            "ATTACH; LOCK",
+            "ATTACH; SELECT * FROM t; LOCK; SELECT * FROM t; LOCK",
+            "ATTACH; BEGIN; UPDATE t SET v = 0; LOCK; COMMIT",
+            "ATTACH; LOCK; PRAGMA writable_schema = RESET",
+        ] {
+            let node = Node::start();
+            let marker = node.marker("app.db", |_| {});
+            let writer = application.open(&marker);
+            writer.run("CREATE TABLE t AS SELECT -1 AS v");
+            let [connection, rival] =
+                [(); 2].map(|()| application.open(marker.with_file_name("local.db")));
+            let attach = format!("ATTACH '{}' AS r", marker.display());
+            let sql = steps.replace("LOCK", "PRAGMA locking_mode = EXCLUSIVE");
+            connection.run(&sql.replace("ATTACH", &attach));
+            connection.run("CREATE TABLE one AS SELECT 1");
+            for value in ["1", "2", "3"] {
+                writer.run(&format!(
+                    "UPDATE t SET v = {value}; CREATE TABLE t{value} (v)"
+                ));
+                assert_eq!(connection.run("SELECT v FROM t, one"), value, "{steps}");
+            }
+            assert_eq!(connection.run("PRAGMA locking_mode"), "exclusive");
+            rival.run("PRAGMA busy_timeout = 0");
+            // An older SQLite can't name the mount, so all files of its transactions are unlocked.
+            if rival.run("SELECT sqlite_version() >= '3.39'") == "1" {
+                assert_eq!(rival.try_run("SELECT * FROM one"), Err(SQLITE_BUSY));
+            }
+        }
+    }
+}
+
+#[test]
+fn locking_an_attached_mount_does_not_restart_the_busy_timeout() {
+    let (node, application) = (Node::start(), Application::Bundled);
+    let Connection::Bundled(connection) = &mut open(&application, &node, "delete", false) else {
+        unreachable!()
+    };
+    let marker = node.marker("other.db", |_| {});
+    let [mut rival, _writer] = [marker.with_file_name("local.db"), marker].map(|path| {
+        let other = rusqlite::Connection::open(path).unwrap();
+        other.execute_batch("BEGIN IMMEDIATE").unwrap();
+        Some(other)
+    });
+    // The statement waits once for the local file, and then for the mount.
+    let (sender, calls) = std::sync::mpsc::sync_channel(2);
+    let handler = move |attempts| sender.try_send(attempts).is_ok() && rival.take().is_some();
+    connection.busy_handler(Some(handler)).unwrap();
+    connection.execute_batch("BEGIN IMMEDIATE").unwrap_err();
+    assert_eq!(Vec::from_iter(calls.try_iter()), [0, 1]);
 }

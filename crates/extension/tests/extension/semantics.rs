@@ -152,9 +152,12 @@ fn inherited_exclusive_mode_overwrites_nothing(c: &mut Context<'_>) {
     other.run(&format!("ATTACH '{}' AS r", c.marker.display()));
     other.run("INSERT INTO t VALUES (1); INSERT INTO t VALUES (2)");
     c.b.run("INSERT INTO t VALUES ('b')");
-    let outdated = other.try_run("INSERT INTO t VALUES (3)");
-    assert_eq!(outdated, Err(SQLITE_IOERR_WRITE));
-    c.expect("old;1;2;b");
+    other.run("INSERT INTO t VALUES (3)");
+    // The library can't notice this pragma before the next write.
+    other.run("BEGIN; SELECT * FROM t; PRAGMA locking_mode = EXCLUSIVE; COMMIT");
+    c.b.run("INSERT INTO t VALUES ('c')");
+    other.run("INSERT INTO t VALUES (4)");
+    c.expect("old;1;2;b;3;c;4");
 }
 
 fn backup_api_works_in_both_directions(c: &mut Context<'_>) {

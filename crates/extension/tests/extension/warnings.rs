@@ -37,6 +37,11 @@ fn copy_of_a_marker_names_the_backup_command() {
         ("bash", "tar cf copy.tar app.db"),
         ("bash", "ln -s app.db link; cat < link"),
         ("bash", "sha256sum app.db"),
+        // Every Go program that links C code exports this symbol.
+        (
+            "bash",
+            "cc -rdynamic -o go -x c - <<< 'int _cgo_topofstack; int main() {}' && ./go",
+        ),
     ] {
         let lines = warnings(program, script);
         assert_eq!(lines.len(), 1, "{script}: {lines:?}");
@@ -108,6 +113,6 @@ fn mount_that_inherits_exclusive_mode_is_reported() {
         );
         let lines = warnings("python3", &script);
         assert_eq!(lines.len(), count, "{lines:?}");
-        assert!(lines.iter().all(|line| line.contains("main.locking_mode")));
+        assert!(lines.iter().all(|line| line.contains("stays NORMAL")));
     }
 }
