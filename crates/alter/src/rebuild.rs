@@ -5,7 +5,7 @@
 //! application misses rows and accepts duplicates. The only evidence is the index itself, so it is
 //! verified against its table first.
 //!
-//! The findings depend on the SQLite version, so log entries in statement mode must not use them.
+//! In statement mode, these checks and their messages are part of the execution rules.
 
 use crate::layout::text;
 use crate::{Host, quote, rejection};

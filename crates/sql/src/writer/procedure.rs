@@ -10,7 +10,7 @@ use crate::classify_error::Halt;
 use crate::guard::Guard;
 use crate::procedure::Procedure;
 use crate::step::StepError;
-use crate::{Outcome, Rows, Shape};
+use crate::{Outcome, Rows, Rules, Shape};
 use rusqlite::{Connection, Statement, ffi};
 use sqlrep_alter::Host;
 use sqlrep_alter::rebuild::Rebuild;
@@ -20,7 +20,7 @@ pub(super) struct Limits<'a> {
     guard: &'a Guard,
     budget: &'a mut Budget,
     within_budget: bool,
-    replayed: bool,
+    verifies_indexes: bool,
 }
 
 impl Host for Limits<'_> {
@@ -36,7 +36,7 @@ impl Host for Limits<'_> {
     }
 
     fn verifies_indexes(&self) -> bool {
-        !self.replayed
+        self.verifies_indexes
     }
 
     fn begin_scan(&mut self, statement: &Statement<'_>) {
@@ -91,14 +91,18 @@ impl WriterState {
         Ok(crate::with_duration(outcome, took))
     }
 
-    /// Rejects a VACUUM or REINDEX in page mode that would break an index for an application.
+    fn verifies_indexes(&self) -> bool {
+        !self.replayed || self.rules >= Rules::V8
+    }
+
+    /// Rejects a VACUUM or REINDEX that would break an index for an application.
     pub(super) fn check_rebuild(
         &mut self,
         statement: &Statement<'_>,
         call: &StatementCall<'_, '_>,
     ) -> Result<(), Halt> {
         // SQLite doesn't call the authorizer for VACUUM.
-        if self.replayed || call.facts.authorizer_called && !call.facts.changes_schema {
+        if !self.verifies_indexes() || call.facts.authorizer_called && !call.facts.changes_schema {
             return Ok(());
         }
         let Some(rebuild) = statement.expanded_sql().as_deref().and_then(Rebuild::of) else {
@@ -136,10 +140,10 @@ impl WriterState {
         let connection = call.connection;
         self.within_memory(connection, |state| {
             let mut limits = Limits {
+                verifies_indexes: state.verifies_indexes(),
                 guard: &state.guard,
                 budget: &mut state.budget,
                 within_budget: true,
-                replayed: state.replayed,
             };
             let result = act(&mut limits).map_err(StepError::Sqlite);
             let within_budget = limits.within_budget;

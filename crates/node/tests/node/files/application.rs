@@ -1,7 +1,7 @@
 //! Databases that depend on an application's own collations, functions and modules.
 
 use super::*;
-use sqlrep_sql::Outcome;
+use sqlrep_sql::{Outcome, Rules};
 use sqlrep_vfs::rusqlite::functions::FunctionFlags;
 use std::path::Path;
 
@@ -120,7 +120,16 @@ async fn vacuum_keeps_the_order_of_every_index() {
 
 #[tokio::test]
 async fn an_index_that_the_node_would_build_differently_is_not_rebuilt() {
-    let fixture = Fixture::start(Mode::Page, &[]).await;
+    assert_no_index_is_reordered(Mode::Page).await;
+}
+
+#[tokio::test]
+async fn statement_mode_verifies_an_index_before_it_is_rebuilt() {
+    assert_no_index_is_reordered(Mode::Statement).await;
+}
+
+async fn assert_no_index_is_reordered(mode: Mode) {
+    let fixture = Fixture::start(mode, &[]).await;
     let assert_rejected = |error: String| assert!(error.contains("can't rebuild index"), "{error}");
     for schema in REPLACED {
         let file = application_file(schema, "CREATE TABLE u (k COLLATE NOCASE UNIQUE)");
@@ -149,10 +158,17 @@ async fn an_index_that_the_node_would_build_differently_is_not_rebuilt() {
     }
 }
 
-/// Only the nodes use such a database, and stored entries must keep their meaning.
+/// Stored entries must keep their meaning.
 #[tokio::test]
-async fn reindex_adopts_the_order_of_the_nodes_in_statement_mode() {
-    let fixture = Fixture::start(Mode::Statement, &[]).await;
+async fn reindex_adopts_the_order_of_the_nodes_before_version_8() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = Node::builder(directory.path().join("node"))
+        .mode(Mode::Statement)
+        .with(crate::small_segments)
+        .with(|options| options.rules_max = Rules::V7);
+    let node = Box::pin(builder.start()).await.unwrap();
+    node.ready(TIMEOUT).await.unwrap();
+    let fixture = Fixture { node, directory };
     fixture
         .load(application_file(REPLACED[2], ""))
         .await
