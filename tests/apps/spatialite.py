@@ -53,6 +53,7 @@ for number, (table, run) in enumerate(PATHS.items()):
     near = f"f_table_name = '{table}' AND search_frame = BuildMbr(0, 0, 3, 3)"
     expect(f"SELECT rowid FROM SpatialIndex WHERE {near}", 7)
     expect(f"SELECT AsText(g) FROM {table}", "POINT(1 2)")
+    expect(f"SELECT CheckSpatialIndex('{table}', 'g') AND CheckSpatialIndex()", 1)
     run(node, f"SELECT DropTable(NULL, '{table}')")
     expect(f"SELECT count(*) FROM sqlite_schema WHERE name = '{table}'", 0)
 

@@ -132,29 +132,19 @@ impl Connection<'_> {
             return Box::pin(self.run_within_temp_limits(session, leading, kind, statement)).await;
         }
         let number = self.number().filter(|_| is_numbered);
-        let before = self.state.counters.0.total_changes;
-        let result = self.send(session, number, leading, kind, statement).await;
-        let totals = before.zip(self.state.counters.0.total_changes);
-        if kind.only_reads() && totals.is_some_and(|(before, after)| before != after) {
-            Box::pin(self.admit_function_write(session)).await?;
-        }
-        result
+        self.send(session, number, leading, kind, statement).await
     }
 
-    /// Makes the checks that precede a transaction's first write, after a function has changed rows
-    /// within a SELECT.
+    /// Makes the checks that precede a write, after a function has written within a SELECT.
     async fn admit_function_write(&mut self, session: SessionId) -> Result<(), ConnectionError> {
-        let accepts_writes = self.accepts_writes();
-        // After a write, a SELECT also changes rows if a full-text index flushes its buffer.
-        let Some(open) = self.state.transaction.as_mut().filter(|open| !open.wrote) else {
-            return Ok(());
-        };
+        let open = self.transaction()?;
         open.wrote = true;
-        if open.read_only || !accepts_writes {
+        if open.read_only || !self.accepts_writes() {
             self.connector.database.rollback(session).await?;
             return Err(ConnectionError::read_only());
         }
-        match self.find_earlier_commit(false).await? {
+        // The transaction may be the implicit one of a SELECT that uses TEMP tables.
+        match self.find_earlier_commit(true).await? {
             true => Err(SessionError::Ended(End::Committed(self.committed_earlier())).into()),
             false => Ok(()),
         }
@@ -186,6 +176,9 @@ impl Connection<'_> {
             }
         };
         let is_counted = self.state.counters.update(&mut reply, kind.may_write());
+        if kind.only_reads() && reply.take_function_write() {
+            Box::pin(self.admit_function_write(session)).await?;
+        }
         let outcomes = reply.outcomes;
         if let Some(open) = &mut self.state.transaction {
             open.fresh &= outgoing.is_rejected(&outcomes);

@@ -170,6 +170,8 @@ struct TextFlags {
     may_write: bool,
     /// Like `may_write`, but ignores savepoints and statements that only change TEMP objects.
     may_write_main: bool,
+    /// Whether a function wrote within a statement that SQLite reports as read-only.
+    function_wrote: bool,
     /// Whether the server, rather than SQLite, rejected a statement. SQLite has not rolled back the
     /// changes of such a statement.
     rejected_by_server: bool,

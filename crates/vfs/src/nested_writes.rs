@@ -9,6 +9,10 @@ use std::ffi::{CStr, c_int, c_uint, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The statement with which `SpatiaLite` logs a call. `CheckSpatialIndex()` writes nothing else, and
+/// its result is correct if the statement fails, so it must work in a query.
+const SPATIALITE_LOG: &[u8] = b"INSERT INTO spatialite_history (event_id, table_name, ";
+
 /// Makes `sqlite` count the nested write statements that it starts, whether or not they succeed.
 pub(crate) fn install(sqlite: &Connection, count: &Arc<AtomicU64>) -> rusqlite::Result<()> {
     // SAFETY: the handle is only used for the calls below, while `sqlite` is borrowed.
@@ -19,8 +23,9 @@ pub(crate) fn install(sqlite: &Connection, count: &Arc<AtomicU64>) -> rusqlite::
     let mut code =
         unsafe { ffi::sqlite3_set_clientdata(handle, name.as_ptr(), count, Some(release)) };
     if code == ffi::SQLITE_OK {
+        let events = ffi::SQLITE_TRACE_STMT | ffi::SQLITE_TRACE_ROW;
         // SAFETY: the connection holds a reference to `count` until it has been closed.
-        code = unsafe { ffi::sqlite3_trace_v2(handle, ffi::SQLITE_TRACE_STMT, Some(trace), count) };
+        code = unsafe { ffi::sqlite3_trace_v2(handle, events, Some(trace), count) };
     }
     match code {
         ffi::SQLITE_OK => Ok(()),
@@ -34,21 +39,28 @@ unsafe extern "C" fn release(count: *mut c_void) {
 }
 
 unsafe extern "C" fn trace(
-    _event: c_uint,
+    event: c_uint,
     count: *mut c_void,
     statement: *mut c_void,
     text: *mut c_void,
 ) -> c_int {
-    // SAFETY: the argument of `SQLITE_TRACE_STMT` is a running statement.
+    // SAFETY: the argument of both events is a running statement.
     let reads = unsafe { ffi::sqlite3_stmt_readonly(statement.cast()) } != 0;
     // SAFETY: as above.
     let sql = unsafe { ffi::sqlite3_sql(statement.cast()) };
-    // Only the outermost statement is traced with its own text.
-    if reads || sql.is_null() || sql == text.cast_const().cast() {
-        return 0;
-    }
-    // SAFETY: the text is a C string that lives as long as its statement.
-    if !reads_journal_mode(unsafe { CStr::from_ptr(sql) }.to_bytes()) {
+    let is_write = match event {
+        _ if reads => false,
+        // `sqlite3_blob_open` runs a statement without text, which reports only its row.
+        ffi::SQLITE_TRACE_ROW => sql.is_null(),
+        // Only the outermost statement is traced with its own text.
+        _ if sql.is_null() || sql == text.cast_const().cast() => false,
+        _ => {
+            // SAFETY: the text is a C string that lives as long as its statement.
+            let sql = unsafe { CStr::from_ptr(sql) }.to_bytes();
+            !reads_journal_mode(sql) && !sql.starts_with(SPATIALITE_LOG)
+        }
+    };
+    if is_write {
         // SAFETY: see `install`.
         unsafe { &*count.cast::<AtomicU64>() }.fetch_add(1, Ordering::Relaxed);
     }

@@ -115,7 +115,7 @@ impl OpenTransaction {
             ..Request::default()
         };
         writer.state.result_budget = writer.state.full_result_budget();
-        let mut reply = Reply::default();
+        let (mut reply, mut function_wrote) = (Reply::default(), false);
         if let Err(halt) = writer.state.check_call(statements) {
             reply.outcomes.push(crate::into_outcome(halt)?);
             statements = &[];
@@ -130,6 +130,7 @@ impl OpenTransaction {
             if self.open && !text.flags.rejected_by_server {
                 record(statement, context, &text);
             }
+            function_wrote = text.flags.function_wrote;
             reply.outcomes.extend(text.outcome);
         }
         if let [earlier @ .., _] = statements
@@ -137,6 +138,9 @@ impl OpenTransaction {
             && outline::only_sets_connection_pragmas(earlier)
         {
             writer.state.report_as_rejected_request(&mut reply.outcomes);
+        }
+        if function_wrote && self.open && carried.is_some() {
+            reply.report_function_write();
         }
         writer.state.report_counters(&writer.connection, &mut reply);
         let open = self.open;

@@ -25,6 +25,7 @@ impl TextResult {
         let flags = TextFlags {
             may_write: true,
             may_write_main: true,
+            function_wrote: false,
             rejected_by_server: true,
             irreproducible: false,
         };

@@ -59,6 +59,7 @@ impl WriterState {
         let nested_writes = connection.nested_writes();
         let result = self.step_statement(statement, call, total);
         let function_wrote = reads && connection.nested_writes() != nested_writes;
+        self.flags.function_wrote |= function_wrote;
         self.flags.may_write |= function_wrote;
         self.flags.may_write_main |= function_wrote;
         let result = result.and_then(|result| {

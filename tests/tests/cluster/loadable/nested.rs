@@ -147,6 +147,52 @@ fn a_function_that_writes_fails_where_only_reads_are_allowed() {
 }
 
 #[test]
+fn query_only_rejects_every_write_of_a_function_in_a_transaction() {
+    let (_cluster, node) = &start();
+    node.execute_ok("INSERT INTO t VALUES ('abc')");
+    for begin in ["BEGIN", "BEGIN IMMEDIATE"] {
+        for (first, sql) in [
+            ("UPDATE t SET v = v", ADD),
+            ("PRAGMA table_info(t)", ADD),
+            ("SELECT 1", "SELECT run('DROP TABLE t')"),
+            ("SELECT 1", "SELECT poke()"),
+        ] {
+            let response = drive(node, &[begin, first, "PRAGMA query_only=ON", sql, "COMMIT"]);
+            assert!(response.contains("SQLITE_READONLY"), "{sql}: {response}");
+            assert_eq!(node.rows("SELECT v FROM t", "weak"), Ok(json!([["abc"]])));
+        }
+    }
+}
+
+#[test]
+fn a_retry_does_not_repeat_a_function_that_changes_no_rows() {
+    let (_cluster, node) = &start();
+    let create = "SELECT run('CREATE TABLE t' || hex(randomblob(8)) || ' (v)')";
+    let from_temp = format!("{create} FROM scratch");
+    for (tables, statements) in [(2, &["BEGIN", create, "COMMIT"][..]), (3, &[&from_temp])] {
+        let opened = pipeline(
+            node,
+            &Value::Null,
+            &["CREATE TEMP TABLE scratch AS SELECT 1"],
+        );
+        let responses = [(); 2].map(|()| pipeline(node, &opened["baton"], statements));
+        let found = node.rows("SELECT count(*) FROM sqlite_schema", "weak");
+        assert_eq!(found, Ok(json!([[tables]])), "{responses:?}");
+    }
+}
+
+#[test]
+fn the_log_of_spatialite_does_not_make_a_query_a_write() {
+    let (_cluster, node) = &start();
+    let log = "spatialite_history (event_id, table_name, event)";
+    node.execute_ok(&format!("CREATE TABLE {log}"));
+    let check = format!("SELECT run('INSERT INTO {log} VALUES (1, 2, 3)')");
+    assert_eq!(node.rows(&check, "weak"), Ok(json!([[0]])));
+    let both = format!("{check}, ({ADD})");
+    assert_failed(node, &post(node, "/db/query", &[&both]), "as a write");
+}
+
+#[test]
 fn a_function_cannot_hide_a_rejection_or_a_rollback() {
     let (_cluster, node) = &start();
     for (nested, cause) in [
