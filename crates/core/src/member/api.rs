@@ -247,7 +247,18 @@ impl<M: StateMachine> Member<M> {
         level: ReadLevel,
         bound: ReadBound,
     ) -> Result<ReadPermit, ReadError> {
-        self.inner.reads.permit(level, bound).await
+        let inner = &self.inner;
+        let permit = inner.reads.permit(level, bound).await?;
+        // The other levels need a leader, and a node that has one has joined again.
+        if permit.level == ReadLevel::None
+            && inner.membership.is_removed()
+            && inner.raft.recent_leader().is_none()
+        {
+            let what = "this node was removed from its cluster, so its database is outdated; \
+                        read from a member";
+            return Err(ReadError::Failed { what: what.into() });
+        }
+        Ok(permit)
     }
 
     /// Checks, after a read has run, whether its results may be returned (safety rule 42: leases).

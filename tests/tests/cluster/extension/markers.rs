@@ -345,6 +345,8 @@ fn removed_node_serves_no_reads_and_the_health_check_needs_a_quorum() {
     assert_eq!(response.unwrap().status, 200);
     until("reads fail", || connection.try_run(READ).err());
     assert!(connection.status().contains("was removed"));
+    let error = cluster.nodes[removed].rows(READ, "none").unwrap_err();
+    assert!(error.contains("was removed"), "{error}");
 
     let check = "/readyz?sync&timeout=2s";
     assert!(include_str!("../../../../docs/applications.md").contains(check));
