@@ -3,7 +3,7 @@
 use crate::Webhook;
 use regex::Regex;
 use sqlrep_changes::encoded::{
-    EncodedEntry, EventKind, EventReader, EventWriter, RowFormat, SchemaEvents,
+    EncodedEntry, EventKind, EventReader, EventWriter, Placement, RowFormat, SchemaEvents,
 };
 use sqlrep_changes::{ChangesError, json};
 
@@ -52,7 +52,9 @@ impl Selection {
     ) -> Result<(), ChangesError> {
         let schema = SchemaEvents::new(reader)?;
         let includes = |table: &str| self.schema && self.includes(table);
-        schema.write_leading(writer, &includes).await?;
+        schema
+            .write(Placement::BeforeRows, writer, &includes)
+            .await?;
         let changes = schema.decode()?;
         while let Some(table) = reader.next_table()? {
             match (self.includes(&table.name), self.values) {
@@ -61,6 +63,6 @@ impl Selection {
                 (true, true) => writer.joined_rows(reader, &table, &changes).await?,
             }
         }
-        schema.write_trailing(writer, &includes).await
+        schema.write(Placement::AfterRows, writer, &includes).await
     }
 }

@@ -20,7 +20,7 @@ mod tests;
 pub use chunks::{CHUNK_BYTES, Chunk, Chunks, Output};
 pub use extent::Extent;
 pub use reader::{EventKind, EventReader};
-pub use schema::SchemaEvents;
+pub use schema::{Placement, SchemaEvents};
 pub use writer::{EventWriter, RowFormat};
 
 use crate::{ChangesError, Cursor, EntryChanges, Event, Item, LogRead, Position, Record};

@@ -38,34 +38,17 @@ impl SchemaEvents {
         std::iter::from_fn(|| reader.next_schema_change().transpose()).collect()
     }
 
-    /// Writes the changes of the included tables that precede the rows.
-    pub async fn write_leading(
+    /// Writes the changes at `placement` whose tables `includes` selects.
+    pub async fn write(
         &self,
+        placement: Placement,
         writer: &mut EventWriter<'_>,
-        includes: &Includes<'_>,
-    ) -> Result<(), ChangesError> {
-        self.write(false, writer, includes).await
-    }
-
-    /// Writes the changes of the included tables that follow the rows.
-    pub async fn write_trailing(
-        &self,
-        writer: &mut EventWriter<'_>,
-        includes: &Includes<'_>,
-    ) -> Result<(), ChangesError> {
-        self.write(true, writer, includes).await
-    }
-
-    async fn write(
-        &self,
-        is_after_rows: bool,
-        writer: &mut EventWriter<'_>,
-        includes: &Includes<'_>,
+        includes: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<(), ChangesError> {
         let mut reader = self.start.clone();
         for follows in &self.follows_rows {
             if let Some(change) = reader.next_schema_change()?
-                && *follows == is_after_rows
+                && *follows == (placement == Placement::AfterRows)
             {
                 writer.schema_change(&change, includes).await;
             }
@@ -74,5 +57,12 @@ impl SchemaEvents {
     }
 }
 
-/// Returns whether the table with this name is selected.
-type Includes<'a> = dyn Fn(&str) -> bool + Sync + 'a;
+/// Where a schema change appears among the events of its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Placement {
+    /// Before the first row.
+    BeforeRows,
+    /// After the last row.
+    AfterRows,
+}

@@ -158,14 +158,14 @@ impl<'a> EventWriter<'a> {
     /// Writes a TEXT, a BLOB or a partial BLOB.
     async fn string_value(&mut self, input: &mut Input) -> Decoded<()> {
         let opening = match input.byte()? {
-            TEXT if !self.exact || is_utf8(input)? => return self.text(input).await,
-            BLOB if !self.exact => return self.base64(input).await,
+            TEXT if !self.exact || is_utf8(input)? => return self.quoted(input, text).await,
+            BLOB if !self.exact => return self.quoted(input, base64).await,
             TEXT => br#"{"text":"#,
             BLOB => br#"{"blob":"#,
             _ => return self.partial_blob(input).await,
         };
         self.push(opening);
-        self.base64(input).await?;
+        self.quoted(input, base64).await?;
         self.push(b"}");
         Ok(())
     }
@@ -179,38 +179,39 @@ impl<'a> EventWriter<'a> {
             self.push(br#"{"offset":"#);
             json::integer(&mut self.out.text, input.unsigned()?);
             self.push(br#","blob":"#);
-            self.base64(input).await?;
+            self.quoted(input, base64).await?;
             self.push(b"}");
         }
         self.push(b"]}");
         Ok(())
     }
 
-    async fn text(&mut self, input: &mut Input) -> Decoded<()> {
+    /// Writes the next string as a JSON string, one slice at a time.
+    async fn quoted(&mut self, input: &mut Input, convert: Convert) -> Decoded<()> {
         let end = input.string_end()?;
         self.push(b"\"");
         while input.at < end {
-            let slice = peek_characters(input, end)?;
-            json::unquoted_text(&mut self.out.text, slice);
-            input.at += slice.len();
+            input.at += convert(&mut self.out.text, input, end)?;
             self.out.yield_if_full().await;
         }
         self.push(b"\"");
         Ok(())
     }
+}
 
-    async fn base64(&mut self, input: &mut Input) -> Decoded<()> {
-        let end = input.string_end()?;
-        self.push(b"\"");
-        while input.at < end {
-            let count = SLICE_BYTES.min(end - input.at);
-            json::unquoted_base64(&mut self.out.text, &input.peek(count)?[..count]);
-            input.at += count;
-            self.out.yield_if_full().await;
-        }
-        self.push(b"\"");
-        Ok(())
-    }
+/// Appends the next slice of a string that ends at an offset, and returns the slice's length.
+type Convert = fn(&mut Vec<u8>, &mut Input, usize) -> Decoded<usize>;
+
+fn text(out: &mut Vec<u8>, input: &mut Input, end: usize) -> Decoded<usize> {
+    let slice = peek_characters(input, end)?;
+    json::unquoted_text(out, slice);
+    Ok(slice.len())
+}
+
+fn base64(out: &mut Vec<u8>, input: &mut Input, end: usize) -> Decoded<usize> {
+    let count = SLICE_BYTES.min(end - input.at);
+    json::unquoted_base64(out, &input.peek(count)?[..count]);
+    Ok(count)
 }
 
 /// Returns the next slice of a text that ends at `end`. The slice doesn't end within a character.

@@ -8,7 +8,7 @@ use crate::response::ApiError;
 use crate::response::render::list;
 use bytes::Bytes;
 use sqlrep_changes::encoded::{
-    EventKind, EventReader, EventWriter, Output, RowFormat, SchemaEvents,
+    EventKind, EventReader, EventWriter, Output, Placement, RowFormat, SchemaEvents,
 };
 use sqlrep_changes::{ChangesError, Cursor, json};
 use sqlrep_core::Retry;
@@ -92,7 +92,9 @@ pub(super) async fn event(
     let mut writer = EventWriter::new(out, head, true);
     let schema = SchemaEvents::new(reader)?;
     let includes = |name: &str| tables.includes(name);
-    schema.write_leading(&mut writer, &includes).await?;
+    schema
+        .write(Placement::BeforeRows, &mut writer, &includes)
+        .await?;
     let mut tail = br#"],"primary_keys":{"#.to_vec();
     while let Some(table) = reader.next_table()? {
         if tables.includes(&table.name) {
@@ -102,7 +104,9 @@ pub(super) async fn event(
             strings(&mut tail, names);
         }
     }
-    schema.write_trailing(&mut writer, &includes).await?;
+    schema
+        .write(Placement::AfterRows, &mut writer, &includes)
+        .await?;
     if !writer.has_events() {
         return Ok(false);
     }
