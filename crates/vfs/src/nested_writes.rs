@@ -9,7 +9,7 @@ use std::ffi::{CStr, c_int, c_uint, c_void};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The statement with which `SpatiaLite` logs a call. `CheckSpatialIndex()` writes nothing else, and
+/// The statement that logs a call in `SpatiaLite`. `CheckSpatialIndex()` writes nothing else, and
 /// its result is correct if the statement fails, so it must work in a query.
 const SPATIALITE_LOG: &[u8] = b"INSERT INTO spatialite_history (event_id, table_name, ";
 

@@ -6,7 +6,7 @@
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
 //! allocates nor locks. Cancellation of a thread unwinds through it, so it has no destructors.
 //!
-//! The kernel offers no substitute. inotify doesn't say who has read a file, and the library and the
+//! The kernel offers no substitute. inotify doesn't say who read a file, and the library and the
 //! node read the marker too. fanotify needs privileges, and a seccomp filter disables setuid.
 
 use std::ffi::{CStr, c_int, c_uint};
