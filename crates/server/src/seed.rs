@@ -87,7 +87,7 @@ impl Fetched<'_> {
             Self::Upload(_) => succession::record(cluster, options, None).await,
         }
         if let Some(uploads) = &options.auto_backup
-            && let Err(error) = Box::pin(uploads.record_equal_data(node, self.path())).await
+            && let Err(error) = Box::pin(uploads.compare_initial_data(node, self.path())).await
         {
             tracing::warn!(%error, "failed to compare the initial data with the --auto-backup upload");
         }

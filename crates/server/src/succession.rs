@@ -30,6 +30,9 @@ pub(crate) async fn stop(mut node: Node, options: &ServerOptions) -> Result<(), 
 /// Records the cluster as the successor at every backup destination that it was restored from. With
 /// `--restore-from`, `source` holds the backup and its owner at the time of the restore. With
 /// `--auto-restore`, it is `None`.
+///
+/// A failure doesn't stop the node, because a drill may have read-only credentials. Without the
+/// record, the cluster gets a destination only by a comparison with its newest state.
 pub(crate) async fn record(
     cluster: ClusterId,
     options: &ServerOptions,
@@ -44,6 +47,9 @@ pub(crate) async fn record(
         tracing::warn!(%error, attempt, "failed to record the restore at the backup destination");
         sleep(RETRY_DELAY).await;
     }
+    tracing::error!(
+        "the restore wasn't recorded, so this cluster's backups may need --backup-takeover"
+    );
 }
 
 async fn inherit_upload(cluster: ClusterId, options: &ServerOptions) -> Result<(), BackupError> {

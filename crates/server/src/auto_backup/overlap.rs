@@ -18,7 +18,6 @@ struct Table {
     /// Whether the cluster has the table with all of its columns.
     exists: bool,
     upload_rows: i64,
-    cluster_rows: i64,
     /// Number of the upload's rows that are present unchanged in the cluster.
     shared_rows: i64,
 }
@@ -36,8 +35,7 @@ impl Overlap {
     ) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let decompressed = decompress(upload)?;
         let upload = decompressed.as_ref().map_or(upload, NamedTempFile::path);
-        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
-        let sqlite = Connection::open_with_flags(immutable_uri(cluster), flags)?;
+        let sqlite = open(cluster)?;
         substitute_unknown_collations(&sqlite)?;
         sqlite.execute("ATTACH ? AS upload", [immutable_uri(upload)])?;
         // Virtual tables have no root page; their rows are in ordinary shadow tables.
@@ -56,35 +54,39 @@ impl Overlap {
         self.0.iter().all(is_kept)
     }
 
-    /// Returns whether most of the upload's rows are present unchanged in the cluster. In addition,
-    /// no table may have shrunk by more than half, so that rows seeded by an application's
-    /// migrations don't outweigh a lost table.
-    pub(super) fn is_majority(&self) -> bool {
-        let sum = |rows: fn(&Table) -> i64| self.0.iter().map(rows).sum::<i64>();
-        let has_shrunk = |table: &Table| table.cluster_rows * 2 < table.upload_rows;
-        sum(|table| table.shared_rows) * 2 > sum(|table| table.upload_rows)
-            && !self.0.iter().any(has_shrunk)
-    }
-
     /// Returns whether the cluster has any of the upload's tables.
     pub(super) fn shares_a_table(&self) -> bool {
         self.0.iter().any(|table| table.exists)
     }
 }
 
-/// Returns whether two databases, which may be compressed, have the same tables and rows. This call
+/// Returns whether two databases, which may be compressed, have the same schema and rows. This call
 /// blocks.
-pub(super) fn have_same_rows(
+pub(super) fn have_same_contents(
     left: &Path,
     right: &Path,
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let plain = (decompress(left)?, decompress(right)?);
     let left = plain.0.as_ref().map_or(left, NamedTempFile::path);
     let right = plain.1.as_ref().map_or(right, NamedTempFile::path);
-    Ok(
-        Overlap::measure(left, right)?.is_complete()
-            && Overlap::measure(right, left)?.is_complete(),
-    )
+    Ok(definitions(left)? == definitions(right)?
+        && Overlap::measure(left, right)?.is_complete()
+        && Overlap::measure(right, left)?.is_complete())
+}
+
+/// Returns the indexes, views and triggers. Tables are compared by their columns.
+fn definitions(database: &Path) -> rusqlite::Result<Vec<Vec<u8>>> {
+    let sqlite = open(database)?;
+    let mut select = sqlite.prepare(
+        "SELECT CAST(sql AS BLOB) FROM sqlite_schema \
+         WHERE type != 'table' AND sql IS NOT NULL ORDER BY 1",
+    )?;
+    select.query_map([], |row| row.get(0))?.collect()
+}
+
+fn open(database: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    Connection::open_with_flags(immutable_uri(database), flags)
 }
 
 /// Decompresses a file into a temporary file. Returns `None` if the file isn't compressed.
@@ -122,7 +124,6 @@ fn compare_table(sqlite: &Connection, name: &str) -> rusqlite::Result<Table> {
         return Ok(Table {
             exists: false,
             upload_rows,
-            cluster_rows: 0,
             shared_rows: 0,
         });
     }
@@ -145,7 +146,6 @@ fn compare_table(sqlite: &Connection, name: &str) -> rusqlite::Result<Table> {
     Ok(Table {
         exists: true,
         upload_rows,
-        cluster_rows: count(format!("SELECT count(*) FROM main.{table}"))?,
         shared_rows,
     })
 }
@@ -187,8 +187,8 @@ mod tests {
         let updated = r#"UPDATE "a ""b" SET v = 0 WHERE id = 1"#;
         for (cluster, expected) in [
             (format!("{SCHEMA}{ROWS}"), [true, true, true]),
-            (format!("{SCHEMA}{ROWS}{grown}"), [true, true, true]),
-            (format!("{SCHEMA}{ROWS}{updated}"), [false, true, true]),
+            (format!("{SCHEMA}{ROWS}{grown}"), [true, false, true]),
+            (format!("{SCHEMA}{ROWS}{updated}"), [false, false, true]),
             (
                 format!("{SCHEMA}{ROWS}DELETE FROM same WHERE rowid > 1"),
                 [false, false, true],
@@ -196,10 +196,11 @@ mod tests {
             (SCHEMA.to_owned(), [false, false, true]),
             ("CREATE TABLE other(v)".to_owned(), [false, false, false]),
         ] {
-            let overlap = Overlap::measure(upload.path(), database(&cluster).path()).unwrap();
+            let file = database(&cluster);
+            let overlap = Overlap::measure(upload.path(), file.path()).unwrap();
             let found = [
                 overlap.is_complete(),
-                overlap.is_majority(),
+                have_same_contents(upload.path(), file.path()).unwrap(),
                 overlap.shares_a_table(),
             ];
             assert_eq!(found, expected, "{cluster}");

@@ -5,7 +5,7 @@
 //! the upload is still the restored one and that its owner isn't running.
 
 use super::content::fingerprint;
-use super::overlap::{Overlap, have_same_rows};
+use super::overlap::{Overlap, have_same_contents};
 use super::upload::{UploadError, copy_failed, read_database, within};
 use super::{AutoBackup, AutoRestore};
 use sqlrep_backup::{
@@ -95,9 +95,9 @@ impl AutoBackup {
         }
     }
 
-    /// Records a restore if none is known, but the cluster's initial data in the file `loaded` has
-    /// the rows of another cluster's upload. It must be called before clients can write.
-    pub(crate) async fn record_equal_data(
+    /// Compares the cluster's initial data in the file `loaded` with another owner's upload, unless
+    /// a restore is recorded already. It must be called before clients can write.
+    pub(crate) async fn compare_initial_data(
         &self,
         node: &Node,
         loaded: &Path,
@@ -110,23 +110,17 @@ impl AutoBackup {
         let file = self.restore_file(status.cluster)?;
         let is_undecided = async {
             let marker = self.destination.marker().await?;
-            Ok(
-                marker.is_some_and(|marker| marker.cluster != status.cluster.0)
-                    && file.read().await?.is_none()
-                    && self.destination.size().await?.is_some(),
-            )
+            Ok(owner_of(marker) != Owner::Cluster(status.cluster.0)
+                && !self.takeover.contains(&owner_of(marker))
+                && file.read().await?.is_none()
+                && self.destination.size().await?.is_some())
         };
         if !within(INSPECT_TIMEOUT, is_undecided).await? {
             return Ok(());
         }
         let upload = self.destination.fetch().await?;
         let state = fingerprint(upload.path()).await.map_err(copy_failed)?;
-        if fingerprint(loaded).await.map_err(copy_failed)? == state
-            || is_equal(upload, loaded).await?
-        {
-            file.create(&RestoreRecord::new(state, Some(status.sqlite.checksum)))
-                .await?;
-        }
+        record_if_equal(&file, (upload, &state), loaded, status.sqlite.checksum).await?;
         Ok(())
     }
 
@@ -265,26 +259,19 @@ impl AutoBackup {
             }
             return Ok(Claim::Unneeded);
         }
-        if let Some(record) = file.read().await? {
-            let marked = current.marker.map(marked_state);
-            let state = marked.as_ref().filter(|marked| **marked == record.state);
-            let checked = record.check(state.unwrap_or(&restore.state), None);
-            checked.map_err(|reason| self.rejection(owner, reason))?;
-            if record.checksum == Some(current.checksum) {
-                return Ok(Claim::Unneeded);
-            }
-        } else if current.marker.is_some() {
-            // An outdated copy has every row too, if the owner has only deleted rows.
-            if !is_equal(upload, copy.path()).await? {
-                return Err(self.rejection(owner, Rejection::Unrelated));
-            }
-            file.create(&restore).await?;
-        } else {
-            let descends = |rows: Overlap| rows.is_complete() || rows.is_majority();
-            if !measure(upload, copy).await?.is_some_and(descends) {
-                return Err(self.rejection(owner, Rejection::Unrelated));
-            }
-            file.create(&restore).await?;
+        let Some(record) = file.read().await? else {
+            let upload = (upload, &*restore.state);
+            return match record_if_equal(&file, upload, copy.path(), current.checksum).await? {
+                true => Ok(Claim::Unneeded),
+                false => Err(self.rejection(owner, Rejection::Unrelated)),
+            };
+        };
+        let marked = current.marker.map(marked_state);
+        let state = marked.as_ref().filter(|marked| **marked == record.state);
+        let checked = record.check(state.unwrap_or(&restore.state), None);
+        checked.map_err(|reason| self.rejection(owner, reason))?;
+        if record.checksum == Some(current.checksum) {
+            return Ok(Claim::Unneeded);
         }
         if lease.outlast(rival).await?.is_none() {
             restore.is_fork = true;
@@ -401,13 +388,29 @@ async fn measure(
     Ok(measured.ok())
 }
 
-/// Returns whether `other` is a database with exactly the upload's tables and rows.
-async fn is_equal(upload: NamedTempFile, other: &Path) -> Result<bool, UploadError> {
-    let other = other.to_owned();
-    let compare = tokio::task::spawn_blocking(move || have_same_rows(upload.path(), &other));
-    Ok(compare.await.map_err(copy_failed)?.unwrap_or_else(|error| {
-        // Initial data may be a SQL script.
-        tracing::info!(%error, "failed to compare the existing upload with the initial data");
-        false
-    }))
+/// Records a restore if `database` has exactly the contents of the upload, whose fingerprint is
+/// `state`. More rows prove nothing, because an outdated copy has them too after a deletion.
+async fn record_if_equal(
+    file: &RestoreFile,
+    (upload, state): (NamedTempFile, &str),
+    database: &Path,
+    checksum: u64,
+) -> Result<bool, UploadError> {
+    let path = database.to_owned();
+    let compare = move || {
+        have_same_contents(upload.path(), &path).unwrap_or_else(|error| {
+            // Initial data may be a SQL script.
+            tracing::info!(%error, "failed to compare the existing upload with the database");
+            false
+        })
+    };
+    let is_equal = fingerprint(database).await.map_err(copy_failed)? == state
+        || tokio::task::spawn_blocking(compare)
+            .await
+            .map_err(copy_failed)?;
+    if is_equal {
+        file.create(&RestoreRecord::new(state.to_owned(), Some(checksum)))
+            .await?;
+    }
+    Ok(is_equal)
 }

@@ -391,7 +391,11 @@ mod tests {
         execute(&node, SCHEMA).await;
         execute(&node, "INSERT INTO t VALUES (1), (7)").await;
         assert_refused(&backup, &node, &file, Owner::Unknown).await;
-        execute(&node, "INSERT INTO t VALUES (2)").await;
+        execute(&node, "INSERT INTO t VALUES (2), (3)").await;
+        assert_refused(&backup, &node, &file, Owner::Unknown).await;
+        execute(&node, "DELETE FROM t WHERE v = 7").await;
+        assert_eq!(backup.upload_if_changed(&node, None).await.unwrap(), None);
+        execute(&node, "DELETE FROM t").await;
         let uploaded = backup.upload_if_changed(&node, None).await.unwrap();
         assert!(uploaded.is_some());
         Box::pin(node.stop()).await;
