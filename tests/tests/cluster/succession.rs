@@ -3,7 +3,7 @@
 
 use crate::backups::restore;
 use crate::cluster::Cluster;
-use crate::command::{program, run, sqlrep};
+use crate::command::{program, sqlrep};
 use crate::waiting::{LIMIT, until};
 use rusqlite::Connection;
 use serde_json::json;
@@ -124,6 +124,13 @@ impl Site {
             restored.code.filter(|code| *code == 0)?;
         }
         rows(&to)
+    }
+
+    /// Runs `replicate -once`, and returns its exit code.
+    fn replicate(&self, database: &Path) -> i32 {
+        let backup = self.backup();
+        let run = sqlrep(&["replicate", "-once", text(database), text(&backup)], "");
+        run.code.unwrap()
     }
 
     fn until_backed_up(&self, expected: &str) {
@@ -253,6 +260,8 @@ fn an_owner_returns_until_its_successor_has_written(method: Method) {
     assert_eq!(site.rows().unwrap(), "1,2");
 
     site.restart(&mut owner, &[]);
+    let now_ms = sqlrep_env::Env::real().clock.wall().0;
+    let before_successor = jiff::Timestamp::from_millisecond(now_ms.cast_signed()).unwrap();
     let mut successor = site.start(1);
     owner.stop(0);
     successor.insert(3);
@@ -260,6 +269,16 @@ fn an_owner_returns_until_its_successor_has_written(method: Method) {
     site.restart(&mut owner, &[]);
     owner.stop(1);
     assert_eq!(site.rows().unwrap(), "1,2,3");
+
+    if method != Method::Scheduled {
+        let before = format!("-timestamp={before_successor}");
+        let (_directory, history) = restore(&site.backup(), &[&before]);
+        assert_eq!(rows(&history).unwrap(), "1,2");
+    }
+    let flag = takeover_flag(&owner.log());
+    site.restart(&mut owner, &[flag]);
+    owner.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,2");
 }
 
 fn a_graceful_stop_completes_the_backup_and_releases_the_lease(method: Method) {
@@ -323,13 +342,7 @@ fn the_last_node_fails_if_the_destination_is_unavailable() {
 fn only_the_owner_replicates_an_older_restored_state() {
     let site = Site::new(Method::Standalone, "1s");
     let (backup, owner) = (site.backup(), site.directory.path().join("app.db"));
-    let replicate = |database: &Path| {
-        let mut command = program();
-        command
-            .args(["replicate", "-once"])
-            .args([database, &backup]);
-        run(command, "").code.unwrap()
-    };
+    let replicate = |database: &Path| site.replicate(database);
     for id in [1, 2] {
         insert(&owner, id);
         assert_eq!(replicate(&owner), 0);
@@ -369,6 +382,108 @@ fn an_unmarked_copy_names_the_state_that_it_replaces() {
     let txid = log.split(' ').find(|word| word.starts_with("--txid="));
     let (_directory, previous) = restore(&backup, &[txid.expect(&log)]);
     assert_eq!(rows(&previous).unwrap(), "1");
+}
+
+#[test]
+fn a_plain_copy_of_a_restored_file_is_a_successor() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    let copy = |name: &str| {
+        let (_directory, restored) = restore(&site.backup(), &[]);
+        let path = site.directory.path().join(name);
+        fs::write(&path, fs::read(restored).unwrap()).unwrap();
+        path
+    };
+    let outdated = copy("outdated.db");
+    owner.insert(2);
+    owner.stop(0);
+    assert_eq!(site.replicate(&outdated), 1);
+    insert(&outdated, 9);
+    assert_eq!(site.replicate(&outdated), 1);
+    assert_eq!(site.rows().unwrap(), "1,2");
+
+    let newest = copy("newest.db");
+    assert_eq!(site.replicate(&newest), 0);
+    insert(&newest, 3);
+    assert_eq!(site.replicate(&newest), 0);
+    assert_eq!(site.rows().unwrap(), "1,2,3");
+}
+
+#[test]
+fn an_unmarked_database_that_has_met_the_owner_needs_a_takeover() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    let other = site.directory.path().join("other.db");
+    insert(&other, 9);
+    assert_eq!(site.replicate(&other), 1);
+    owner.stop(0);
+    assert_eq!(site.replicate(&other), 1);
+    assert_eq!(site.rows().unwrap(), "1");
+}
+
+#[test]
+fn a_restore_that_found_no_backup_does_not_grant_a_later_one() {
+    let site = Site::new(Method::Standalone, "1s");
+    let [first, second] = ["a.db", "b.db"].map(|name| site.directory.path().join(name));
+    let backup = format!("file://{}", text(&site.backup()));
+    for (id, database) in [(1, &first), (2, &second)] {
+        let command = ["restore", "-if-db-not-exists", "-if-replica-exists"];
+        let paths = ["-o", text(database), &backup];
+        assert_eq!(sqlrep(&[command, paths].concat(), "").code, Some(0));
+        insert(database, id);
+    }
+    assert_eq!([site.replicate(&first), site.replicate(&second)], [0, 1]);
+    assert_eq!(site.rows().unwrap(), "1");
+}
+
+#[test]
+fn an_empty_file_that_prevents_a_restore_does_not_replace_the_backup() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    owner.stop(0);
+    let directory = tempfile::tempdir().unwrap();
+    File::create(directory.path().join("app.db")).unwrap();
+    let mut other = Instance::Standalone(directory, None);
+    site.restart(&mut other, &[]);
+    other.stop(1);
+    assert_eq!(site.rows().unwrap(), "1");
+}
+
+/// Two processes overlap in a deployment without downtime.
+#[test]
+fn a_second_process_for_the_same_restored_file_is_not_a_rival() {
+    let (site, mut owner) = Site::with_owner(Method::Standalone);
+    let mut successor = site.start(1);
+    until("the successor stands by", || {
+        successor.log().find("isn't being backed up")
+    });
+    owner.stop(0);
+    let Instance::Standalone(directory, Some(process)) = &successor else {
+        unreachable!("the method is that of a standalone database");
+    };
+    process.signal(Signal::STOP).unwrap();
+    successor.insert(2);
+    let code = site.replicate(&directory.path().join("app.db"));
+    process.signal(Signal::CONT).unwrap();
+    assert_eq!(code, 0);
+    successor.insert(3);
+    successor.stop(0);
+    assert_eq!(site.rows().unwrap(), "1,2,3");
+}
+
+#[test]
+fn a_stale_successor_without_its_record_needs_a_takeover() {
+    for method in [Method::Continuous, Method::Scheduled] {
+        let (site, mut owner) = Site::with_owner(method);
+        let mut successor = site.start(1);
+        successor.stop(0);
+        owner.execute("UPDATE t SET id = 2");
+        owner.stop(0);
+        let files = site.backup().read_dir().unwrap();
+        let mut files = files.map(|file| file.unwrap().path());
+        fs::remove_file(files.find(|file| text(file).contains("restored-")).unwrap()).unwrap();
+        site.restart(&mut successor, &[]);
+        successor.insert(2);
+        successor.stop(1);
+        assert_eq!(site.rows().unwrap(), "2");
+    }
 }
 
 #[test]
@@ -414,23 +529,46 @@ fn an_outdated_load_does_not_undo_a_deletion_in_an_upload() {
 
 #[test]
 fn outdated_initial_data_does_not_undo_a_deletion_in_an_upload() {
+    check_outdated_initial_data("DELETE FROM t WHERE id = 2", true);
+}
+
+#[test]
+fn outdated_initial_data_does_not_undo_a_deletion_in_an_upload_without_an_owner() {
+    check_outdated_initial_data("DELETE FROM t WHERE id = 2", false);
+}
+
+#[test]
+fn outdated_initial_data_does_not_undo_a_schema_change_in_an_upload() {
+    check_outdated_initial_data("CREATE VIEW v AS SELECT 1", true);
+}
+
+fn check_outdated_initial_data(change: &str, has_owner: bool) {
     let mut site = Site::new(Method::Scheduled, "20ms");
     let seed = site.directory.path().join("seed.db");
     insert(&seed, 1);
     insert(&seed, 2);
     site.flags[1] = format!("--init-from={}", seed.display());
     let mut owner = site.start(1);
-    owner.execute("DELETE FROM t WHERE id = 2");
+    owner.execute(change);
     owner.stop(0);
+    if !has_owner {
+        fs::remove_file(site.backup().join(".app.db.owner.json")).unwrap();
+    }
+    let upload = || fs::read(site.backup().join("app.db")).unwrap();
+    let before = upload();
     site.start(1).stop(1);
-    assert_eq!(site.rows().unwrap(), "1");
+    assert!(upload() == before);
 
-    fs::remove_file(&seed).unwrap();
-    insert(&seed, 1);
+    // The bytes differ from the upload's, but the contents don't.
+    let sql = format!("{change}; CREATE TABLE dropped (v); DROP TABLE dropped");
+    Connection::open(&seed)
+        .unwrap()
+        .execute_batch(&sql)
+        .unwrap();
     let mut successor = site.start(1);
     successor.insert(3);
     successor.stop(0);
-    assert_eq!(site.rows().unwrap(), "1,3");
+    assert_eq!(site.rows().unwrap(), rows(&seed).unwrap() + ",3");
 }
 
 #[test]

@@ -2,8 +2,9 @@
 //! [`succession`](crate::succession).
 //!
 //! The owner is the writer whose id is in the newest file. It may store anything, including an
-//! older copy of its database. A database that has neither a writer id nor a recorded restore can't
-//! be distinguished from an owner that has lost its directory, so it counts as the owner.
+//! older copy of its database. A database that has neither a writer id nor a recorded restore may
+//! be that of an owner that has lost its directory. It counts as the owner's, unless it is a copy
+//! of a state in the backup or finds the owner running.
 
 use super::capture::{self, Capture};
 use super::files::Version;
@@ -11,8 +12,9 @@ use super::{Run, checksum, identity};
 use crate::error::BackupError;
 use crate::lease::{Lease, LeaseFile};
 use crate::owner::Owner;
-use crate::plan::{Goal, Plan};
+use crate::plan::{Goal, Plan, listed_header};
 use crate::stamp::Stamp;
+use crate::store::Level;
 use crate::succession::{Rejection, RestoreRecord};
 use crate::writer::Writer;
 use sqlrep_ltx::Header;
@@ -102,10 +104,19 @@ impl Run {
         capture: &mut Capture,
         lease: LeaseFile,
     ) -> Result<Admission, BackupError> {
-        let Some(mut restore) = self.load_ownership()? else {
-            return lease.take().await.map(Admission::Leased);
-        };
+        if self.load_ownership()?.is_none()
+            && self.ownership().writer.is_none()
+            && let Some(lease) = self.identify(capture, &lease).await?
+        {
+            return Ok(Admission::Leased(lease));
+        }
+        let mut is_fork = false;
         loop {
+            // Another process may replicate the same file, and have made it the owner's.
+            let Some(mut restore) = self.load_ownership()? else {
+                return lease.take().await.map(Admission::Leased);
+            };
+            restore.is_fork |= is_fork;
             let writer = Writer::resume(self.store.clone()).await?;
             let Some(last) = writer.last().filter(|last| !self.may_replace(last)) else {
                 return lease.take().await.map(Admission::Leased);
@@ -119,12 +130,12 @@ impl Run {
             }
             if !has_checksum(capture, restore.checksum).await? {
                 let rival = lease.rival().await?;
-                if let Some(lease) = lease.outlast(rival).await? {
+                if let Some(lease) = lease.clone().outlast(rival).await? {
                     return Ok(Admission::Leased(lease));
                 }
-                restore.is_fork = true;
+                (restore.is_fork, is_fork) = (true, true);
                 identity::write_restore(&self.path, &self.path, &restore)?;
-                return Ok(Admission::Rejected(self.rejection(last, Rejection::Forked)));
+                continue;
             }
             // Maintenance and repairs need the lease, and don't change the backup's data.
             if self.settings.once || writer.damage().is_some() {
@@ -136,6 +147,57 @@ impl Run {
             let has_changed = || self.is_ending() || self.versions(capture) != versions;
             self.stand_by(last, &lease, has_changed).await?;
         }
+    }
+
+    /// Looks for evidence that a database without local records isn't the owner's, and records it.
+    /// Returns the lease if the search has acquired it.
+    async fn identify(
+        &self,
+        capture: &mut Capture,
+        lease: &LeaseFile,
+    ) -> Result<Option<Lease>, BackupError> {
+        // The state is fixed first, because the application may be about to write. All empty
+        // databases are equal, without being copies.
+        let whole = capture.whole(None)?.filter(|(whole, _)| whole.pages > 1);
+        let writer = Writer::resume(self.store.clone()).await?;
+        let is_foreign =
+            |last: &Header| checksum::writer(last).is_some() && !self.may_replace(last);
+        if !writer.last().is_some_and(is_foreign) {
+            return Ok(None);
+        }
+        if let Some((whole, _)) = whole
+            && let Some(restore) = self
+                .find_state(capture::hash(whole).await?.checksum())
+                .await?
+        {
+            identity::write_restore(&self.path, &self.path, &restore)?;
+            return Ok(None);
+        }
+        let Some(rival) = lease.rival().await? else {
+            return Ok(None);
+        };
+        if let Some(lease) = lease.clone().outlast(Some(rival.clone())).await? {
+            return Ok(Some(lease));
+        }
+        identity::record_empty_restore(&self.path, &self.env)?;
+        Err(lease.conflict_error(&rival))
+    }
+
+    /// Describes a restore of the state with this checksum. Compacted files record no checksum.
+    async fn find_state(&self, wanted: u64) -> Result<Option<RestoreRecord>, BackupError> {
+        for level in [Level::CHANGES, Level::SNAPSHOTS] {
+            for file in self.store.list(level).await?.iter().rev() {
+                match listed_header(&*self.store, file).await {
+                    Ok(header) if checksum::decode(&header) == Some(wanted) => {
+                        let state = identity::state(header.max, header.unix_ms);
+                        return Ok(Some(RestoreRecord::new(state, Some(wanted))));
+                    }
+                    Ok(_) | Err(BackupError::Damaged { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn versions(&self, capture: &Capture) -> [Option<Version>; 2] {

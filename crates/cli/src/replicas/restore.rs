@@ -36,6 +36,7 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
     if to.exists() && !arguments.dry_run {
         let name = escape_control(&to.display().to_string());
         if arguments.if_db_not_exists {
+            record_empty_start(&to);
             return Ok(skipped(arguments, format!("{name} already exists\n")));
         }
         if !arguments.force && !arguments.follow {
@@ -54,6 +55,10 @@ fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
         };
         match done {
             Err(BackupError::Empty { place }) if arguments.if_replica_exists => {
+                // With both flags, this is the start of an application that is replicated next.
+                if arguments.if_db_not_exists && !arguments.dry_run && !arguments.follow {
+                    record_empty_start(&to);
+                }
                 let place = escape_control(&place);
                 Ok(skipped(arguments, format!("{place} has no backup\n")))
             }
@@ -172,14 +177,15 @@ async fn warn_if_before_index(
 pub(super) async fn restore_if_missing(database: &Database) -> Result<(), BackupError> {
     let to = &database.path;
     if to.try_exists().map_err(local_error(to))? {
+        record_empty_start(to);
         return Ok(());
     }
     let (store, path) = (database.place.open()?, to.display());
     let plan = match Plan::find(&store, Goal::Newest).await {
         Err(BackupError::Empty { .. }) => {
             tracing::info!(%path, "there is no backup to restore");
-            create_parent(to)?;
-            return record_empty_restore(to, &Env::real());
+            record_empty_start(to);
+            return Ok(());
         }
         plan => plan?,
     };
@@ -190,6 +196,22 @@ pub(super) async fn restore_if_missing(database: &Database) -> Result<(), Backup
     restored.persist(false)?;
     tracing::info!(%path, %txid, "restored the database");
     Ok(())
+}
+
+/// Keeps a database that starts empty, although a restore was requested, from replacing another
+/// writer's backup. A file of zero bytes, as from `touch`, prevents the restore.
+fn record_empty_start(database: &Path) {
+    if database.metadata().is_ok_and(|file| file.len() > 0) {
+        return;
+    }
+    let recorded =
+        create_parent(database).and_then(|()| record_empty_restore(database, &Env::real()));
+    if let Err(error) = recorded {
+        let error = escape_control(&error.to_string());
+        terminal::note(&format!(
+            "warning: failed to store the id of the backup's writer: {error}\n"
+        ));
+    }
 }
 
 /// Creates the missing directories above `file`. Like the database, they are private.
