@@ -10,7 +10,7 @@ use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
 use crate::router::{Call, Router, set_cluster_header, set_index_header, set_position_header};
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Body, Frame};
@@ -98,11 +98,17 @@ pub(crate) async fn dump(router: &Router, call: &Call<'_>) -> Result<Response, A
 
 async fn download(router: &Router, options: BackupOptions) -> Result<Response, ApiError> {
     let is_sql = options.format == BackupFormat::Sql;
-    let backup = router.api.admin.backup(options).await?;
+    let mut backup = router.api.admin.backup(options).await?;
+    // A dump can fail because of the schema, and only the status can report that.
+    let first = match is_sql {
+        true => backup.pieces.next().await.map_err(FileError::Failed)?,
+        false => None,
+    };
     let pieces = stream::try_unfold(backup.pieces, |mut pieces| async move {
         let chunk = pieces.next().await.map_err(io::Error::other)?;
         Ok::<_, io::Error>(chunk.map(|chunk| (Frame::data(chunk), pieces)))
     });
+    let pieces = stream::iter(first.map(Frame::data).map(Ok)).chain(pieces);
     let body: ResponseBody = Either::Right(BodyExt::boxed_unsync(StreamBody::new(pieces)));
     let mut response = Response::new(body);
     let content_type = match is_sql {
