@@ -64,3 +64,22 @@ fn a_dump_warns_if_it_may_not_restore_the_database() {
         }
     }
 }
+
+#[test]
+fn a_dump_that_cannot_read_a_table_reports_the_reason() {
+    let (cluster, file) = (Cluster::start(1), tempfile::NamedTempFile::new().unwrap());
+    let sqlite = Connection::open(file.path()).unwrap();
+    sqlite.create_collation("own", str::cmp).unwrap();
+    // The first table fills several chunks of the response.
+    let sql = "CREATE TABLE a AS SELECT zeroblob(500000);
+        CREATE TABLE b (k COLLATE own PRIMARY KEY) WITHOUT ROWID";
+    sqlite.execute_batch(sql).unwrap();
+    let address = format!("--addr=http://{}", cluster.nodes[0].http);
+    let loaded = sqlrep(&["load", file.path().to_str().unwrap(), &address], "");
+    assert_eq!(loaded.code, Some(0), "{loaded:?}");
+    let dumped = sqlrep(&["shell", "-c", ".dump", &address], "");
+    assert_ne!(dumped.code, Some(0));
+    for part in ["table b needs the collation own", "as a SQLite file"] {
+        assert!(dumped.err.contains(part), "{}", dumped.err);
+    }
+}

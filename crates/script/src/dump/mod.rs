@@ -118,6 +118,7 @@ fn name_missing_collations(sqlite: &Connection, error: rusqlite::Error) -> rusql
             message += &format!("; {part}");
         }
     }
+    message += "; back up the database as a SQLite file";
     rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(code), Some(message))
 }
 
@@ -161,6 +162,12 @@ impl<W: Write> Dump<'_, W> {
         let declarations = declarations::find(self.sqlite, &self.filter);
         let declarations = declarations.map_err(failed("read the schema"))?;
         let tables = schema::tables(self.sqlite, &self.filter)?;
+        // Once a client has received rows, it can't be told why the dump has failed.
+        for table in tables.iter().filter(|table| !table.is_virtual) {
+            let select = self.sqlite.prepare(&table.select(self.order.is_some()));
+            let select = select.map_err(|error| name_missing_collations(self.sqlite, error));
+            select.map_err(failed("read a table"))?;
+        }
         let mismatch = declarations.iter().find(|(pragma, _)| *pragma == INDEX);
         let found = warning::find(self.sqlite, &tables, mismatch.map(|(_, name)| &**name));
         if let Some(text) = found.map_err(failed("read the schema"))? {
@@ -252,9 +259,7 @@ impl<W: Write> Dump<'_, W> {
     /// Writes the rows of `table` and returns their number.
     fn rows(&mut self, table: &Table) -> Result<u64, ScriptError> {
         let sql = table.select(self.order.is_some());
-        let select = self.sqlite.prepare(&sql);
-        let select = select.map_err(|error| name_missing_collations(self.sqlite, error));
-        let mut select = select.map_err(failed("read a table"))?;
+        let mut select = self.sqlite.prepare(&sql).map_err(failed("read a table"))?;
         let mut rows = select.raw_query();
         let name = quoted(&table.name);
         let plain = format!("INSERT INTO {name} VALUES(");
