@@ -22,7 +22,7 @@ const LEVELS: [(&str, u32); 37] = [
     ("page-client", 3),
     ("sql", 10),
     ("core", 10),
-    ("access", 10),
+    ("access", 3),
     ("backup", 10),
     ("mirror", 10),
     ("raft-log", 20),
@@ -50,7 +50,9 @@ const RESTRICTED: [(&str, &[&str]); 4] = [
     ("openraft", &["core"]),
     (
         "hyper",
-        &["http-api", "backup", "webhook", "server", "bench", "cli"],
+        &[
+            "access", "http-api", "backup", "webhook", "server", "bench", "cli",
+        ],
     ),
     (
         "rustix",

@@ -22,7 +22,12 @@
 mod certificates;
 mod deprecated;
 mod error;
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub mod http;
 mod jwt;
+#[doc(hidden)]
+pub mod redact;
 mod secret;
 mod text;
 mod tls;
@@ -34,6 +39,8 @@ mod watched;
 pub use deprecated::{Admitted, hashed};
 pub use error::AccessError;
 pub use jwt::{JwtAccess, JwtKeys, JwtRejection};
+#[doc(hidden)]
+pub use text::decode_text;
 pub use text::read_text;
 pub use tls::{Acceptor, Connector, Identity, Tls, begins_tls};
 pub use trust::Trust;

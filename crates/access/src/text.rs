@@ -34,20 +34,17 @@ pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, AccessError> {
         let mib = bytes_max >> 20;
         return Err(content(format!("the file is larger than {mib} MiB")));
     }
-    decode(bytes).ok_or_else(|| content("the file is not valid UTF-8 or UTF-16 text".to_owned()))
+    decode_text(&bytes)
+        .map_err(|_| content("the file is not valid UTF-8 or UTF-16 text".to_owned()))
 }
 
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks(2).map(|two| two.try_into().map(unit));
-        let units: Result<Vec<u16>, _> = units.collect();
-        String::from_utf16(&units.ok()?).ok()
-    };
-    match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes).ok(),
+/// Decodes a file without its byte-order mark. The error is the text with its invalid sequences
+/// replaced. Internal to sqlrep.
+#[doc(hidden)]
+pub fn decode_text(bytes: &[u8]) -> Result<String, String> {
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (text, _, true) => Err(text.into_owned()),
     }
 }
 
@@ -67,9 +64,9 @@ mod tests {
             wide([0xff, 0xfe], u16::to_le_bytes),
             wide([0xfe, 0xff], u16::to_be_bytes),
         ] {
-            assert_eq!(decode(bytes).as_deref(), Some("é\r\n"));
+            assert_eq!(decode_text(&bytes).as_deref(), Ok("é\r\n"));
         }
-        assert_eq!(decode(vec![0xff, 0xfe, 1]), None);
-        assert_eq!(decode(vec![0xc3]), None);
+        assert_eq!(decode_text(&[0xff, 0xfe, 1]).unwrap_err(), "\u{fffd}");
+        assert_eq!(decode_text(b"a\xc3").unwrap_err(), "a\u{fffd}");
     }
 }

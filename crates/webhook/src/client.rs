@@ -1,20 +1,13 @@
-//! The HTTP client, which posts one body at a time and keeps its connection open in between.
+//! Posts one body at a time, follows redirects, and keeps the connection open in between.
 
 use crate::body::{Body, Upload};
 use crate::endpoint::HttpEndpoint;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION, USER_AGENT};
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
-use sqlrep_access::Connector;
-use std::error::Error;
-use std::sync::Arc;
+use sqlrep_access::http::{self, Dialer, RequestError};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::{Origin, Position, Url};
 
@@ -28,23 +21,22 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct Client {
     endpoint: HttpEndpoint,
-    tls: Arc<Connector>,
+    dialer: Dialer,
     timeout: Duration,
     idle: Option<Connection>,
 }
 
 struct Connection {
     origin: Origin,
-    sender: SendRequest<Upload>,
-    /// The task that does the I/O. Dropping it closes the connection.
-    _task: JoinSet<hyper::Result<()>>,
+    /// Dropping the client closes the connection.
+    client: http::Client<Upload>,
 }
 
 impl Client {
-    pub(crate) fn new(endpoint: HttpEndpoint, tls: Arc<Connector>, timeout: Duration) -> Self {
+    pub(crate) fn new(endpoint: HttpEndpoint, dialer: Dialer, timeout: Duration) -> Self {
         Self {
             endpoint,
-            tls,
+            dialer,
             timeout,
             idle: None,
         }
@@ -94,27 +86,27 @@ impl Client {
         url: &Url,
         body: &Body,
     ) -> Result<(Response<Incoming>, Connection), String> {
-        let mut request = self.request(url, body)?;
-        // The server may have closed the idle connection. That is a failure only if it happens
-        // after the request has been written.
-        if let Some(mut idle) = self.idle.take().filter(|idle| idle.origin == url.origin())
-            && idle.sender.ready().await.is_ok()
-        {
-            match idle.sender.try_send_request(request).await {
-                Ok(response) => return Ok((response, idle)),
-                Err(mut error) => {
-                    let unsent = error.take_message();
-                    request = unsent.ok_or_else(|| describe(&error.into_error()))?;
-                }
+        let idle = self.idle.take().filter(|idle| idle.origin == url.origin());
+        let connection = idle.unwrap_or_else(|| {
+            let mut dialer = self.dialer.clone();
+            // The attempt as a whole has a timeout.
+            (dialer.link_local, dialer.timeout) = (self.endpoint.link_local(url), Duration::MAX);
+            Connection {
+                origin: url.origin(),
+                client: http::Client::scoped(dialer),
             }
+        });
+        let request = self.request(url, body)?;
+        match connection.client.send(request).await {
+            Ok(response) => Ok((response, connection)),
+            Err(RequestError::Interrupted(cause)) => Err(format!("the request failed: {cause}")),
+            Err(error) => Err(format!("failed to connect to {}: {error}", authority(url))),
         }
-        let mut connection = self.connect(url).await?;
-        let response = connection.sender.send_request(request).await;
-        Ok((response.map_err(|error| describe(&error))?, connection))
     }
 
     fn request(&self, url: &Url, body: &Body) -> Result<Request<Upload>, String> {
-        let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
+        let target = &url[Position::BeforeHost..Position::AfterQuery];
+        let mut request = Request::post(format!("{}://{target}", url.scheme()))
             .header(HOST, authority(url))
             .header(USER_AGENT, concat!("sqlrep/", env!("CARGO_PKG_VERSION")))
             .header(CONTENT_TYPE, "application/json");
@@ -122,19 +114,7 @@ impl Client {
             request = request.header(AUTHORIZATION, authorization);
         }
         let request = request.body(body.upload());
-        request.map_err(|error| describe(&error))
-    }
-
-    async fn connect(&self, url: &Url) -> Result<Connection, String> {
-        let failed = |error| format!("failed to connect to {}: {error}", authority(url));
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let port = url.port_or_known_default().unwrap_or_default();
-        let stream = TcpStream::connect((host, port)).await.map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
-        match url.scheme() {
-            "https" => handshake(url, self.tls.connect(host, stream).await.map_err(failed)?).await,
-            _ => handshake(url, stream).await,
-        }
+        request.map_err(|error| format!("the request failed: {error}"))
     }
 
     /// Discards the response's body, and keeps the connection for the next request if possible.
@@ -144,25 +124,6 @@ impl Client {
             self.idle = Some(connection);
         }
     }
-}
-
-async fn handshake<S>(url: &Url, stream: S) -> Result<Connection, String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    // Go writes header names in title case, and a simple receiver may depend on that.
-    let mut builder = Builder::new();
-    let started = builder
-        .title_case_headers(true)
-        .handshake(TokioIo::new(stream));
-    let (sender, driver) = started.await.map_err(|error| describe(&error))?;
-    let mut task = JoinSet::new();
-    task.spawn(driver);
-    Ok(Connection {
-        origin: url.origin(),
-        sender,
-        _task: task,
-    })
 }
 
 fn authority(url: &Url) -> &str {
@@ -180,8 +141,52 @@ fn redirect_target(from: &Url, location: Option<&str>) -> Result<Url, &'static s
     }
 }
 
-/// Describes an error with its innermost cause, which hyper's own message omits.
-fn describe(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    format!("the request failed: {}", causes.last().unwrap_or(error))
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Webhook;
+    use crate::endpoint::Endpoint;
+    use serde_json::json;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_proxy_is_used_only_on_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = format!("http://ann:p%40ss@{}", listener.local_addr().unwrap());
+        let read = |enabled: bool| {
+            let endpoint = "http://u:p@receiver.test/hook";
+            let config = json!({"endpoint": endpoint, "proxy_from_environment": enabled});
+            Webhook::from_json(&config.to_string()).unwrap()
+        };
+        read(false).dialer(&|name| panic!("{name} was read"));
+
+        let webhook = read(true);
+        let mut dialer = webhook.dialer(&|name| (name == "HTTP_PROXY").then(|| proxy.clone()));
+        dialer.before_lookup = |host| assert_eq!(host, "127.0.0.1");
+        let Endpoint::Http(endpoint) = webhook.endpoint else {
+            unreachable!("the endpoint is a URL");
+        };
+        let server = tokio::spawn(async move {
+            let (mut stream, mut header) = (listener.accept().await.unwrap().0, String::new());
+            while !header.ends_with("\r\n\r\n") {
+                header.push(stream.read_u8().await.unwrap().into());
+            }
+            stream
+                .write_all(b"HTTP/1.1 204 None\r\n\r\n")
+                .await
+                .unwrap();
+            header
+        });
+        let mut client = Client::new(endpoint, dialer, Duration::from_secs(60));
+        client.post(&Body::new(Vec::new(), 0)).await.unwrap();
+        let header = server.await.unwrap();
+        for line in [
+            "POST http://receiver.test/hook HTTP/1.1",
+            "Authorization: Basic dTpw",
+            "Proxy-Authorization: Basic YW5uOnBAc3M=",
+        ] {
+            assert!(header.lines().any(|sent| sent == line), "{header}");
+        }
+    }
 }

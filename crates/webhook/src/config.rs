@@ -4,6 +4,7 @@ use crate::endpoint::Endpoint;
 use crate::{WebhookError, filter};
 use regex::Regex;
 use serde_json::{Map, Value};
+use sqlrep_access::http::{Dialer, Proxies};
 use sqlrep_access::{Connector, Identity, Trust, read_text};
 use sqlrep_env::parse_duration;
 use std::collections::BTreeMap;
@@ -21,7 +22,8 @@ const DURATION_MAX: Duration = Duration::from_hours(24 * 365);
 #[derive(Clone, Debug)]
 pub struct Webhook {
     pub(crate) endpoint: Endpoint,
-    pub(crate) tls: Arc<Connector>,
+    tls: Arc<Connector>,
+    proxy_from_environment: bool,
     pub(crate) service_id: Option<String>,
     pub(crate) row_ids_only: bool,
     pub(crate) schema_events: bool,
@@ -98,6 +100,17 @@ impl Webhook {
         matches!(self.endpoint, Endpoint::Stdout)
     }
 
+    /// Returns the settings for connections. A proxy is used only on request, because the host's
+    /// proxy may be unable to reach an internal receiver, and would see the events.
+    pub(crate) fn dialer(&self, variables: &dyn Fn(&str) -> Option<String>) -> Dialer {
+        let mut dialer = Dialer::default();
+        dialer.tls = Some(self.tls.clone());
+        if self.proxy_from_environment {
+            dialer.proxies = Arc::new(Proxies::read(variables));
+        }
+        dialer
+    }
+
     fn from_object(object: Map<String, Value>) -> Result<Self, String> {
         let mut keys = Keys::default();
         keys.add("", object);
@@ -111,6 +124,7 @@ impl Webhook {
         Ok(Self {
             endpoint: Endpoint::parse(&endpoint)?,
             tls: Arc::new(connector(&mut keys)?),
+            proxy_from_environment: keys.switch("proxy_from_environment")?,
             service_id: keys.text("service_id")?,
             row_ids_only: keys.switch("row_ids_only")?,
             schema_events: keys.switch("schema_events")?,

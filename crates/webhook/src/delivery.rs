@@ -121,7 +121,8 @@ impl Sender {
         let mut sink = match &webhook.endpoint {
             Endpoint::Stdout => Sink::Stdout(Stdout::default()),
             Endpoint::Http(endpoint) => {
-                let client = Client::new(endpoint.clone(), webhook.tls.clone(), webhook.timeout);
+                let dialer = webhook.dialer(&|name| std::env::var(name).ok());
+                let client = Client::new(endpoint.clone(), dialer, webhook.timeout);
                 Sink::Http(Box::new(client))
             }
         };

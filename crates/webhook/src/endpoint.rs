@@ -1,14 +1,10 @@
 //! The destination of the events, and its credentials.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
-use percent_encoding::percent_decode_str;
+use sqlrep_access::http::{LinkLocal, basic_authorization};
+use sqlrep_access::redact::redact_endpoint;
 use std::fmt;
-use url::{Position, Url};
-
-/// The text that replaces a secret, as in rqlite.
-const MASK: &str = "xxxxx";
+use url::Url;
 
 /// Where the bodies are sent.
 #[derive(Clone, Debug)]
@@ -55,35 +51,22 @@ impl HttpEndpoint {
     /// Returns the `Authorization` header for a request to `target`, which a redirect may have
     /// chosen.
     pub(crate) fn authorization(&self, target: &Url) -> Option<HeaderValue> {
-        let (user, password) = (self.0.username(), self.0.password());
-        if (user.is_empty() && password.is_none()) || target.origin() != self.0.origin() {
-            return None;
+        basic_authorization(&self.0).filter(|_| target.origin() == self.0.origin())
+    }
+
+    /// Returns the link-local addresses that `target` may have. The operator may choose such a
+    /// receiver, as on a container's host, but a redirect may not.
+    pub(crate) fn link_local(&self, target: &Url) -> LinkLocal {
+        match target.host() == self.0.host() {
+            true => LinkLocal::ExceptMetadata,
+            false => LinkLocal::Blocked,
         }
-        let pair = format!("{user}:{}", password.unwrap_or_default());
-        let pair: Vec<u8> = percent_decode_str(&pair).collect();
-        let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(pair)));
-        let mut value = value.expect("base64 is valid in a header");
-        value.set_sensitive(true);
-        Some(value)
     }
 }
 
-/// Masks the password. Tokens are commonly passed as a user without a password, or in the query, so
-/// those are masked too.
 impl fmt::Debug for HttpEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let url = &self.0;
-        write!(f, "{}://", url.scheme())?;
-        match (url.username(), url.password()) {
-            ("", None) => {}
-            (_, None) => write!(f, "{MASK}@")?,
-            (user, Some(_)) => write!(f, "{user}:{MASK}@")?,
-        }
-        f.write_str(&url[Position::BeforeHost..Position::AfterPath])?;
-        match url.query() {
-            Some(_) => write!(f, "?{MASK}"),
-            None => Ok(()),
-        }
+        f.write_str(&redact_endpoint(self.0.as_str()))
     }
 }
 
@@ -92,11 +75,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_the_configured_host_may_be_link_local() {
+        let endpoint = HttpEndpoint("http://a.test".parse().unwrap());
+        let rule = |url: &str| endpoint.link_local(&url.parse().unwrap());
+        assert_eq!(rule("https://a.test:8443/new"), LinkLocal::ExceptMetadata);
+        assert_eq!(rule("http://b.test"), LinkLocal::Blocked);
+    }
+
+    #[test]
     fn secrets_are_masked() {
         for (text, shown) in [
             ("http://u:hush@h:9000/hook", "http://u:xxxxx@h:9000/hook"),
             ("https://hush@[::1]/", "https://xxxxx@[::1]/"),
             ("HTTP://h/hook?token=hush#hush", "http://h/hook?xxxxx"),
+            ("http://:hush@hush@h/a@b", "http://:xxxxx@h/a@b"),
             ("STDOUT", "stdout"),
         ] {
             let endpoint = Endpoint::parse(text).unwrap();

@@ -186,16 +186,9 @@ pub(crate) fn time_until(time: Timestamp) -> Duration {
 pub(crate) fn read_trimmed(path: &Path) -> Result<String, String> {
     let bytes = std::fs::read(path);
     let bytes = bytes.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units).into()
-    };
-    let text = match bytes.first_chunk() {
-        Some([0xff, 0xfe]) => utf16(u16::from_le_bytes),
-        Some([0xfe, 0xff]) => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(&bytes),
-    };
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    // A comment in another encoding must not make a profile unusable.
+    let (Ok(text) | Err(text)) = sqlrep_access::decode_text(&bytes);
+    Ok(text.trim().to_owned())
 }
 
 #[cfg(test)]

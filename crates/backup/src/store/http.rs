@@ -1,23 +1,18 @@
-//! The HTTP client for object stores and token services. It cuts off a request only if the transfer
-//! stands still, however long the whole transfer takes.
+//! Adapts the HTTP client to object stores and token services. A request is cut off only if the
+//! transfer stands still, however long the whole transfer takes.
 
-use super::connect::Connector;
-use super::proxy::Proxies;
 use crate::destination::Variables;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::header::PROXY_AUTHORIZATION;
-use hyper_util::client::legacy::{Client, Error as ClientError};
-use hyper_util::rt::TokioExecutor;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
 };
-use std::error::Error;
+use sqlrep_access::http::{Client, Dialer, LinkLocal, Proxies, RequestError};
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
@@ -42,31 +37,31 @@ const SMALL_BODY_BYTES_MAX: usize = 4 << 20;
 
 /// Creates HTTP clients that trust the system's root certificates.
 #[derive(Clone, Debug)]
-pub(crate) struct Https(Connector);
+pub(crate) struct Https(Dialer);
 
 impl Https {
     /// Uses the proxies that `variables` name, and never connects to a metadata service.
     pub(crate) fn new(variables: Variables<'_>) -> Self {
-        Self(Connector {
-            proxies: Arc::new(Proxies::read(variables)),
-            allows_link_local: false,
-        })
+        Self::with(Proxies::read(variables), LinkLocal::Blocked)
     }
 
     /// Uses no proxy, and may connect to a metadata service.
     pub(crate) fn for_metadata() -> Self {
-        Self(Connector {
-            proxies: Arc::default(),
-            allows_link_local: true,
-        })
+        Self::with(Proxies::default(), LinkLocal::Allowed)
+    }
+
+    fn with(proxies: Proxies, link_local: LinkLocal) -> Self {
+        let mut dialer = Dialer::default();
+        (dialer.proxies, dialer.link_local) = (Arc::new(proxies), link_local);
+        if cfg!(test) {
+            dialer.before_lookup = |host| assert_eq!(host, "127.0.0.1", "not a test's own mock");
+        }
+        Self(dialer)
     }
 
     /// Creates a client with a connection pool of its own.
     pub(crate) fn client(&self) -> HttpClient {
-        HttpClient::new(Service {
-            client: Client::builder(TokioExecutor::new()).build(self.0.clone()),
-            proxies: self.0.proxies.clone(),
-        })
+        HttpClient::new(Service(Client::new(self.0.clone())))
     }
 }
 
@@ -81,24 +76,12 @@ impl HttpConnector for SharedClient {
 }
 
 #[derive(Debug)]
-struct Service {
-    client: Client<Connector, MeteredBody>,
-    proxies: Arc<Proxies>,
-}
+struct Service(Client<MeteredBody>);
 
 #[async_trait]
 impl HttpService for Service {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let proxy = self.proxies.select(request.uri());
-        let proxy = proxy.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
-        // An encrypted request goes through a tunnel, which was authorized when it was opened.
-        if let Some(authorization) = proxy.and_then(|proxy| proxy.authorization.clone())
-            && request.uri().scheme_str() == Some("http")
-        {
-            let headers = request.headers_mut();
-            headers.insert(PROXY_AUTHORIZATION, authorization);
-        }
-        let response = send_while_moving(request, |request| self.client.request(request)).await?;
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let response = send_while_moving(request, |request| self.0.send(request)).await?;
         Ok(response.map_err(to_http_error)?.map(|body| {
             HttpResponseBody::new(TimedBody {
                 body,
@@ -201,22 +184,13 @@ impl Body for TimedBody {
     }
 }
 
-fn to_http_error(error: ClientError) -> HttpError {
-    let kind = if error.is_connect() {
-        HttpErrorKind::Connect
-    } else {
-        HttpErrorKind::Interrupted
+fn to_http_error(error: RequestError) -> HttpError {
+    let kind = match error {
+        RequestError::Proxy(_) => HttpErrorKind::Unknown,
+        RequestError::Connect(_) => HttpErrorKind::Connect,
+        RequestError::Interrupted(_) => HttpErrorKind::Interrupted,
     };
-    // The client's own message names only the phase that failed.
-    HttpError::new_boxed(kind, with_causes(error.source().unwrap_or(&error)).into())
-}
-
-/// Returns the messages of `error` and of its causes.
-pub(super) fn with_causes(error: &dyn Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", with_causes(cause)),
-        None => error.to_string(),
-    }
+    HttpError::new(kind, error)
 }
 
 /// Reads a response that is expected to be short, such as an error or a token.

@@ -2,8 +2,6 @@
 
 #[cfg(feature = "places")]
 mod bucket;
-#[cfg(feature = "places")]
-mod connect;
 mod content;
 #[cfg(feature = "places")]
 mod directory;
@@ -13,8 +11,6 @@ mod foreign;
 mod http;
 #[cfg(feature = "places")]
 mod object;
-#[cfg(feature = "places")]
-mod proxy;
 #[cfg(feature = "places")]
 mod s3;
 #[cfg(feature = "places")]

@@ -1,14 +1,10 @@
 //! Selects the HTTP proxy for a URL from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, by the same
 //! rules as Go programs such as Litestream and rqlite.
 
-use super::http::with_causes;
-use crate::destination::Variables;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use super::{basic_authorization, with_causes};
 use hyper::Uri;
 use hyper::header::HeaderValue;
 use ipnet::IpNet;
-use percent_encoding::percent_decode_str;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
@@ -29,13 +25,7 @@ impl Proxy {
         let ("http" | "https") = url.scheme() else {
             return None;
         };
-        let mut authorization = None;
-        if !url.username().is_empty() {
-            let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-            let login = BASE64_STANDARD.encode(percent_decode_str(&login).collect::<Vec<u8>>());
-            let value = HeaderValue::try_from(format!("Basic {login}")).ok()?;
-            authorization.insert(value).set_sensitive(true);
-        }
+        let authorization = basic_authorization(&url);
         let address = &url[Position::BeforeHost..Position::AfterPort];
         let uri = format!("{}://{address}", url.scheme()).parse().ok()?;
         Some(Self { uri, authorization })
@@ -49,7 +39,7 @@ impl Proxy {
 
 /// The proxy settings. An invalid setting is an error only for the requests that need it.
 #[derive(Debug, Default)]
-pub(super) struct Proxies {
+pub struct Proxies {
     /// For each scheme, the proxy or the name of the invalid variable.
     http: Option<Result<Proxy, &'static str>>,
     https: Option<Result<Proxy, &'static str>>,
@@ -58,7 +48,8 @@ pub(super) struct Proxies {
 }
 
 impl Proxies {
-    pub(super) fn read(variables: Variables<'_>) -> Self {
+    /// Reads the settings from environment variables.
+    pub fn read(variables: &dyn Fn(&str) -> Option<String>) -> Self {
         let read = |name: &str| {
             let spellings = [name.to_owned(), name.to_lowercase()];
             let mut values = spellings.iter().filter_map(|name| variables(name));
@@ -125,18 +116,18 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cloud::lookup;
 
     #[test]
     fn no_proxy_and_loopback_hosts_are_reached_directly() {
-        let proxies = Proxies::read(&lookup(&[
+        let variables = std::collections::BTreeMap::from([
             ("HTTPS_PROXY", "proxy.test:3128"),
             ("HTTP_PROXY", "socks5://ann:hush@proxy.test"),
             (
                 "no_proxy",
                 "A.test, .b.test,*.c.test,d.test:9000,10.0.0.0/8,fd00::1",
             ),
-        ]));
+        ]);
+        let proxies = Proxies::read(&|name| variables.get(name).map(ToString::to_string));
         let select = |url: &str| proxies.select(&url.parse().unwrap());
         let direct = "a.test x.a.test x.b.test x.c.test d.test:9000 10.1.2.3 [fd00::1] localhost \
                       127.0.0.1:9000 [::1]";

@@ -1,17 +1,16 @@
 //! Opens the connections of the HTTP client: directly or through a proxy, with or without TLS.
 //!
 //! A cloud's metadata service hands out the host's credentials, and runs on a link-local address.
-//! Only the client that requests credentials may connect to such an address, so that the endpoint
-//! of a destination can't be pointed at the service.
+//! Only the client that requests credentials may connect to it, so that an endpoint or a redirect
+//! can't be pointed at the service.
 
 use super::proxy::{Proxies, host_of};
+use crate::{AccessError, Connector, Trust};
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -22,39 +21,55 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-static TLS: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> = LazyLock::new(load_tls_config);
+/// Trusts the system's root certificates.
+static SYSTEM_TLS: LazyLock<Result<Connector, AccessError>> =
+    LazyLock::new(|| Connector::new(Trust::default(), None));
 
-/// Returns a configuration that trusts the system's root certificates.
-#[expect(
-    deprecated,
-    reason = "ring builds in seconds, and is what the rest of sqlrep uses"
-)]
-fn load_tls_config() -> Result<Arc<ClientConfig>, rustls::Error> {
-    let mut roots = RootCertStore::empty();
-    // Unreadable system certificates are skipped. If the server's certificate depends on one, the
-    // handshake reports the failure.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(
-        config.with_root_certificates(roots).with_no_client_auth(),
-    ))
+/// The link-local addresses that a client may connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkLocal {
+    /// None of them.
+    Blocked,
+    /// All but the well-known addresses of metadata services.
+    ExceptMetadata,
+    /// All of them.
+    Allowed,
 }
 
 /// Opens connections for URLs.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Connector {
-    pub(super) proxies: Arc<Proxies>,
-    pub(super) allows_link_local: bool,
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Dialer {
+    /// The proxies. There are none by default.
+    pub proxies: Arc<Proxies>,
+    /// The permitted link-local addresses. There are none by default.
+    pub link_local: LinkLocal,
+    /// The TLS settings for servers, if they aren't the system's. They don't apply to a proxy.
+    pub tls: Option<Arc<Connector>>,
+    /// Timeout for a connection, including its tunnel and handshake.
+    pub timeout: Duration,
+    /// Called before a host is resolved, so that tests can insist on their own mocks.
+    pub before_lookup: fn(&str),
 }
 
-impl Service<Uri> for Connector {
+impl Default for Dialer {
+    fn default() -> Self {
+        Self {
+            proxies: Arc::default(),
+            link_local: LinkLocal::Blocked,
+            tls: None,
+            timeout: CONNECT_TIMEOUT,
+            before_lookup: |_| {},
+        }
+    }
+}
+
+impl Service<Uri> for Dialer {
     type Response = HttpStream;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<HttpStream>> + Send>>;
@@ -64,9 +79,9 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        let connector = self.clone();
+        let dialer = self.clone();
         Box::pin(async move {
-            let connected = timeout(CONNECT_TIMEOUT, connector.connect(to)).await;
+            let connected = timeout(dialer.timeout, dialer.connect(to)).await;
             connected.unwrap_or_else(|_| {
                 Err(io::Error::new(ErrorKind::TimedOut, "connection timed out"))
             })
@@ -74,19 +89,23 @@ impl Service<Uri> for Connector {
     }
 }
 
-impl Connector {
+impl Dialer {
     async fn connect(&self, to: Uri) -> io::Result<HttpStream> {
         let (host, is_encrypted) = (host_of(&to), to.scheme_str() == Some("https"));
         if let Ok(address) = host.parse() {
             self.check_address(host, address)?;
         }
+        let to_proxy = || Self {
+            before_lookup: self.before_lookup,
+            ..Self::default()
+        };
         let stream = match self.proxies.select(&to)? {
             None => {
                 let port = to.port_u16().unwrap_or(if is_encrypted { 443 } else { 80 });
                 self.connect_directly(host, port).await?
             }
             Some(proxy) if is_encrypted => {
-                let mut tunnel = Tunnel::new(proxy.uri.clone(), Self::default());
+                let mut tunnel = Tunnel::new(proxy.uri.clone(), to_proxy());
                 if let Some(authorization) = &proxy.authorization {
                     tunnel = tunnel.with_auth(authorization.clone());
                 }
@@ -94,7 +113,7 @@ impl Connector {
                 tunneled.map_err(|error| proxy.error(&error))?
             }
             Some(proxy) => {
-                let connected = Self::default().call(proxy.uri.clone()).await;
+                let connected = to_proxy().call(proxy.uri.clone()).await;
                 HttpStream {
                     is_proxied: true,
                     ..connected.map_err(|error| proxy.error(&error))?
@@ -104,18 +123,16 @@ impl Connector {
         if !is_encrypted {
             return Ok(stream);
         }
-        let tls = TlsConnector::from(TLS.clone().map_err(io::Error::other)?);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let stream = tls.connect(name, stream.stream.into_inner()).await?;
+        let tls = match self.tls.as_deref() {
+            Some(tls) => tls,
+            None => SYSTEM_TLS.as_ref().map_err(io::Error::other)?,
+        };
+        let stream = tls.connect(host, stream.stream.into_inner()).await?;
         Ok(HttpStream::new(stream))
     }
 
     async fn connect_directly(&self, host: &str, port: u16) -> io::Result<HttpStream> {
-        #[cfg(test)]
-        assert_eq!(
-            host, "127.0.0.1",
-            "a test may connect only to its own mocks"
-        );
+        (self.before_lookup)(host);
         let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port)).await?.collect();
         for address in &addresses {
             self.check_address(host, address.ip())?;
@@ -126,7 +143,12 @@ impl Connector {
     }
 
     fn check_address(&self, host: &str, address: IpAddr) -> io::Result<()> {
-        if self.allows_link_local || !is_link_local(address) {
+        let is_blocked = match self.link_local {
+            LinkLocal::Blocked => is_link_local(address) || is_metadata(address),
+            LinkLocal::ExceptMetadata => is_metadata(address),
+            LinkLocal::Allowed => false,
+        };
+        if !is_blocked {
             return Ok(());
         }
         let why = format!(
@@ -138,15 +160,20 @@ impl Connector {
 }
 
 fn is_link_local(address: IpAddr) -> bool {
-    match address {
+    match address.to_canonical() {
         IpAddr::V4(address) => address.is_link_local(),
-        // `fd00:ec2::/32` contains the IPv6 address of Amazon's metadata service.
-        IpAddr::V6(address) => {
-            let mapped = address
-                .to_ipv4_mapped()
-                .is_some_and(|address| address.is_link_local());
-            mapped || address.is_unicast_link_local() || address.segments()[..2] == [0xfd00, 0x0ec2]
-        }
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
+/// Recognizes the services for instances and for Amazon's containers.
+fn is_metadata(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => matches!(
+            address.octets(),
+            [169, 254, 169, 254] | [169, 254, 170, 2 | 23]
+        ),
+        IpAddr::V6(address) => address.segments()[..2] == [0xfd00, 0x0ec2],
     }
 }
 
@@ -155,7 +182,7 @@ trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
 
 /// A TCP or TLS connection.
-pub(super) struct HttpStream {
+pub struct HttpStream {
     stream: TokioIo<Pin<Box<dyn Stream>>>,
     /// Whether requests go to a proxy as plain text, and must therefore contain the whole URL.
     is_proxied: bool,
@@ -210,24 +237,29 @@ mod tests {
 
     #[test]
     fn metadata_service_addresses_are_recognized() {
-        for address in [
-            "169.254.169.254",
-            "169.254.170.2",
-            "fd00:ec2::254",
-            "fe80::1",
-            "::ffff:169.254.169.254",
+        let metadata = "169.254.169.254 169.254.170.2 fd00:ec2::254 ::ffff:169.254.169.254";
+        for (addresses, expected) in [
+            (metadata, [false, false, true]),
+            ("169.254.1.2 fe80::1", [false, true, true]),
+            ("127.0.0.1 10.0.0.1 ::1 fd00::1", [true, true, true]),
         ] {
-            let check = |allows_link_local| {
-                let connector = Connector {
-                    allows_link_local,
-                    ..Connector::default()
+            for address in addresses.split(' ') {
+                let allows = |link_local| {
+                    let dialer = Dialer {
+                        link_local,
+                        ..Dialer::default()
+                    };
+                    dialer
+                        .check_address("host", address.parse().unwrap())
+                        .is_ok()
                 };
-                connector.check_address(address, address.parse().unwrap())
-            };
-            assert!(check(false).is_err() && check(true).is_ok(), "{address}");
-        }
-        for address in ["127.0.0.1", "10.0.0.1", "::1", "fd00::1"] {
-            assert!(!is_link_local(address.parse().unwrap()), "{address}");
+                let rules = [
+                    LinkLocal::Blocked,
+                    LinkLocal::ExceptMetadata,
+                    LinkLocal::Allowed,
+                ];
+                assert_eq!(rules.map(allows), expected, "{address}");
+            }
         }
     }
 }
