@@ -30,7 +30,8 @@ fn observation_count(status: &Status, name: &str) -> u64 {
 fn all(router: &Router, status: &Status) -> Value {
     let counted = |name: &str| status.metrics.get(name).copied().unwrap_or(0.0);
     let [waiting, failed] = router.queue.counts();
-    let arguments = std::env::args_os().map(|word| hide_secret(&word.to_string_lossy()));
+    let arguments = std::env::args_os()
+        .map(|word| sqlrep_access::redact::redact_argument(&word.to_string_lossy()));
     let arguments: Vec<String> = arguments.collect();
     let tasks = router.api.admin.tasks();
     let [uploads, downloads] =
@@ -61,42 +62,4 @@ fn all(router: &Router, status: &Status) -> Value {
             "num_downloads_fail": downloads.failures,
         },
     })
-}
-
-/// Hides the whole value of a command-line argument that may hold a secret: a URL with a user name
-/// or query parameters, or JSON. This crate doesn't know the binary's flags, so it decides by
-/// syntax alone. It is therefore stricter than the backup crate's `redact_url`, which knows that
-/// its input is a URL.
-fn hide_secret(argument: &str) -> String {
-    const MARKS: [char; 3] = ['@', '?', '{'];
-    if !argument.contains(MARKS) {
-        return argument.to_owned();
-    }
-    match argument.split_once('=') {
-        Some((flag, _)) if flag.starts_with('-') && !flag.contains(MARKS) => {
-            format!("{flag}=[redacted]")
-        }
-        _ => "[redacted]".to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_shown_without_secrets() {
-        for (argument, shown) in [
-            ("--backup=sftp://ann:hush@host/a", "--backup=[redacted]"),
-            ("sftp://ann:hush=1@host/a", "[redacted]"),
-            ("s3://bucket?secret-access-key=hush", "[redacted]"),
-            (
-                r#"-disco-config={"token":"hush"}"#,
-                "-disco-config=[redacted]",
-            ),
-            ("--backup=s3://bucket/app", "--backup=s3://bucket/app"),
-        ] {
-            assert_eq!(hide_secret(argument), shown);
-        }
-    }
 }
