@@ -3,21 +3,27 @@
 //! served on the same port.
 //!
 //! ```text
-//!   socket ─► server ─► router ─► routes ─► handler ─► Database, Admin ─► response
+//!   socket ─► server ─► dispatch ─► routes ─► handler ─► Database, Admin ─► response
 //! ```
 //!
-//! | module | purpose |
-//! | --- | --- |
-//! | `server` | connections, TLS, write timeouts and WebSocket upgrades |
-//! | `router`, `routes` | the checks that every request goes through, and the route table |
-//! | `access` | authentication, browser protection and per-address limits |
-//! | `request` | query parameters, bodies and idempotency keys |
-//! | `sql` | handlers that run SQL: queries, writes, queued writes, sessions and Hrana |
-//! | `admin` | handlers for membership, settings, checkpoints, backup and load |
-//! | `changes` | the change feed as a stream of server-sent events |
-//! | `monitoring` | handlers for status, metrics, checksum comparison and the web console |
-//! | `response` | status codes, error responses and the rendering of results |
-//! | `format` | JSON, dates and durations, formatted as in Go |
+//! A module may use only modules on lower levels, which `cargo xtask tidy` checks.
+//!
+//! | level | module | purpose |
+//! | ---: | --- | --- |
+//! | 9 | `server`, `in_process` | connections, TLS and WebSocket upgrades; calls without sockets |
+//! | 8 | `dispatch` | the checks that every request goes through |
+//! | 7 | `routes` | the route table |
+//! | 6 | `sql` | handlers that run SQL: queries, writes, queued writes, sessions and Hrana |
+//! | 6 | `admin` | handlers for membership, settings, checkpoints, backup and load |
+//! | 6 | `changes` | the change feed as a stream of server-sent events |
+//! | 6 | `monitoring` | handlers for status, metrics, checksum comparison and the web console |
+//! | 5 | `router` | the state that the handlers share |
+//! | 4 | `access` | authentication, browser protection, and limits on clients and streams |
+//! | 3 | `request` | query parameters, bodies and idempotency keys |
+//! | 2 | `response` | status codes, error responses and the rendering of results |
+//! | 2 | `queue` | the queue of writes that are acknowledged before they are executed |
+//! | 1 | `format` | JSON, dates and durations, formatted as in Go |
+//! | 1 | `options` | the server's configuration |
 //!
 //! # Invariants
 //!
@@ -39,10 +45,12 @@ mod access;
 mod admin;
 mod changes;
 mod deprecated;
+mod dispatch;
 mod format;
 mod in_process;
 mod monitoring;
 mod options;
+mod queue;
 mod request;
 mod response;
 mod router;
@@ -52,10 +60,8 @@ mod sql;
 #[cfg(test)]
 mod tests;
 
-pub use access::client_limits::CallerLimits;
 pub use format::duration::parse as duration;
 pub use in_process::InProcess;
-pub use options::{AccessOptions, Api, Options};
+pub use options::{AccessOptions, Api, CallerLimits, Options, QueueOptions};
 pub use server::{HEAD_BYTES_MAX, Server};
-pub use sql::queue::QueueOptions;
 pub use sqlrep_access::Tls;

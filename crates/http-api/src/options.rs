@@ -1,7 +1,6 @@
 //! Configuration of the HTTP server.
 
-use crate::{CallerLimits, QueueOptions, Tls};
-use sqlrep_access::{JwtKeys, Users};
+use sqlrep_access::{JwtKeys, Tls, Users};
 use sqlrep_service::{Admin, Database};
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +85,45 @@ impl Default for Options {
             members_timeout: Duration::from_secs(30),
         }
     }
+}
+
+/// Options for queued writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueOptions {
+    /// Capacity of the queue in requests. Further requests wait for a free slot. Default: 1024, as
+    /// in rqlite.
+    pub requests_max: usize,
+    /// Maximum number of requests in one batch. Default: 128.
+    pub batch_requests_max: usize,
+    /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
+    pub gather_max: Duration,
+    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default:
+    /// false.
+    pub transaction: bool,
+}
+
+impl Default for QueueOptions {
+    fn default() -> Self {
+        Self {
+            requests_max: 1024,
+            batch_requests_max: 128,
+            gather_max: Duration::from_millis(50),
+            transaction: false,
+        }
+    }
+}
+
+/// Limits that apply to each client IP address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CallerLimits {
+    /// Maximum number of concurrent connections. `None` allows three quarters of the server's
+    /// limit, or the whole limit for a loopback address, which may be a local proxy.
+    pub connections_max: Option<usize>,
+    /// Maximum average request rate, which is also the burst size. `None` means unlimited.
+    pub requests_per_second: Option<u32>,
+    /// Maximum total size of the request bodies in flight. With `None`, only the server-wide limit
+    /// applies.
+    pub bodies_bytes_max: Option<usize>,
 }
 
 /// Access control settings in addition to those in [`Options`].

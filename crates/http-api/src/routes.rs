@@ -8,10 +8,10 @@ use crate::admin::{backup, checkpoint, members, settings};
 use crate::changes;
 use crate::monitoring::{check, console, metrics, status, vars};
 use crate::options::RELEASE;
-use crate::request::body;
+use crate::request::{Call, body};
 use crate::response::budget::name_limit;
 use crate::response::{ApiError, Response, empty, plain};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use crate::sql::{hrana, queue, rewrite, sessions, split, statements};
 use Access::{CheckedByHandler, Needs, NeedsByMethod};
 use PathPattern::{Exact, OneOf, Prefix};
@@ -182,7 +182,7 @@ routes! {
         Status(Prefix("/status"), GET, Needs(&[Status])) =>
             Ok(status::handle(router, call)),
         Metrics(Exact("/metrics"), GET, Needs(&[Status])) =>
-            Ok(metrics::handle(&router.metrics())),
+            Ok(metrics::handle(&metrics::collect(router))),
         Vars(Exact("/debug/vars"), ANY, Needs(&[Status])) =>
             Ok(vars::handle(router, call)),
         Check(Exact("/v1/check"), GET, Needs(&[Status])) =>

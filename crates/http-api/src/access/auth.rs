@@ -8,8 +8,8 @@
 //! Nodes trust each other: the leader doesn't authorize a request again after a follower has
 //! forwarded it.
 
+use crate::request::Call;
 use crate::response::ApiError;
-use crate::router::Call;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};

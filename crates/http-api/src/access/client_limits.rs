@@ -4,6 +4,7 @@
 //! IPv6 addresses are grouped by their /64 prefix, because one client usually controls a whole
 //! network. Clients behind the same NAT or proxy share their limits.
 
+use crate::CallerLimits;
 use sqlrep_access::AuthCache;
 use sqlrep_env::MemoryBudget;
 use std::collections::BTreeMap;
@@ -18,19 +19,6 @@ const IDLE_MAX: usize = 4096;
 
 /// Burst size of the rate limiter: a client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(1);
-
-/// Limits that apply to each client IP address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CallerLimits {
-    /// Maximum number of concurrent connections. `None` allows three quarters of the server's
-    /// limit, or the whole limit for a loopback address, which may be a local proxy.
-    pub connections_max: Option<usize>,
-    /// Maximum average request rate, which is also the burst size. `None` means unlimited.
-    pub requests_per_second: Option<u32>,
-    /// Maximum total size of the request bodies in flight. With `None`, only the server-wide limit
-    /// applies.
-    pub bodies_bytes_max: Option<usize>,
-}
 
 struct AddressState {
     connections: usize,

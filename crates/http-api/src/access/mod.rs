@@ -1,5 +1,6 @@
-//! Access control: authentication, browser protection and per-address limits.
+//! Access control: authentication, browser protection, and limits on clients and change streams.
 
 pub(crate) mod auth;
 pub(crate) mod browser;
 pub(crate) mod client_limits;
+pub(crate) mod stream_limits;

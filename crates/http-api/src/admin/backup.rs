@@ -5,9 +5,13 @@
 //! node's disk space limits its size.
 
 use crate::access::auth::Login;
+use crate::request::Call;
 use crate::response::render::{self, Envelope, Format};
-use crate::response::{ApiError, OUTCOME, Response, ResponseBody, empty, json};
-use crate::router::{Call, Router, set_cluster_header, set_index_header, set_position_header};
+use crate::response::{
+    ApiError, OUTCOME, Response, ResponseBody, empty, json, set_cluster_header, set_index_header,
+    set_position_header,
+};
+use crate::router::Router;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};

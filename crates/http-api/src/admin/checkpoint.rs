@@ -1,8 +1,9 @@
 //! `/snapshot` and `/reap`, which rqlite operators use to compact the log. sqlrep checkpoints
 //! automatically, and these endpoints trigger a checkpoint immediately.
 
+use crate::request::Call;
 use crate::response::{ApiError, Response, empty, json};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use hyper::StatusCode;
 use serde_json::json;
 

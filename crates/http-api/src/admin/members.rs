@@ -2,8 +2,11 @@
 //! `/readyz`.
 
 use crate::format::{duration, json as text};
-use crate::response::{ApiError, Response, empty, json, plain};
-use crate::router::{Call, Router, set_cluster_header, set_index_header};
+use crate::request::Call;
+use crate::response::{
+    ApiError, Response, empty, json, plain, set_cluster_header, set_index_header,
+};
+use crate::router::Router;
 use hyper::StatusCode;
 use serde_json::Value;
 use sqlrep_core::NodeId;

@@ -1,7 +1,8 @@
 //! `/settings`: reads the replicated cluster settings and changes them.
 
+use crate::request::Call;
 use crate::response::{ApiError, Response, json};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use hyper::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -7,17 +7,15 @@
 //! Invariant: the ID of a message is a cursor after which every event is still to come, so a
 //! consumer can resume from any ID on any node.
 
-mod limits;
 mod message;
 mod render;
 mod request;
 mod stream;
 
-pub(crate) use limits::Streams;
-
 use crate::access::client_limits::ConnectionPermit;
+use crate::request::Call;
 use crate::response::{ApiError, Response, with_body};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use bytes::Bytes;
 use futures_util::stream::unfold;
 use http_body_util::{BodyExt, Either, StreamBody};

@@ -3,8 +3,8 @@
 //! Unlike rqlite's endpoints, this endpoint rejects unknown parameters. A misspelled `after` would
 //! otherwise skip changes silently.
 
+use crate::request::Call;
 use crate::response::ApiError;
-use crate::router::Call;
 use sqlrep_changes::Cursor;
 use sqlrep_service::{ChangeFeed, FeedError, FeedStart};
 use std::collections::BTreeMap;

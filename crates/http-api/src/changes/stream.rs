@@ -1,13 +1,13 @@
 //! One consumer's stream, which turns batches of the feed into chunks of the response body.
 
-use super::limits::Slot;
 use super::message;
 use super::render::Renderer;
 use super::request::{StreamRequest, TableFilter};
 use crate::access::auth::{Authorizer, header};
+use crate::access::stream_limits::Slot;
+use crate::request::Call;
 use crate::response::ApiError;
 use crate::response::budget::ReservedBody;
-use crate::router::Call;
 use bytes::Bytes;
 use sqlrep_access::AuthCache;
 use sqlrep_changes::encoded::{CHUNK_BYTES, Chunk, Chunks, EncodedBatch};

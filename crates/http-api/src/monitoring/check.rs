@@ -8,8 +8,9 @@
 //! checksum for that index, and `in_service` is null if it didn't respond. `equal` is null if the
 //! known checksums match but at least one is unknown.
 
+use crate::request::Call;
 use crate::response::{ApiError, Response, json};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use serde_json::{Value, json as object};
 use sqlrep_core::{ComparedMember, Comparison};
 

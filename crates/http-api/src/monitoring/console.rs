@@ -1,8 +1,8 @@
 //! `/console/`: the web console, which is embedded in the binary. It contacts no other host and
 //! never interprets user data as HTML.
 
+use crate::request::Call;
 use crate::response::{ApiError, Response, empty, file};
-use crate::router::Call;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION};
 

@@ -6,10 +6,11 @@
 
 use crate::monitoring::change_feed::FeedReport;
 use crate::response::{Response, plain};
+use crate::router::Router;
 use hyper::StatusCode;
 use sqlrep_core::EntryId;
 use sqlrep_env::memory;
-use sqlrep_service::{Histogram, Metric, MetricValue, Role, Status};
+use sqlrep_service::{Histogram, Metric, MetricValue, Role};
 use std::fmt::Write;
 
 const ROLES: [(Role, &str); 5] = [
@@ -20,8 +21,10 @@ const ROLES: [(Role, &str); 5] = [
     (Role::Shutdown, "shutdown"),
 ];
 
-/// Collects all metrics of a node. `queued` holds the write queue's length and its failure count.
-pub(crate) fn collect(status: &Status, queued: [u64; 2], feed: &FeedReport) -> Vec<Metric> {
+/// Collects all metrics of a node.
+pub(crate) fn collect(router: &Router) -> Vec<Metric> {
+    let feed = FeedReport::of(router);
+    let (status, queued) = (&router.api.admin.status(), router.queue.counts());
     let mut all = MetricList(Vec::with_capacity(128));
     for (role, name) in ROLES {
         all.0.push(Metric {

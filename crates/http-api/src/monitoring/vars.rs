@@ -2,8 +2,9 @@
 //! other metrics are in `/metrics`.
 
 use crate::monitoring::change_feed::FeedReport;
+use crate::request::Call;
 use crate::response::{Response, json};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use serde_json::{Value, json};
 use sqlrep_env::memory;
 use sqlrep_service::{Status, Task};

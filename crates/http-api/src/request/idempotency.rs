@@ -1,8 +1,8 @@
 //! The `Idempotency-Key` and `Idempotency-Index` headers, a sqlrep extension. A write that is
 //! retried with the same key is executed only once.
 
+use crate::request::Call;
 use crate::response::ApiError;
-use crate::router::Call;
 use hyper::header::{HeaderName, HeaderValue};
 use sqlrep_core::{IdempotencyKey, LogIndex};
 

@@ -20,13 +20,13 @@ pub(crate) mod budget;
 pub(crate) mod render;
 
 use crate::format::json;
-use crate::router::set_index_header;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{Either, Full};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use sqlrep_access::JwtRejection;
+use sqlrep_changes::Cursor;
 use sqlrep_core::{ReadError, Retry, WriteError};
 use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
 use std::io;
@@ -40,6 +40,9 @@ pub(crate) type Response = hyper::Response<ResponseBody>;
 /// Header that reports whether a request took effect.
 pub(crate) const OUTCOME: HeaderName = HeaderName::from_static("x-sqlrep-outcome");
 
+const INDEX: HeaderName = HeaderName::from_static("x-sqlrep-index");
+const POSITION: HeaderName = HeaderName::from_static("x-sqlrep-position");
+const CLUSTER: HeaderName = HeaderName::from_static("x-sqlrep-cluster");
 const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
 
 /// An error that prevents a request from returning results.
@@ -370,4 +373,25 @@ fn redirect(status: StatusCode, location: &str) -> Response {
     let mut response = with_body(status, Bytes::new(), "application/json; charset=utf-8");
     response.headers_mut().insert(LOCATION, location);
     response
+}
+
+/// Sets `X-Sqlrep-Index`, which a client can pass as `min_index` in a later read.
+pub(crate) fn set_index_header(response: &mut Response, index: u64) {
+    response
+        .headers_mut()
+        .insert(INDEX, HeaderValue::from(index));
+}
+
+/// Sets `X-Sqlrep-Position`. Unlike a log index, a position yields a gap in the change feed of
+/// another cluster.
+pub(crate) fn set_position_header(response: &mut Response, position: Cursor) {
+    let value = HeaderValue::try_from(position.to_string()).expect("a position is printable ASCII");
+    response.headers_mut().insert(POSITION, value);
+}
+
+/// Sets `X-Sqlrep-Cluster`, which identifies the cluster that the log index belongs to.
+pub(crate) fn set_cluster_header(response: &mut Response, cluster: sqlrep_core::ClusterId) {
+    if let Ok(value) = HeaderValue::from_str(&cluster.to_string()) {
+        response.headers_mut().insert(CLUSTER, value);
+    }
 }

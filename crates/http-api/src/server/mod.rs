@@ -15,6 +15,7 @@ mod websocket;
 mod write_timeout;
 
 use crate::access::client_limits::ConnectionPermit;
+use crate::monitoring::metrics;
 use crate::router::Router;
 use crate::{AccessOptions, Api, Options};
 use eager_poll::poll_eagerly;
@@ -102,7 +103,7 @@ impl Server {
     /// Returns the metrics that `/metrics` exports.
     #[must_use]
     pub fn metrics(&self) -> Vec<Metric> {
-        self.router.metrics()
+        metrics::collect(&self.router)
     }
 
     /// Stops accepting queued writes and flushes the queue, giving up after `wait_max`. Call this

@@ -3,8 +3,9 @@
 //! If the wait times out, the write is still committed. The response then contains the results and
 //! a top-level `error` that reports the timeout.
 
+use crate::request::Call;
 use crate::response::{ApiError, Response};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use hyper::header::{HeaderName, HeaderValue};
 use sqlrep_core::LogIndex;
 use sqlrep_service::NO_BACKUP;

@@ -4,38 +4,22 @@
 //! Errors have the same status codes as on other routes, but their bodies are JSON, because libSQL
 //! clients display only JSON error messages.
 
-use crate::Api;
 use crate::access::auth::Login;
-use crate::request::body;
+use crate::request::{Call, body};
 use crate::response::budget::reserve;
 use crate::response::{ApiError, Response, with_body};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use crate::sql::hrana_options;
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{EXPECT, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
-use sqlrep_env::Env;
-use sqlrep_hrana::{Hrana, HttpResponse as HranaResponse, Limits};
+use sqlrep_hrana::HttpResponse as HranaResponse;
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Confirms the `level` parameter, which older releases ignore.
 const LEVEL: HeaderName = HeaderName::from_static("x-sqlrep-level");
-
-/// Memory cost of one JSON object, in the units of
-/// [`Options::items_max`](crate::Options::items_max).
-const ITEMS_PER_OBJECT: usize = 4;
-
-/// Creates the Hrana protocol handler for the API's database.
-pub(crate) fn new(api: &Api) -> Hrana {
-    let limits = Limits {
-        items_max: api.options.items_max / ITEMS_PER_OBJECT,
-        ..Limits::default()
-    };
-    let (database, admin) = (api.database.clone(), api.admin.clone());
-    Hrana::new(database, admin, Env::real().entropy, limits)
-}
 
 pub(crate) async fn handle<B>(
     router: &Router,

@@ -1,8 +1,9 @@
 //! The query parameters of Hrana's routes, an extension for the shell and the web console. They
 //! apply to one request, and drivers send none of them.
 
+use crate::request::Call;
 use crate::response::ApiError;
-use crate::router::{Call, Router};
+use crate::router::Router;
 use crate::sql::{sessions, statements};
 use serde_json::Value;
 use sqlrep_hrana::RequestOptions;

@@ -4,9 +4,9 @@
 //! alongside the statement. The endpoint therefore returns each statement unchanged, or its syntax
 //! error.
 
-use crate::request::parse;
+use crate::request::{Call, parse};
 use crate::response::{ApiError, Response, json};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use hyper::Method;
 use serde_json::{Value, json};
 use sqlrep_core::{ReadBound, ReadLevel};

@@ -11,10 +11,10 @@
 //!
 //! This module is stateless. The sessions are kept by [`Sessions`](sqlrep_service::Sessions).
 
-use crate::request::parse;
+use crate::request::{Call, parse};
 use crate::response::render;
-use crate::response::{ApiError, OUTCOME, Response, empty, json};
-use crate::router::{Call, Router, set_index_header};
+use crate::response::{ApiError, OUTCOME, Response, empty, json, set_index_header};
+use crate::router::Router;
 use crate::sql::durable;
 use crate::sql::statements;
 use hyper::header::HeaderValue;

@@ -4,8 +4,9 @@
 //! statement. The web console therefore has the node's lexer split its input.
 
 use crate::format::json;
+use crate::request::Call;
 use crate::response::{ApiError, Response};
-use crate::router::{Call, Router};
+use crate::router::Router;
 use crate::sql::statements::respond;
 use bytes::Bytes;
 

@@ -1,14 +1,14 @@
 //! `/db/execute`, `/db/query` and `/db/request`: parses the body, runs the statements and renders
 //! the results as JSON.
 
-use crate::request::idempotency;
 use crate::request::parse;
+use crate::request::{Call, idempotency};
 use crate::response::budget::reserve;
 use crate::response::render::{self, Envelope, Format};
 use crate::response::{
-    ApiError, OUTCOME, Response, format_json, json_response, write_outcome_header,
+    ApiError, OUTCOME, Response, format_json, json_response, set_index_header, write_outcome_header,
 };
-use crate::router::{Call, Router, set_index_header};
+use crate::router::Router;
 use crate::sql::durable;
 use crate::sql::empty_statements::EmptyStatements;
 use bytes::Bytes;

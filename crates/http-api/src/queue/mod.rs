@@ -12,22 +12,19 @@
 
 mod batch;
 
-use crate::request::{idempotency, parse};
-use crate::response::{ApiError, OUTCOME, Response, json, write_outcome_header};
-use crate::router::{Call, Router};
-use crate::sql::durable;
+pub(crate) use batch::Queued;
+
+use crate::QueueOptions;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
-use sqlrep_core::{IdempotencyKey, LogIndex, WriteError};
-use sqlrep_env::Reservation;
-use sqlrep_service::{Admin, Database, Role};
-use sqlrep_sql::Request;
+use sqlrep_core::{LogIndex, WriteError};
+use sqlrep_service::{Admin, Database};
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -41,45 +38,6 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Hard limit on the number of requests in one batch. A batch's short-lived idempotency keys must
 /// be a small fraction of the keys that the cluster remembers.
 const BATCH_REQUESTS_MAX: usize = 4096;
-
-/// Options for queued writes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueueOptions {
-    /// Capacity of the queue in requests. Further requests wait for a free slot. Default: 1024, as
-    /// in rqlite.
-    pub requests_max: usize,
-    /// Maximum number of requests in one batch. Default: 128.
-    pub batch_requests_max: usize,
-    /// Maximum time to wait for more requests before a batch is written. Default: 50 ms.
-    pub gather_max: Duration,
-    /// Whether each request is a transaction, as if it had the `transaction` parameter. Default:
-    /// false.
-    pub transaction: bool,
-}
-
-impl Default for QueueOptions {
-    fn default() -> Self {
-        Self {
-            requests_max: 1024,
-            batch_requests_max: 128,
-            gather_max: Duration::from_millis(50),
-            transaction: false,
-        }
-    }
-}
-
-/// A queued request.
-struct Queued {
-    number: u64,
-    request: Request,
-    /// The client's `Idempotency-Key`.
-    key: Option<IdempotencyKey>,
-    bytes: usize,
-    /// Memory reserved for the request body, released on drop.
-    _reservation: Reservation,
-    /// Channel for sending the result to the client, if the client is waiting for it.
-    done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
-}
 
 enum State {
     /// Nothing has been queued yet, so the writer task hasn't started.
@@ -150,6 +108,25 @@ impl Queue {
         }
     }
 
+    /// Waits for a free slot, appends a request, and returns its sequence number.
+    pub(crate) async fn push(
+        &self,
+        admin: &Arc<dyn Admin>,
+        mut queued: Queued,
+        until: Instant,
+    ) -> Result<u64, WriteError> {
+        let sender = self.sender(admin)?;
+        let slot = timeout_at(until, sender.reserve()).await;
+        let slot = slot.map_err(|_| WriteError::Overloaded)?;
+        let slot = slot.map_err(|_| WriteError::Stopped)?;
+        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        *next += 1;
+        queued.number = *next;
+        self.counts.waiting.fetch_add(1, Ordering::Relaxed);
+        slot.send(queued);
+        Ok(*next)
+    }
+
     /// Stops accepting requests and writes the queued ones. Gives up after `wait_max`.
     pub(crate) async fn close(&self, wait_max: Duration) {
         let before = std::mem::replace(&mut *self.state(), State::Closed);
@@ -178,80 +155,6 @@ impl Queue {
     pub(crate) fn counts(&self) -> [u64; 2] {
         [&self.counts.waiting, &self.counts.failed].map(|count| count.load(Ordering::Relaxed))
     }
-}
-
-/// Handles `/db/execute?queue`.
-pub(crate) async fn accept(
-    router: &Router,
-    call: &Call<'_>,
-    body: &[u8],
-    reservation: Reservation,
-) -> Result<Response, ApiError> {
-    durable::is_requested(router, call)?;
-    let waits = call.params.has("wait");
-    let statements = match parse::statements(body, router.api.options.items_max) {
-        // With `wait`, a body without statements waits for the requests that are already queued.
-        Err(ApiError::BadRequest(why))
-            if waits && (why == parse::NO_STATEMENTS || body.trim_ascii().is_empty()) =>
-        {
-            Vec::new()
-        }
-        parsed => parsed?,
-    };
-    let queue = &router.queue;
-    let request = Request {
-        statements,
-        transaction: queue.options.transaction || call.params.has("transaction"),
-        ..Request::default()
-    };
-    let request = super::statements::limit_write_time(call, request);
-    let key = idempotency::from_headers(call)?;
-    router.api.database.check_limits(&request)?;
-    if !call.params.has("noleader") && !leader_is_known(router) {
-        return Err(ApiError::NoLeader);
-    }
-    let until = Instant::now() + router.members_timeout(call);
-    let sender = queue.sender(&router.api.admin)?;
-    let slot = timeout_at(until, sender.reserve()).await;
-    let slot = slot.map_err(|_| WriteError::Overloaded)?;
-    let slot = slot.map_err(|_| WriteError::Stopped)?;
-    let (done, written) = oneshot::channel();
-    let number = {
-        let mut next = queue.next.lock().unwrap_or_else(PoisonError::into_inner);
-        *next += 1;
-        queue.counts.waiting.fetch_add(1, Ordering::Relaxed);
-        slot.send(Queued {
-            number: *next,
-            request,
-            key,
-            bytes: body.len(),
-            _reservation: reservation,
-            done: waits.then_some(done),
-        });
-        *next
-    };
-    let mut body = json!({ "results": [], "sequence_number": number });
-    if !waits {
-        return Ok(json(body.to_string().into_bytes(), call.pretty()));
-    }
-    let written = timeout_at(until, written).await;
-    let written = written.map_err(|_| ApiError::QueueTimeout)?;
-    let stopped = |_| WriteError::Unknown {
-        cause: "the node stopped before the queued write had a result".to_owned(),
-    };
-    let completion = written.map_err(stopped)??;
-    if let Some(error) = completion.errors.into_iter().next() {
-        body["error"] = error.into();
-    }
-    let mut response = json(body.to_string().into_bytes(), call.pretty());
-    let outcome = write_outcome_header(completion.failed);
-    response.headers_mut().insert(OUTCOME, outcome);
-    Ok(response)
-}
-
-fn leader_is_known(router: &Router) -> bool {
-    let admin = &router.api.admin;
-    admin.role() == Role::Leader || admin.status().leader.is_some()
 }
 
 /// The task that drains the queue.

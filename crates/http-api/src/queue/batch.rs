@@ -9,23 +9,38 @@
 //!
 //! Invariant: a request gets a new key only if it can never be executed under its previous key.
 
-use super::Queued;
 use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
+use sqlrep_env::Reservation;
 use sqlrep_service::Executed;
 use sqlrep_sql::{Outcome, Request};
 use std::collections::VecDeque;
+use tokio::sync::oneshot;
 
 /// A request that the leader fails to execute this many times is dropped, so that it doesn't block
 /// the requests of other clients forever.
 const LEADER_FAILURES_MAX: u32 = 25;
 
+/// A queued request.
+pub(crate) struct Queued {
+    /// The sequence number, which the queue assigns.
+    pub(crate) number: u64,
+    pub(crate) request: Request,
+    /// The client's `Idempotency-Key`.
+    pub(crate) key: Option<IdempotencyKey>,
+    pub(crate) bytes: usize,
+    /// Memory reserved for the request body, released on drop.
+    pub(crate) _reservation: Reservation,
+    /// Channel for sending the result to the client, if the client is waiting for it.
+    pub(crate) done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
+}
+
 /// The result of a request that was executed.
 #[derive(Default)]
-pub(super) struct Completion {
+pub(crate) struct Completion {
     /// The messages of the request's SQL errors.
-    pub(super) errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
     /// See [`Executed::failed`].
-    pub(super) failed: bool,
+    pub(crate) failed: bool,
 }
 
 impl From<Executed> for Completion {

@@ -1,4 +1,4 @@
-//! The limits that all streams of a server share, and the signal that ends the streams.
+//! The limits that all change streams of a server share, and the signal that ends the streams.
 //!
 //! Streams have their own memory budget, so that they never cause a query to be rejected.
 
@@ -30,13 +30,13 @@ pub(crate) struct Streams {
     memory: Arc<Semaphore>,
     charge_max: u32,
     /// One permit for each chunk that may be rendered from the disk.
-    pub(super) renderers: Arc<Semaphore>,
+    pub(crate) renderers: Arc<Semaphore>,
     is_closed: watch::Sender<bool>,
 }
 
 /// The admission of one stream. The stream counts as open until this value is dropped.
-pub(super) struct Slot {
-    pub(super) streams: Arc<Streams>,
+pub(crate) struct Slot {
+    pub(crate) streams: Arc<Streams>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -68,14 +68,14 @@ impl Streams {
     }
 
     /// Waits for [`close`](Self::close), and returns the error with which streams then end.
-    pub(super) async fn closed(&self) -> ApiError {
+    pub(crate) async fn closed(&self) -> ApiError {
         let mut receiver = self.is_closed.subscribe();
         let closed = receiver.wait_for(|is_closed| *is_closed).await;
         drop(closed.expect("the sender outlives this call"));
         FeedError::Unavailable("the node is shutting down".to_owned()).into()
     }
 
-    pub(super) fn admit(self: &Arc<Self>) -> Result<Slot, ApiError> {
+    pub(crate) fn admit(self: &Arc<Self>) -> Result<Slot, ApiError> {
         let limit = self.slots_max;
         let permit = self.slots.clone().try_acquire_owned();
         Ok(Slot {
@@ -89,7 +89,7 @@ impl Streams {
     }
 
     /// Reserves the memory for a batch without waiting. `earlier` is used if it is large enough.
-    pub(super) fn try_reserve(
+    pub(crate) fn try_reserve(
         &self,
         bytes: usize,
         earlier: Option<OwnedSemaphorePermit>,
@@ -100,7 +100,7 @@ impl Streams {
     }
 
     /// Waits until the memory for a batch is free, and reserves it.
-    pub(super) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
+    pub(crate) async fn reserve(&self, bytes: usize) -> OwnedSemaphorePermit {
         let permit = self.memory.clone().acquire_many_owned(self.charge(bytes));
         permit.await.expect("the semaphore is never closed")
     }

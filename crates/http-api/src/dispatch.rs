@@ -1,0 +1,110 @@
+//! The request pipeline. As in rqlite, a request is checked in this order: origin, OPTIONS, query
+//! parameters, route, authorization and method. The route's handler runs after that, and every
+//! response gets the common headers.
+
+use crate::access::client_limits::ConnectionPermit;
+use crate::options::{API_VERSION, RELEASE};
+use crate::request::Call;
+use crate::request::params::Params;
+use crate::response::{ApiError, Response, empty, error_response};
+use crate::router::Router;
+use crate::routes::Route;
+use bytes::Bytes;
+use hyper::body::Body;
+use hyper::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, HeaderName, HeaderValue, WWW_AUTHENTICATE,
+};
+use hyper::{HeaderMap, Method, Request, StatusCode};
+
+const VERSION: HeaderName = HeaderName::from_static("x-rqlite-version");
+const OWN_VERSION: HeaderName = HeaderName::from_static("x-sqlrep-version");
+
+/// Request headers that cross-origin pages may send.
+const ALLOWED_HEADERS: &str = "Content-Type, Idempotency-Key, Idempotency-Index, Last-Event-ID";
+
+/// Request headers that cross-origin pages may send when authentication is enabled.
+const ALLOWED_WITH_USERS: &str =
+    "Content-Type, Idempotency-Key, Idempotency-Index, Last-Event-ID, Authorization";
+
+/// Value of `WWW-Authenticate`. The realm is rqlite's, because browsers store passwords by realm.
+const BASIC_CHALLENGE: &str = "Basic realm=\"rqlite\"";
+
+impl Router {
+    pub(crate) async fn handle<B>(&self, request: Request<B>, permit: &ConnectionPermit) -> Response
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let (head, body) = request.into_parts();
+        let raw_query = head.uri.query();
+        let mut response = if let Some(rejection) = self.browsers.reject(&head.headers) {
+            rejection
+        } else if head.method == Method::OPTIONS {
+            empty(StatusCode::OK)
+        } else {
+            match Params::parse(raw_query.unwrap_or_default()) {
+                Err(text) => error_response(&ApiError::BadRequest(text), false),
+                Ok(params) => {
+                    let call = Call {
+                        method: &head.method,
+                        path: head.uri.path(),
+                        raw_query,
+                        headers: &head.headers,
+                        params,
+                    };
+                    match self.dispatch(&call, body, permit).await {
+                        Ok(response) => response,
+                        Err(api_error) => error_response(&api_error, call.pretty()),
+                    }
+                }
+            }
+        };
+        self.add_headers(response.headers_mut());
+        response
+    }
+
+    async fn dispatch<B>(
+        &self,
+        call: &Call<'_>,
+        body: B,
+        permit: &ConnectionPermit,
+    ) -> Result<Response, ApiError>
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        if !permit.check_rate_limit() {
+            return Err(ApiError::RateLimited);
+        }
+        let route = Route::find(call.path).ok_or(ApiError::NoSuchPath)?;
+        if let Some(needs) = route.permissions(call.method) {
+            let cache = &permit.auth_cache;
+            self.authorizer.authorize(call, needs, cache).await?;
+        }
+        if !route.accepts(call.method) {
+            return Err(ApiError::MethodNotAllowed);
+        }
+        route.handle(self, call, body, permit).await
+    }
+
+    fn add_headers(&self, headers: &mut HeaderMap) {
+        let fixed = HeaderValue::from_static;
+        headers.insert(VERSION, fixed(API_VERSION));
+        headers.insert(OWN_VERSION, fixed(RELEASE));
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, fixed("OPTIONS, GET, POST"));
+        if self.authorizer.has_users() {
+            headers.insert(WWW_AUTHENTICATE, fixed(BASIC_CHALLENGE));
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_WITH_USERS));
+            headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, fixed("true"));
+        } else if self.authorizer.has_jwt_keys() {
+            headers.insert(WWW_AUTHENTICATE, fixed("Bearer"));
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_WITH_USERS));
+        } else {
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, fixed(ALLOWED_HEADERS));
+        }
+        if let Some(origin) = &self.allow_origin {
+            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        }
+    }
+}
