@@ -59,12 +59,17 @@ fn compile(
             .arg(output);
         command
     };
-    let wire = library.with_file_name("libsqlrep_pages_wire.rlib");
-    let wire_source = Path::new(sqlrep_pages_wire::PACKAGE_DIRECTORY);
-    run(&mut rustc("sqlrep_pages_wire", "rlib", wire_source, &wire))?;
-    run(rustc("sqlrep", "cdylib", Path::new(""), library)
-        .args(["--cfg=shared_library", "-Cstrip=debuginfo", "--extern"])
-        .arg(format!("sqlrep_pages_wire={}", wire.display()))
+    let mut link = rustc("sqlrep", "cdylib", Path::new(""), library);
+    for (name, directory) in [
+        ("sqlrep_file_format", sqlrep_file_format::PACKAGE_DIRECTORY),
+        ("sqlrep_pages_wire", sqlrep_pages_wire::PACKAGE_DIRECTORY),
+    ] {
+        let rlib = library.with_file_name(format!("lib{name}.rlib"));
+        run(&mut rustc(name, "rlib", Path::new(directory), &rlib))?;
+        link.arg(format!("--extern={name}={}", rlib.display()));
+    }
+    run(link
+        .args(["--cfg=shared_library", "-Cstrip=debuginfo"])
         .args(linker.map(|linker| format!("-Clinker={linker}"))))
 }
 

@@ -5,8 +5,9 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 37] = [
+const LEVELS: [(&str, u32); 38] = [
     ("env", 0),
+    ("file-format", 0),
     ("lexer", 0),
     ("pages-wire", 0),
     ("alter", 1),

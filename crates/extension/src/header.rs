@@ -4,49 +4,26 @@
 //! schema is valid while the schema cookie is unchanged. A database that replaces another one, as
 //! after a load, can have equal values in both fields.
 
+use sqlrep_file_format::header::{
+    CHANGE_COUNTER, FORMAT_VERSIONS, HEADER_BYTES, PAGE_COUNT, SCHEMA_COOKIE, VERSION_VALID_FOR,
+    page_size,
+};
+use sqlrep_file_format::page::{set_u32, u32_at};
 use sqlrep_pages_wire::State;
 
 /// The page size that SQLite gives a new database.
 pub(crate) const DEFAULT_PAGE_SIZE: u32 = 4096;
 
-pub(crate) const CHANGE_COUNTER: usize = 24;
-pub(crate) const SIZE_IN_PAGES: usize = 28;
-const SCHEMA_COOKIE: usize = 40;
-const VERSION_VALID_FOR: usize = 92;
-const PAGE_SIZE: usize = 16;
-const FORMAT_VERSIONS: std::ops::Range<usize> = 18..20;
-
 /// The length of the range at [`CHANGE_COUNTER`] that SQLite reads to validate its page cache.
 pub(crate) const CACHE_TEST_BYTES: usize = 16;
-
-pub(crate) fn field(page: &[u8], offset: usize) -> u32 {
-    u32::from_be_bytes(std::array::from_fn(|index| page[offset + index]))
-}
-
-fn set_field(page: &mut [u8], offset: usize, value: u32) {
-    page[offset..offset + 4].copy_from_slice(&value.to_be_bytes());
-}
-
-/// Returns the page size that a header declares. The size 65,536 is stored as 1.
-pub(crate) fn page_size(page: &[u8]) -> u32 {
-    (u32::from(page[PAGE_SIZE]) << 8) | (u32::from(page[PAGE_SIZE + 1]) << 16)
-}
-
-pub(crate) fn set_page_size(page: &mut [u8], bytes: u32) {
-    page[PAGE_SIZE..PAGE_SIZE + 2].copy_from_slice(&bytes.to_le_bytes()[1..3]);
-}
-
-pub(crate) fn is_in_wal_mode(page: &[u8]) -> bool {
-    page[FORMAT_VERSIONS] == [2, 2]
-}
 
 /// Returns whether two images of page 1 are equal, apart from the format versions and the fields
 /// that every commit sets. If the database was empty, `old` consists of zeros.
 pub(crate) fn has_same_contents(old: &[u8], new: &[u8]) -> bool {
     let is_same = |range: std::ops::Range<usize>| old[range.clone()] == new[range];
     match page_size(old) {
-        0 => is_same(SIZE_IN_PAGES + 4..VERSION_VALID_FOR),
-        _ => is_same(SIZE_IN_PAGES..VERSION_VALID_FOR) && is_same(100..old.len()),
+        0 => is_same(PAGE_COUNT + 4..VERSION_VALID_FOR),
+        _ => is_same(PAGE_COUNT..VERSION_VALID_FOR) && is_same(HEADER_BYTES..old.len()),
     }
 }
 
@@ -55,11 +32,11 @@ pub(crate) fn has_same_contents(old: &[u8], new: &[u8]) -> bool {
 /// A restore from a WAL database copies that database's format versions, and SQLite increments the
 /// change counter only once in exclusive locking mode.
 pub(crate) fn normalize(page: &mut [u8], base_counter: u32) -> bool {
-    let before = page[..100].to_vec();
+    let before = page[..HEADER_BYTES].to_vec();
     page[FORMAT_VERSIONS].fill(1);
-    set_field(page, CHANGE_COUNTER, base_counter.wrapping_add(1));
-    set_field(page, VERSION_VALID_FOR, base_counter.wrapping_add(1));
-    before != page[..100]
+    set_u32(page, CHANGE_COUNTER, base_counter.wrapping_add(1));
+    set_u32(page, VERSION_VALID_FOR, base_counter.wrapping_add(1));
+    before != page[..HEADER_BYTES]
 }
 
 /// What one SQLite connection has cached.
@@ -113,24 +90,24 @@ impl CacheValidity {
 
     /// Converts page 1 from the database's form to the form that SQLite reads.
     pub(crate) fn show(&mut self, page: &mut [u8]) {
-        let cookie = field(page, SCHEMA_COOKIE);
+        let cookie = u32_at(page, SCHEMA_COOKIE);
         if std::mem::take(&mut self.was_replaced) && cookie <= self.cookie_max {
             self.cookie_shift = (self.cookie_max - cookie).wrapping_add(1);
         }
-        set_field(page, SCHEMA_COOKIE, cookie.wrapping_add(self.cookie_shift));
+        set_u32(page, SCHEMA_COOKIE, cookie.wrapping_add(self.cookie_shift));
         self.observe(page);
     }
 
     /// Converts page 1 from the form that SQLite writes to the database's form.
     pub(crate) fn store(&mut self, page: &mut [u8]) {
         self.observe(page);
-        let cookie = field(page, SCHEMA_COOKIE).wrapping_sub(self.cookie_shift);
-        set_field(page, SCHEMA_COOKIE, cookie);
+        let cookie = u32_at(page, SCHEMA_COOKIE).wrapping_sub(self.cookie_shift);
+        set_u32(page, SCHEMA_COOKIE, cookie);
     }
 
     fn observe(&mut self, page: &[u8]) {
         let tested = &page[CHANGE_COUNTER..CHANGE_COUNTER + CACHE_TEST_BYTES];
         self.expected.copy_from_slice(tested);
-        self.cookie_max = self.cookie_max.max(field(page, SCHEMA_COOKIE));
+        self.cookie_max = self.cookie_max.max(u32_at(page, SCHEMA_COOKIE));
     }
 }

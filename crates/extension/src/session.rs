@@ -1,10 +1,11 @@
 //! One SQLite connection's replicated database file: the meaning of its locks, reads and writes.
 
+use sqlrep_file_format::header;
 use sqlrep_pages_wire::{BeginMode, Level, Marker};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::header::{self, CacheValidity, DEFAULT_PAGE_SIZE};
+use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
 use crate::host::{CommitOrder, Host};
 use crate::process::Owner;
 use crate::snapshot::Snapshot;
@@ -233,7 +234,7 @@ impl Session {
             }
             return Ok(true);
         }
-        let cache_test = (header::CHANGE_COUNTER as u64, header::CACHE_TEST_BYTES);
+        let cache_test = (header::CHANGE_COUNTER as u64, CACHE_TEST_BYTES);
         if (offset, buffer.len()) == cache_test && self.snapshot.is_some() {
             buffer.copy_from_slice(&self.validity.test());
             return Ok(true);

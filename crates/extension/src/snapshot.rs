@@ -1,14 +1,13 @@
 //! The database as one transaction sees it: a pinned state and the connection's own writes.
 
+use sqlrep_file_format::header::{CHANGE_COUNTER, PAGE_COUNT, page_size};
+use sqlrep_file_format::page::{lock_page, u32_at};
 use sqlrep_pages_wire::{IMAGE_BYTES_MAX, Pages, State};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::overlay::Overlay;
 use crate::{commit, header};
-
-/// The offset of SQLite's lock bytes. The page that contains them is never stored.
-const LOCK_OFFSET: u32 = 1 << 30;
 
 /// Maximum number of pages that a scan can skip, for example those of an index, and still count as
 /// sequential.
@@ -93,7 +92,7 @@ impl Snapshot {
     }
 
     fn lock_page(&self) -> u32 {
-        LOCK_OFFSET / self.pinned.page_size + 1
+        lock_page(self.pinned.page_size)
     }
 
     /// Converts a length in bytes to pages.
@@ -201,7 +200,7 @@ impl Snapshot {
     /// in a rollback, but it increments the change counter only in a commit.
     pub(crate) fn is_committing(&mut self, client: &mut Client) -> Result<bool> {
         self.test_header(client, |old, new| {
-            let counter = |page| header::field(page, header::CHANGE_COUNTER);
+            let counter = |page| u32_at(page, CHANGE_COUNTER);
             counter(new) == counter(old).wrapping_add(1)
         })
     }
@@ -216,15 +215,15 @@ impl Snapshot {
     pub(crate) fn commit(&mut self, client: &mut Client) -> Result<bool> {
         let base = self.base.ok_or(Error::Outdated)?;
         let mut image = self.read_base_header(client)?;
-        let base_counter = header::field(&image, header::CHANGE_COUNTER);
+        let base_counter = u32_at(&image, CHANGE_COUNTER);
         self.overlay.read(1, &mut image)?;
-        if header::page_size(&image) != base.page_size {
+        if page_size(&image) != base.page_size {
             return Err(self.wrong_page_size());
         }
         let was_changed = header::normalize(&mut image, base_counter);
         self.overlay.write(1, &image)?;
         // In a commit with a super-journal, SQLite hasn't truncated the file yet.
-        self.truncate(self.size.min(header::field(&image, header::SIZE_IN_PAGES)));
+        self.truncate(self.size.min(u32_at(&image, PAGE_COUNT)));
         // SQLite doesn't write new pages that it has freed again.
         image.fill(0);
         for number in self.base_size + 1..=self.size {

@@ -39,7 +39,7 @@ impl PageSize {
     ///
     /// Fails if SQLite doesn't support this page size.
     pub fn new(bytes: u32) -> Result<Self, LtxError> {
-        if (512..=65_536).contains(&bytes) && bytes.is_power_of_two() {
+        if sqlrep_file_format::page::is_page_size(bytes) {
             Ok(Self(bytes))
         } else {
             Err(invalid(format!(

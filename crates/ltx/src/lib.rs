@@ -65,5 +65,5 @@ const BLOCK: u16 = 1;
 /// Returns whether `page` is SQLite's lock page. That page is at offset 1 GiB and is never written.
 #[must_use]
 pub fn is_lock_page(page: u32, size: PageSize) -> bool {
-    page == 0x4000_0000 / size.bytes() + 1
+    page == sqlrep_file_format::page::lock_page(size.bytes())
 }

@@ -3,9 +3,11 @@
 //! Invariant: this module closes its own handles of FILE and FILE-shm after SQLite has closed its
 //! handles, because closing any handle of a file releases all of the process's locks on that file.
 
-use crate::wal::{self, IndexHeader, WalTransaction, with_suffix};
+use crate::wal::{self, WalTransaction, with_suffix};
 use crate::{MirrorError, SourceError, marker, page_one};
 use rusqlite::{Connection, OpenFlags};
+use sqlrep_file_format::btree::write_empty_schema;
+use sqlrep_file_format::wal_index::IndexHeader;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -140,7 +142,7 @@ impl Mirror {
         self.check_path()?;
         self.checkpoint_if_needed()?;
         let writer = self.lock()?;
-        let header = IndexHeader::read(&self.index).map_err(|error| self.failed("-shm", error))?;
+        let header = wal::read_header(&self.index).map_err(|error| self.failed("-shm", error))?;
         let had_foreign_write = self.change.is_some_and(|change| change != header.change);
         let known = self.change.take().is_some() && !had_foreign_write;
         let to_write = match changed.filter(|_| known) {
@@ -193,7 +195,7 @@ impl Mirror {
     /// Checkpoints and truncates the WAL if it is long. As with any SQLite database, the WAL keeps
     /// growing while readers block the checkpoint.
     fn checkpoint_if_needed(&mut self) -> Result<(), MirrorError> {
-        let header = IndexHeader::read(&self.index).map_err(|error| self.failed("-shm", error))?;
+        let header = wal::read_header(&self.index).map_err(|error| self.failed("-shm", error))?;
         if header.frames < self.checkpoint_at {
             return Ok(());
         }
@@ -242,7 +244,7 @@ impl Mirror {
             frames.put(page, &image, 0).map_err(failed)?;
         }
         if pages == 0 {
-            page_one::empty(&mut image);
+            write_empty_schema(&mut image);
         } else {
             read(1, &mut image)?;
         }
@@ -361,7 +363,7 @@ mod tests {
 
             let after = write("INSERT INTO t VALUES (zeroblob(90000))");
             let writer = mirror.lock().unwrap();
-            let header = IndexHeader::read(&mirror.index).unwrap();
+            let header = wal::read_header(&mirror.index).unwrap();
             let to_write = PagesToWrite::Compare(mirror.pages_in_wal(&header).unwrap());
             let mut frames = mirror.begin(header, [7; 8]).unwrap();
             if steps > 0 {

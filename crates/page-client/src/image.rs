@@ -1,6 +1,8 @@
 //! Runs transactions on a copy of a database, and finds the pages that they change.
 
 use rusqlite::{Connection, MAIN_DB};
+use sqlrep_file_format::header::{CHANGE_COUNTER, VERSION_VALID_FOR};
+use sqlrep_file_format::page::{set_u32, u32_at};
 use sqlrep_store::{PageNumber, page_hash};
 use std::collections::BTreeMap;
 
@@ -72,11 +74,9 @@ impl Image {
             bytes: sqlite.serialize(MAIN_DB)?.to_vec(),
         };
         // The change counter advances once per transaction, however many SQLite has run.
-        let counter = self.bytes.get(24..).and_then(<[u8]>::first_chunk);
-        let counter = counter.map_or(0, |bytes| u32::from_be_bytes(*bytes)) + 1;
-        for offset in [24, 92] {
-            after.bytes[offset..offset + 4].copy_from_slice(&counter.to_be_bytes());
-        }
+        let counter = u32_at(&self.bytes, CHANGE_COUNTER) + 1;
+        set_u32(&mut after.bytes, CHANGE_COUNTER, counter);
+        set_u32(&mut after.bytes, VERSION_VALID_FOR, counter);
         let (mut change, mut before) = (Change::default(), self.pages());
         for (number, image) in after.pages() {
             change.size = number;

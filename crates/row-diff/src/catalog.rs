@@ -4,9 +4,10 @@ use crate::cursor::{Cursor, prune, skip_identical, take_lowest};
 use crate::error::{Result, corrupt};
 use crate::file::File;
 use crate::locate::Dirty;
-use crate::node::{Cell, has_row};
+use crate::node::has_row;
 use crate::record::decode;
 use sqlrep_changes::{SchemaObject, Value};
+use sqlrep_file_format::btree::Cell;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn parse(file: &File<'_>, cell: &Cell<'_>) -> Result<Self> {
-        let (rowid, record) = (cell.rowid, cell.payload(file)?.into_owned());
+        let (rowid, record) = (cell.rowid, file.payload(cell)?.into_owned());
         let malformed = || corrupt(format!("row {rowid} of sqlite_schema is malformed"));
         let fields = decode(&record, 5, file.encoding)?;
         let text = |index: usize| match fields.get(index) {

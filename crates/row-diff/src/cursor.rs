@@ -3,7 +3,8 @@
 use crate::error::{Result, corrupt};
 use crate::file::File;
 use crate::locate::Dirty;
-use crate::node::{Cell, Node, height};
+use crate::node::{Node, height};
+use sqlrep_file_format::btree::Cell;
 use std::mem;
 use std::ops::Range;
 

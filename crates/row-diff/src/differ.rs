@@ -5,7 +5,7 @@ use crate::conversion::Conversion;
 use crate::encoded::{Changes, EncodedChanges};
 use crate::error::{Result, RowDiffError, corrupt};
 use crate::evidence::Evidence;
-use crate::file::{File, HEADER_BYTES, Pages};
+use crate::file::{File, Pages};
 use crate::layout::Layouts;
 use crate::locate::locate;
 use crate::pairing::{Schema, pair};
@@ -16,6 +16,7 @@ use crate::sweep::Bookmark;
 use crate::unique::UniqueIndexes;
 use crate::{row_order, schema_order};
 use sqlrep_changes::{SchemaChange, Transaction};
+use sqlrep_file_format::header::HEADER_BYTES;
 use std::fmt;
 
 /// Finds the changes of commits.

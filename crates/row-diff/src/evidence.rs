@@ -91,12 +91,12 @@ impl<'a> Evidence<'a> {
         while !renamed.is_empty()
             && let Some(cell) = old_rows.take()?
         {
-            let earlier = conversion.decode_old(cell.rowid, &cell.payload(before)?)?;
+            let earlier = conversion.decode_old(cell.rowid, &before.payload(&cell)?)?;
             let Some(cell) = new_rows.take()? else {
                 doubtful.append(&mut renamed);
                 break;
             };
-            let later = conversion.new.decode(cell.rowid, &cell.payload(after)?)?;
+            let later = conversion.new.decode(cell.rowid, &after.payload(&cell)?)?;
             let differs = |column: &mut usize| compare(&earlier[*column], &later[*column]).is_ne();
             doubtful.extend(renamed.extract_if(.., differs));
         }

@@ -1,16 +1,13 @@
 //! One version of a database file: its pages and its header.
 
 use crate::error::{ReadError, Result, RowDiffError, corrupt};
-use crate::record::Encoding;
 use bytes::Bytes;
+use sqlrep_file_format::page::{self, is_page_size, next_page, u32_at};
+use sqlrep_file_format::record::Encoding;
+use sqlrep_file_format::{btree, header};
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::Deref;
-
-/// Size of the database header at the start of page 1.
-pub(crate) const HEADER_BYTES: usize = 100;
-
-/// Offset of the byte that SQLite's file locks use. The page that contains it holds no data.
-const LOCK_BYTE: u32 = 1 << 30;
 
 /// Number of times that one comparison may follow a pointer to each page, on average. A valid file
 /// stays well below this limit, and a cycle reaches it.
@@ -64,7 +61,8 @@ impl<'a> Image<'a> {
     /// Wraps the bytes of a file. The page size is taken from the file's header.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
-        let page_size = declared_page_size(bytes).unwrap_or(4096);
+        let size = header::page_size(bytes);
+        let page_size = if is_page_size(size) { size } else { 4096 };
         Self { bytes, page_size }
     }
 }
@@ -87,22 +85,6 @@ impl Pages for Image<'_> {
         let image = image.ok_or("the page is beyond the end of the file")?;
         Ok(Page::Borrowed(image))
     }
-}
-
-fn declared_page_size(header: &[u8]) -> Option<u32> {
-    let size = match u16::from_be_bytes(*header.get(16..)?.first_chunk()?) {
-        1 => 65536,
-        size => u32::from(size),
-    };
-    (size >= 512 && size.is_power_of_two()).then_some(size)
-}
-
-/// Returns the big-endian integer at `offset`, or 0 if it is out of bounds. No page has that
-/// number.
-#[inline]
-pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
-    field.map_or(0, |field| u32::from_be_bytes(*field))
 }
 
 /// A version whose header has been validated.
@@ -131,28 +113,21 @@ impl<'a> File<'a> {
         if file.page_count == 0 {
             return Ok(file);
         }
-        let header = file.fetch(1)?;
-        if !header.starts_with(b"SQLite format 3\0")
-            || declared_page_size(&header) != Some(file.page_size)
-        {
+        let first = file.fetch(1)?;
+        let size = header::page_size(&first);
+        if !first.starts_with(header::MAGIC) || size != file.page_size || !is_page_size(size) {
             return Err(corrupt("the header is invalid"));
         }
-        file.usable = header.len() - usize::from(header[20]);
-        if file.usable < 480 {
+        file.usable = header::usable_bytes(&first);
+        if file.usable < page::USABLE_BYTES_MIN {
             return Err(corrupt("too many bytes of each page are reserved"));
         }
-        file.encoding = match u32_at(&header, 56) & 3 {
-            2 => Encoding::Utf16Le,
-            3 => Encoding::Utf16Be,
-            _ => Encoding::Utf8,
-        };
-        // The size in the header is valid only if the two change counters agree.
-        let declared = u32_at(&header, 28);
-        if declared != 0 && u32_at(&header, 24) == u32_at(&header, 92) {
+        file.encoding = Encoding::of(&first);
+        if let Some(declared) = header::valid_page_count(&first) {
             file.page_count = file.page_count.min(declared);
         }
         file.visits_left = Cell::new(VISITS_PER_PAGE * u64::from(file.page_count));
-        file.first_page = header;
+        file.first_page = first;
         Ok(file)
     }
 
@@ -183,32 +158,43 @@ impl<'a> File<'a> {
 
     /// Returns whether `page` can belong to a b-tree, an overflow chain or the freelist.
     pub(crate) fn has_page(&self, page: u32) -> bool {
+        let has_auto_vacuum = u32_at(&self.first_page, header::LARGEST_ROOT) != 0;
         (1..=self.page_count).contains(&page)
-            && page != self.lock_page()
-            && !self.is_pointer_map(page)
+            && page != page::lock_page(self.page_size)
+            && !(has_auto_vacuum && page::is_pointer_map(page, self.page_size, self.usable))
     }
 
-    fn lock_page(&self) -> u32 {
-        LOCK_BYTE / self.page_size + 1
-    }
-
-    fn is_pointer_map(&self, page: u32) -> bool {
-        let has_auto_vacuum = u32_at(&self.first_page, 52) != 0;
-        if !has_auto_vacuum || page < 2 {
-            return false;
+    /// Returns the whole payload of a cell, including the part on overflow pages.
+    pub(crate) fn payload<'c>(&self, cell: &btree::Cell<'c>) -> Result<Cow<'c, [u8]>> {
+        let Some(mut next) = cell.overflow else {
+            return Ok(cell.local.into());
+        };
+        let pages = (cell.payload_bytes - cell.local.len()).div_ceil(self.usable - 4);
+        if pages > self.page_count as usize {
+            return Err(corrupt("a record is larger than the file"));
         }
-        let interval = self.usable as u64 / 5 + 1;
-        let map = (u64::from(page) - 2) / interval * interval + 2;
-        u64::from(page) == map + u64::from(map == u64::from(self.lock_page()))
+        self.visit(pages)?;
+        let mut payload = Vec::with_capacity(cell.payload_bytes);
+        payload.extend_from_slice(cell.local);
+        for _ in 0..pages {
+            let page = self.read(next)?;
+            let length = (cell.payload_bytes - payload.len()).min(self.usable - 4);
+            payload.extend_from_slice(&page[4..4 + length]);
+            next = next_page(&page);
+        }
+        if next != 0 {
+            return Err(corrupt("an overflow chain is longer than its record"));
+        }
+        Ok(payload.into())
     }
 
     /// Returns the first trunk page of the freelist, or 0.
     pub(crate) fn first_trunk(&self) -> u32 {
-        u32_at(&self.first_page, 32)
+        u32_at(&self.first_page, header::FREELIST_TRUNK)
     }
 
     pub(crate) fn schema_cookie(&self) -> u32 {
-        u32_at(&self.first_page, 40)
+        u32_at(&self.first_page, header::SCHEMA_COOKIE)
     }
 
     /// Accounts for following `pointers` pointers, which bounds the work on a cyclic file.

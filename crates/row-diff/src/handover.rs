@@ -70,7 +70,7 @@ impl Updates<'_> {
             for (side, mut cursor) in [(BEFORE, before), (AFTER, after)] {
                 let (file, index) = (files[side], indexes[side]);
                 while let Some(cell) = cursor.take()? {
-                    let fields = decode(&cell.payload(file)?, index.width, file.encoding)?;
+                    let fields = decode(&file.payload(&cell)?, index.width, file.encoding)?;
                     if let Some(row) = identity(&fields, &index.identity)
                         && let Some(update) = find(&identities[side], row)
                     {

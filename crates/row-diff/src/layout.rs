@@ -5,11 +5,12 @@
 
 use crate::catalog::Catalog;
 use crate::error::{Result, RowDiffError, corrupt};
-use crate::record::{Encoding, decode};
+use crate::record::decode;
 use crate::tuple::from_sqlite;
 use crate::vectors;
 use rusqlite::{Connection, ErrorCode, Row};
 use sqlrep_changes::{SchemaObject, Table, Value};
+use sqlrep_file_format::record::Encoding;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

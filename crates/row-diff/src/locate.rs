@@ -2,10 +2,12 @@
 
 use crate::catalog::Catalog;
 use crate::error::{Result, corrupt, unless_corrupt};
-use crate::file::{File, u32_at};
-use crate::node::{DEPTH_MAX, Node, height};
+use crate::file::File;
+use crate::node::{Node, height};
 use crate::parents::{Parents, Role, Target, verify};
 use crate::sweep::{Bookmark, sweep};
+use sqlrep_file_format::btree::DEPTH_MAX;
+use sqlrep_file_format::page::{freelist_leaves, next_page};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The verified position of a page in the earlier version.
@@ -59,7 +61,7 @@ impl Dirty {
             }
         }
         let next =
-            |file: &File<'_>, page| unless_corrupt(file.read(page).map(|bytes| u32_at(&bytes, 0)));
+            |file: &File<'_>, page| unless_corrupt(file.read(page).map(|bytes| next_page(&bytes)));
         'chains: for (first, mut pages) in std::mem::take(&mut self.overwritten) {
             for (_, page) in &pages {
                 if next(before, *page)? != next(after, *page)? {
@@ -247,8 +249,7 @@ impl Search<'_> {
         let mut trunk = self.file.first_trunk();
         while left > 0 && self.file.has_page(trunk) && trunks.insert(trunk) {
             let bytes = self.file.read(trunk)?;
-            let count = (u32_at(&bytes, 4) as usize).min(self.file.usable / 4 - 2);
-            let leaves = (0..count).map(|index| u32_at(&bytes, 8 + 4 * index));
+            let leaves = freelist_leaves(&bytes[..self.file.usable]);
             for page in std::iter::once(trunk).chain(leaves) {
                 if let Ok(index) = self.missing.binary_search(&page) {
                     left -= usize::from(!std::mem::replace(&mut is_free[index], true));
@@ -260,7 +261,7 @@ impl Search<'_> {
             if !is_exhaustive && self.written.binary_search(&trunk).is_err() {
                 break;
             }
-            trunk = u32_at(&bytes, 0);
+            trunk = next_page(&bytes);
         }
         let mut is_free = is_free.into_iter();
         self.missing.retain(|_| is_free.next() == Some(false));

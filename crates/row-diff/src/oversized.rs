@@ -4,16 +4,16 @@
 //! Its large values are therefore replaced with their digests, in the form of partial blobs.
 
 use crate::error::{Result, corrupt};
-use crate::file::{File, u32_at};
-use crate::node::Cell;
-use crate::record::{Encoding, take_value, take_varint};
+use crate::file::File;
+use crate::record::take_value;
 use ring::digest::{Context, SHA256};
 use sqlrep_changes::Value;
+use sqlrep_file_format::btree::Cell;
+use sqlrep_file_format::page::next_page;
+use sqlrep_file_format::record::{Encoding, VARINT_BYTES_MAX, stored_bytes, take_varint};
 
 /// Shorter values are always kept, because they may have to be compared with a column's default.
 const DIGESTED_BYTES_MIN: usize = 4096;
-
-const VARINT_BYTES_MAX: usize = 9;
 
 /// Returns whether a value stands for one that was too large. The table must not hold vectors.
 pub(crate) fn is_digest(value: &Value) -> bool {
@@ -60,16 +60,6 @@ pub(crate) fn decode(
     Ok(values)
 }
 
-fn stored_bytes(serial_type: u64) -> Option<usize> {
-    let bytes = match serial_type {
-        0..=4 => serial_type,
-        5 => 6,
-        6 | 7 => 8,
-        _ => serial_type.saturating_sub(12) / 2,
-    };
-    bytes.try_into().ok()
-}
-
 /// Reads the payload of a cell one page at a time.
 struct Payload<'a> {
     file: &'a File<'a>,
@@ -99,7 +89,7 @@ impl<'a> Payload<'a> {
                 self.file.visit(1)?;
                 let page = self.file.read(self.next_page)?;
                 page[4..self.file.usable].clone_into(&mut self.part);
-                (self.offset, self.next_page) = (0, u32_at(&page, 0));
+                (self.offset, self.next_page) = (0, next_page(&page));
             }
             let count = length.min(self.part.len() - self.offset);
             consume(&self.part[self.offset..][..count]);

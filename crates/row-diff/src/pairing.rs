@@ -58,7 +58,7 @@ impl<'a> Schema<'a> {
         let Some(cell) = cursor.take()? else {
             return Ok(None);
         };
-        Ok(Some((cell.rowid, cell.payload(self.file)?.into())))
+        Ok(Some((cell.rowid, self.file.payload(&cell)?.into())))
     }
 }
 

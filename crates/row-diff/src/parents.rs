@@ -1,8 +1,9 @@
 //! Hints about which page points to which.
 
 use crate::error::{Result, RowDiffError};
-use crate::file::{File, u32_at};
+use crate::file::File;
 use crate::node::Node;
+use sqlrep_file_format::page::next_page;
 use std::collections::BTreeSet;
 
 /// The use of a page. It follows from the pointer to the page, not from the page's content.
@@ -78,7 +79,7 @@ impl Parents {
 
 fn for_each_pointer(file: &File<'_>, on: Target, mut found: impl FnMut(u32, Role)) -> Result<()> {
     if on.role == Role::Overflow {
-        let next = u32_at(&file.read(on.page)?, 0);
+        let next = next_page(&file.read(on.page)?);
         if next != 0 {
             found(next, Role::Overflow);
         }
@@ -87,7 +88,7 @@ fn for_each_pointer(file: &File<'_>, on: Target, mut found: impl FnMut(u32, Role
     let node = Node::read(file, on.page)?;
     node.children().for_each(|child| found(child, Role::Tree));
     for page in node.overflow_pages() {
-        found(page?, Role::Overflow);
+        found(page.ok_or_else(|| node.malformed())?, Role::Overflow);
     }
     Ok(())
 }
@@ -95,7 +96,7 @@ fn for_each_pointer(file: &File<'_>, on: Target, mut found: impl FnMut(u32, Role
 /// Returns the role of `page` if `parent` points to it.
 pub(crate) fn verify(file: &File<'_>, parent: u32, role: Role, page: u32) -> Result<Option<Role>> {
     if role == Role::Overflow {
-        return Ok((u32_at(&file.read(parent)?, 0) == page).then_some(Role::Overflow));
+        return Ok((next_page(&file.read(parent)?) == page).then_some(Role::Overflow));
     }
     let node = Node::read(file, parent)?;
     if node.children().any(|child| child == page) {

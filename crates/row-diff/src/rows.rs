@@ -7,11 +7,11 @@ use crate::error::{Result, RowDiffError};
 use crate::file::File;
 use crate::layout::Layout;
 use crate::locate::Dirty;
-use crate::node::Cell;
 use crate::size::{Budget, row_bytes, row_memory, table_bytes};
 use crate::tuple::compare_all;
 use crate::{oversized, vectors};
 use sqlrep_changes::{RowChange, Table, Value};
+use sqlrep_file_format::btree::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Merge<'_> {
             let fields = oversized::decode(&cell, file, layout.width, bytes_max, is_cumulative)?;
             layout.row(cell.rowid, fields)
         } else {
-            layout.decode(cell.rowid, &cell.payload(file)?)?
+            layout.decode(cell.rowid, &file.payload(&cell)?)?
         };
         Ok(Some(match side {
             Side::Before => conversion.convert(row),

@@ -6,8 +6,8 @@
 use crate::catalog::{Catalog, Entry};
 use crate::error::Result;
 use crate::file::File;
-use crate::node::DEPTH_MAX;
 use crate::parents::{Parents, Role};
+use sqlrep_file_format::btree::DEPTH_MAX;
 use std::collections::BTreeSet;
 
 /// The path from a root to the page at which the last search stopped. The file may have changed

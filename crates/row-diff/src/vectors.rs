@@ -4,10 +4,10 @@
 //! insert of one vector would be a change of many megabytes.
 
 use crate::error::Result;
-use crate::node::Cell;
 use crate::record::decode_until_blob;
 use crate::rows::Versions;
 use sqlrep_changes::{RowChange, SchemaObject, Value};
+use sqlrep_file_format::btree::Cell;
 use std::ops::Range;
 
 /// The end of the definition that sqlite-vec gives to the tables that hold its blobs.

@@ -3,13 +3,11 @@
 use rusqlite::backup::Backup;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
+use sqlrep_file_format::header::MAGIC;
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::path::Path;
 use std::time::Duration;
-
-/// The first bytes of every SQLite database.
-const MAGIC: &[u8] = b"SQLite format 3\0";
 
 /// Number of pages that one step of a copy reads.
 const STEP_PAGES: i32 = 100_000;

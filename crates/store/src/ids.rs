@@ -1,5 +1,6 @@
 //! Newtypes for page numbers, sizes, versions, log positions and checksums.
 
+use sqlrep_file_format::page::{is_page_size, lock_page};
 use std::fmt;
 use std::num::NonZeroU32;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -49,10 +50,6 @@ impl fmt::Display for PageNumber {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageSize(u32);
 
-/// Offset of the byte that SQLite's file-based locking uses. The page that contains it is never
-/// written.
-const LOCK_BYTE: u32 = 1 << 30;
-
 impl PageSize {
     /// SQLite's default page size, 4096 bytes.
     pub const DEFAULT: Self = Self(4096);
@@ -60,7 +57,7 @@ impl PageSize {
     /// Creates a page size. Returns `None` if SQLite doesn't support that size.
     #[must_use]
     pub const fn new(bytes: u32) -> Option<Self> {
-        if bytes >= 512 && bytes <= 65536 && bytes.is_power_of_two() {
+        if is_page_size(bytes) {
             Some(Self(bytes))
         } else {
             None
@@ -76,7 +73,7 @@ impl PageSize {
     /// Returns the lock page, which is never written, included in checksums or sent.
     #[must_use]
     pub const fn lock_page(self) -> PageNumber {
-        PageNumber::new(LOCK_BYTE / self.0 + 1).expect("the lock page number is at least 1")
+        PageNumber::new(lock_page(self.0)).expect("the lock page number is at least 1")
     }
 }
 

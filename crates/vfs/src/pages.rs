@@ -12,6 +12,7 @@ use rusqlite::vtab::{
     UpdateVTab, Updates, VTab, VTabConfig, VTabConnection, VTabCursor, VTabKind,
 };
 use rusqlite::{Connection, Error, Result, ffi};
+use sqlrep_file_format::page::lock_page;
 use std::borrow::Cow;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
@@ -25,10 +26,6 @@ const SCHEMA: c_int = 2;
 /// Flags of a query plan: the schema is constrained, or the page number is constrained.
 const BY_SCHEMA: c_int = 2;
 const BY_PGNO: c_int = 1;
-
-/// SQLite never uses the page that contains this offset (<https://sqlite.org/fileformat2.html>,
-/// section 1.4).
-const LOCK_BYTE: i64 = 0x4000_0000;
 
 /// Registers the table on a new connection.
 pub(crate) fn install(sqlite: &Connection, page_bytes: u32, writes: bool) -> Result<()> {
@@ -206,7 +203,7 @@ impl Cursor {
     fn page(&self) -> Result<Vec<u8>> {
         let mut page =
             vec![0; usize::try_from(self.page_bytes()).expect("a page is at most 64 KiB")];
-        if self.pgno == LOCK_BYTE / self.page_bytes() + 1 {
+        if self.pgno == i64::from(lock_page(self.aux.page_bytes)) {
             return Ok(page);
         }
         let (file, methods) = self.file()?;

@@ -15,6 +15,8 @@ use crate::images::{Images, StoredImage};
 use crate::layer::{Layer, Location};
 use crate::observer::Commit;
 use crate::reader::read_pinned;
+use sqlrep_file_format::header::{CHANGE_COUNTER, SQLITE_VERSION};
+use sqlrep_file_format::page::set_u32;
 use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
 use std::sync::Arc;
 
@@ -22,12 +24,6 @@ use std::sync::Arc;
 /// version number. It is the oldest version that this crate accepts, and is part of the format of
 /// replicated databases (safety rule 32: SQLite versions).
 pub const PAGE_ONE_VERSION: u32 = 3_051_003;
-
-/// Offset in page 1 of the SQLite version that last wrote the database.
-const VERSION_OFFSET: usize = 96;
-
-/// Offset in page 1 of the file change counter.
-const CHANGE_COUNTER_OFFSET: usize = 24;
 
 /// The version on which a transaction runs.
 enum Base {
@@ -179,8 +175,7 @@ impl Writer {
     ) -> Result<(), Code> {
         let image = if self.normalize_version && page.get() == 1 {
             let mut bytes = bytes.to_vec();
-            bytes[VERSION_OFFSET..VERSION_OFFSET + 4]
-                .copy_from_slice(&PAGE_ONE_VERSION.to_be_bytes());
+            set_u32(&mut bytes, SQLITE_VERSION, PAGE_ONE_VERSION);
             Image::from(bytes)
         } else {
             Image::copy_from_slice(bytes)
@@ -227,8 +222,8 @@ impl Writer {
             return Ok(false);
         };
         let (mut before, mut after) = ([0; 4], [0; 4]);
-        self.copy(context, first, stored, (CHANGE_COUNTER_OFFSET, &mut after))?;
-        match self.read_base(context, first, CHANGE_COUNTER_OFFSET, &mut before) {
+        self.copy(context, first, stored, (CHANGE_COUNTER, &mut after))?;
+        match self.read_base(context, first, CHANGE_COUNTER, &mut before) {
             // A short read means that this is the first transaction of an empty database.
             Ok(()) | Err(Code::SHORT_READ) => {}
             Err(code) => return Err(code),

@@ -26,6 +26,7 @@ use crate::error::{BackupError, local};
 use crate::writer::{Origin, PageSource};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
+use sqlrep_file_format::header::{HEADER_BYTES, page_size, valid_page_count};
 use sqlrep_ltx::{Header, PageSize, Wal};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -462,19 +463,13 @@ impl Capture {
 
     /// Returns the page size and page count from the header of the database file.
     fn size(&self) -> Result<(Option<PageSize>, u32), Failure> {
-        let mut header = [0; 100];
+        let mut header = [0; HEADER_BYTES];
         if read_at(&self.database, 0, &mut header)? < header.len() {
             return Ok((None, 0));
         }
-        let bytes = match u16::from_be_bytes([header[16], header[17]]) {
-            1 => 65_536,
-            bytes => u32::from(bytes),
-        };
+        let bytes = page_size(&header);
         let size = PageSize::new(bytes)?;
-        let pages = u32::from_be_bytes([header[28], header[29], header[30], header[31]]);
-        // Old versions of SQLite don't update the page count, so it is valid only if the two change
-        // counters match.
-        if pages > 0 && header[24..28] == header[92..96] {
+        if let Some(pages) = valid_page_count(&header) {
             return Ok((Some(size), pages));
         }
         let pages = self.database.metadata()?.len() / u64::from(bytes);

@@ -11,6 +11,7 @@ use crate::restore::{Restored, parent_directory};
 use crate::store::sync_directory;
 use crate::succession::RestoreRecord;
 use sqlrep_env::Env;
+use sqlrep_file_format::header::page_size;
 use sqlrep_ltx::{PageSize, Txid, is_lock_page};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -131,10 +132,7 @@ fn checksum(path: &Path) -> io::Result<Option<u64>> {
     }
     file.read_exact(&mut header)?;
     file.rewind()?;
-    let Ok(size) = PageSize::new(match u16::from_be_bytes([header[16], header[17]]) {
-        1 => 65_536,
-        size => size.into(),
-    }) else {
+    let Ok(size) = PageSize::new(page_size(&header)) else {
         return Ok(None);
     };
     let mut file = BufReader::with_capacity(1 << 20, file);

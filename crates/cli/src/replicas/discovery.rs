@@ -5,13 +5,11 @@
 
 use super::{local_error, resolve};
 use sqlrep_backup::{BackupError, ConfigEntry};
+use sqlrep_file_format::header::MAGIC;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
-
-/// The first bytes of every SQLite database.
-const MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// Suffixes of the files that SQLite keeps next to a database.
 const AUXILIARY_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];

@@ -8,8 +8,8 @@ use std::ptr;
 use super::api::Api;
 use super::file;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
-use crate::header;
 use crate::host::{CommitOrder, Host};
+use sqlrep_file_format::header;
 
 const FCNTL_FILE_POINTER: c_int = 7;
 const FCNTL_JOURNAL_POINTER: c_int = 28;

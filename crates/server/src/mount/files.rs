@@ -7,6 +7,7 @@ use super::Mount;
 use super::admission::named_cluster;
 use super::inspect::{at, file_type, read_start};
 use sqlrep_core::ClusterId;
+use sqlrep_file_format::header;
 use sqlrep_node::BoardFile;
 use sqlrep_pages_wire::{Marker, board};
 use std::fs::{self, File, Permissions};
@@ -52,7 +53,7 @@ fn in_the_way(path: &Path, kind: &str) -> io::Error {
 /// Returns the contents of the marker at `path`, if there is one. Fails for any other file.
 fn read_marker(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match read_start(path)? {
-        Some(start) if start.starts_with(b"SQLite format 3\0") => Err(io::Error::other(
+        Some(start) if start.starts_with(header::MAGIC) => Err(io::Error::other(
             "the file is a SQLite database; to move it into a new cluster, also pass --init-from \
              with the same path; to replace the database of an existing cluster, move the file \
              away and use sqlrep load",

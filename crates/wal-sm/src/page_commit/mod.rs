@@ -16,8 +16,9 @@ pub use staged::{PageChunk, StagedPages};
 
 use crate::PageEpoch;
 use crate::epoch::{next_context, next_timestamp};
-use header::HEADER_BYTES;
 use sqlrep_core::{LogIndex, Step, WriteError};
+use sqlrep_file_format::header::{HEADER_BYTES, PAGE_COUNT, SCHEMA_COOKIE, usable_bytes};
+use sqlrep_file_format::page::u32_at;
 use sqlrep_sql::{Counters, Outcome, Reply, Request, SqlFailure};
 use sqlrep_store::{Checksum, Delta, Image, PageCount, PageNumber, StoreError};
 use sqlrep_vfs::rusqlite::version as sqlite_version;
@@ -169,8 +170,8 @@ impl PageEpoch {
         (old, new): (&Image, &Image),
         pages: &StagedPages,
     ) -> Result<bool, StoreError> {
-        let cookie = header::schema_cookie(old);
-        if cookie != header::schema_cookie(new) || old[HEADER_BYTES..] != new[HEADER_BYTES..] {
+        let cookie = u32_at(old, SCHEMA_COOKIE);
+        if cookie != u32_at(new, SCHEMA_COOKIE) || old[HEADER_BYTES..] != new[HEADER_BYTES..] {
             return Ok(true);
         }
         let schema = match &mut self.schema_pages {
@@ -182,12 +183,11 @@ impl PageEpoch {
                     let image = is_stored.then(|| store.image_at(page, newest.version));
                     image.transpose()
                 };
-                let usable = old.len() - header::reserved_bytes(old);
-                let pages = schema_pages::find((newest.count, usable), read)?;
+                let pages = schema_pages::find((newest.count, usable_bytes(old)), read)?;
                 outdated.insert(SchemaPages { cookie, pages })
             }
         };
-        let shrinks = schema.pages.last() > Some(&header::page_count(new));
+        let shrinks = schema.pages.last() > Some(&u32_at(new, PAGE_COUNT));
         let mut others = pages.numbers().skip(1);
         Ok(shrinks || others.any(|page| schema.pages.contains(&page)))
     }
