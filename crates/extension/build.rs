@@ -62,6 +62,7 @@ fn compile(
     let mut link = rustc("sqlrep", "cdylib", Path::new(""), library);
     for (name, directory) in [
         ("sqlrep_file_format", sqlrep_file_format::PACKAGE_DIRECTORY),
+        ("sqlrep_lexer", sqlrep_lexer::PACKAGE_DIRECTORY),
         ("sqlrep_pages_wire", sqlrep_pages_wire::PACKAGE_DIRECTORY),
     ] {
         let rlib = library.with_file_name(format!("lib{name}.rlib"));

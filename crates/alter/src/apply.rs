@@ -13,9 +13,10 @@ use crate::layout::{Affinity, Column, ConstraintIndex, Table, text};
 use crate::rebuild::Rebuild;
 use crate::schema::{self, with_options};
 use crate::syntax::{self, AlterColumn};
-use crate::{quote, rejection, sql_error};
+use crate::{rejection, sql_error};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Error, Result, Statement, ffi};
+use sqlrep_lexer::quote;
 
 /// The owner of the connection, which applies its restrictions to the work done for a statement.
 /// Its authorizer must allow everything outside [`compile`](Self::compile).

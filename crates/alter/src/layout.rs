@@ -3,8 +3,9 @@
 //! PRAGMA statements are used instead of their table-valued functions, which a table of the same
 //! name would hide.
 
-use crate::{quote, rejection};
+use crate::rejection;
 use rusqlite::{Connection, Result, Row};
+use sqlrep_lexer::quote;
 
 /// An ordinary table.
 pub(crate) struct Table {

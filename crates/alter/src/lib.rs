@@ -46,7 +46,3 @@ fn sql_error(code: i32, message: String) -> Error {
 fn rejection(message: String) -> Error {
     sql_error(ffi::SQLITE_ERROR, message)
 }
-
-fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}

@@ -8,9 +8,9 @@
 //! In statement mode, these checks and their messages are part of the execution rules.
 
 use crate::layout::text;
-use crate::{Host, quote, rejection};
+use crate::{Host, rejection};
 use rusqlite::{Connection, Error, Result, ffi};
-use sqlrep_lexer::{tokens, unquote};
+use sqlrep_lexer::{quote, tokens, unquote};
 use std::collections::BTreeSet;
 
 /// The start of the error message for a rejected rebuild.

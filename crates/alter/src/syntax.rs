@@ -1,8 +1,8 @@
 //! Parses the statement, and edits the text of a `CREATE TABLE` statement.
 
-use crate::{quote, rejection};
+use crate::rejection;
 use rusqlite::Result;
-use sqlrep_lexer::{Tokens, tokens, unquote};
+use sqlrep_lexer::{Tokens, quote, tokens, unquote};
 use std::ops::Range;
 
 /// An `ALTER TABLE … ALTER COLUMN … TO …` statement.

@@ -98,11 +98,6 @@ pub(crate) fn is_stored_pragma(sql: &str) -> bool {
     is(&name, "user_version") || is(&name, "application_id") || is(&name, "optimize")
 }
 
-/// Quotes an identifier.
-pub(crate) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 pub(crate) fn is(token: &str, word: &str) -> bool {
     token.eq_ignore_ascii_case(word)
 }

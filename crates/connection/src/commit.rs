@@ -4,12 +4,12 @@
 //! connection is dropped before that, it rolls the session back, which has no effect after a
 //! COMMIT.
 
-use crate::classify::quoted;
 use crate::error::code;
 use crate::output::Output;
 use crate::transaction::first_error;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::{Retry, WriteError};
+use sqlrep_lexer::quote;
 use sqlrep_service::{Committed, End, SessionError, SessionId};
 use sqlrep_sql::Statement;
 
@@ -93,7 +93,7 @@ impl Connection<'_> {
         };
         // RELEASE ends the most recent savepoint of that name, and names can repeat.
         let count = names.iter().filter(|name| *name == first).count();
-        let release = Statement::text(format!("RELEASE {}", quoted(first)));
+        let release = Statement::text(format!("RELEASE {}", quote(first)));
         let outcomes = self
             .call(session, self.number(), vec![release; count])
             .await?;

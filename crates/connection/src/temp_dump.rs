@@ -3,10 +3,10 @@
 //! Invariant: replaying a dump restores every value with its storage class, every rowid, and
 //! `sqlite_sequence`.
 
-use crate::classify::{is, quoted};
+use crate::classify::is;
 use crate::pragmas::set_flag;
 use serde::{Deserialize, Serialize};
-use sqlrep_lexer::{StatementKind, classify, tokens, unquote};
+use sqlrep_lexer::{StatementKind, classify, quote, tokens, unquote};
 use sqlrep_sql::{Parameter, Statement, Value, makes_temporary};
 use std::fmt::Write;
 
@@ -145,9 +145,7 @@ impl Object {
         let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_free);
         let rowid = rowid.filter(|_| self.has_rowid()).map(str::to_owned);
         let stored = self.columns.iter().filter(|(_, generated)| !generated);
-        rowid
-            .into_iter()
-            .chain(stored.map(|(name, _)| quoted(name)))
+        rowid.into_iter().chain(stored.map(|(name, _)| quote(name)))
     }
 
     fn has_rowid(&self) -> bool {
@@ -164,7 +162,7 @@ impl Object {
                 .stored_columns()
                 .map(|name| expression(&name))
                 .collect();
-            let (all, table) = (all.join(","), quoted(&self.name));
+            let (all, table) = (all.join(","), quote(&self.name));
             Statement::text(format!("SELECT {first}{all} FROM temp.{table} NOT INDEXED"))
         })
     }
@@ -230,7 +228,7 @@ impl TempTables {
     }
 
     fn add_rows(&mut self, table: &Object, rows: Vec<Vec<Value>>) {
-        let name = quoted(&table.name);
+        let name = quote(&table.name);
         if table.name == SEQUENCE {
             self.rows
                 .push((format!("DELETE FROM temp.{name}"), Vec::new()));

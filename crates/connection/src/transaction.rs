@@ -5,13 +5,14 @@
 //! statement requested (`OR ROLLBACK`): as in SQLite, the connection then returns to autocommit
 //! mode.
 
-use crate::classify::{Kind, quoted};
+use crate::classify::Kind;
 use crate::error::code;
 use crate::outgoing::{Outgoing, request, take_single_result};
 use crate::output::Output;
 use crate::state::Transaction;
 use crate::{Connection, ConnectionError};
 use sqlrep_core::LogIndex;
+use sqlrep_lexer::quote;
 use sqlrep_service::{CallNumber, End, SessionError, SessionId};
 use sqlrep_sql::{Outcome, Reply, Request, SqlError, Statement};
 
@@ -210,7 +211,7 @@ impl Connection<'_> {
                 .map(Statement::foreign_keys_in_transaction),
         );
         if !open.read_only {
-            let savepoint = |name: &String| Statement::text(format!("SAVEPOINT {}", quoted(name)));
+            let savepoint = |name: &String| Statement::text(format!("SAVEPOINT {}", quote(name)));
             leading.extend(open.savepoints.iter().map(savepoint));
         }
         if !self.state.temp_tables.is_empty() {

@@ -20,4 +20,8 @@ mod token;
 
 pub use kind::{Pragma, StatementKind, classify};
 pub use split::{Boundary, StatementSplitter, statements, terminator};
-pub use token::{Tokens, WHITESPACE, tokens, unquote};
+pub use token::{Tokens, WHITESPACE, quote, tokens, unquote};
+
+/// The directory of this package at build time, for the extension's build script.
+#[doc(hidden)]
+pub const PACKAGE_DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");

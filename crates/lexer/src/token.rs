@@ -81,6 +81,13 @@ fn quoted_len(text: &str, quote: char) -> usize {
     text.len()
 }
 
+/// Quotes an identifier. This function is internal to sqlrep.
+#[doc(hidden)]
+#[must_use]
+pub fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// Removes the quotes around a token and collapses the doubled quotes inside it. A token that is
 /// unquoted, or lacks its closing quote, is returned unchanged.
 #[must_use]
@@ -101,6 +108,12 @@ pub fn unquote(token: &str) -> String {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn quoting_doubles_only_double_quotes() {
+        assert_eq!(quote(""), r#""""#);
+        assert_eq!(quote(r#"a"'`]\é"#), r#""a""'`]\é""#);
+    }
 
     #[test]
     fn words_quoted_strings_and_punctuation_are_tokens() {

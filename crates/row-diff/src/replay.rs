@@ -9,6 +9,7 @@ use crate::layout::Declaration;
 use crate::tuple::{Tuple, from_sqlite};
 use rusqlite::Connection;
 use sqlrep_changes::{Column, SchemaChange, SchemaObject, TableChanges, Transaction, Value};
+use sqlrep_lexer::quote;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
@@ -190,7 +191,6 @@ impl Contents {
             let alias = ["rowid", "_rowid_", "oid"].into_iter().find(is_visible);
             rowid = alias.ok_or_else(|| rusqlite::Error::InvalidColumnName("rowid".into()))?;
         }
-        let quote = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         let list: Vec<String> = columns.iter().map(|name| quote(name)).collect();
         let (list, table) = (list.join(", "), quote(table));
         let query = format!("SELECT {rowid}, {list} FROM main.{table} NOT INDEXED");

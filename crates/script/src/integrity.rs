@@ -1,10 +1,10 @@
 //! Runs SQLite's integrity check on a database that may need missing functions or collations.
 
 use crate::application::{Placeholders, without_checks};
-use crate::dump::quoted;
 use crate::missing::{self, PartKind};
 use rusqlite::{Connection, Result};
 use sqlrep_alter::rebuild::Index;
+use sqlrep_lexer::quote;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The beginnings of the errors with which a check fails because of the connection's extensions.
@@ -63,7 +63,7 @@ pub fn check_integrity(connection: &Connection, quick: bool) -> Result<Integrity
     }
     let tables = "SELECT name FROM main.sqlite_master WHERE type = 'table'";
     for table in lines(connection, tables)? {
-        let (pragma, mut problems) = (format!("{pragma}({})", quoted(&table)), Vec::new());
+        let (pragma, mut problems) = (format!("{pragma}({})", quote(&table)), Vec::new());
         if let Some(reason) = run(connection, &pragma, &mut problems)? {
             found
                 .skipped
@@ -113,7 +113,7 @@ fn has_all_entries(sqlite: &Connection, index: &Index) -> Result<bool> {
     let digest = |access: &str| -> Result<u64> {
         let sql = format!(
             "SELECT {columns} FROM main.{} {access}",
-            quoted(&index.table)
+            quote(&index.table)
         );
         let mut statement = sqlite.prepare(&sql)?;
         let (count, mut rows, mut sum) = (statement.column_count(), statement.raw_query(), 0_u64);
@@ -128,7 +128,7 @@ fn has_all_entries(sqlite: &Connection, index: &Index) -> Result<bool> {
         }
         Ok(sum)
     };
-    Ok(digest("NOT INDEXED")? == digest(&format!("INDEXED BY {}", quoted(&index.name)))?)
+    Ok(digest("NOT INDEXED")? == digest(&format!("INDEXED BY {}", quote(&index.name)))?)
 }
 
 /// Adds the problems that `pragma` reports. Returns the reason if the connection can't run it.

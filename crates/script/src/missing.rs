@@ -4,10 +4,9 @@
 //! uses it. It has no function that lists them, so the definitions are scanned for their names.
 
 use crate::ScriptError;
-use crate::dump::quoted;
 use crate::error::{code_and_message, failed};
 use rusqlite::Connection;
-use sqlrep_lexer::{tokens, unquote};
+use sqlrep_lexer::{quote, tokens, unquote};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -128,8 +127,8 @@ fn try_open(sqlite: &Connection, table: &str) -> Option<String> {
 fn exists(sqlite: &Connection, kind: PartKind, name: &str) -> bool {
     let sql = match kind {
         PartKind::Module => return false,
-        PartKind::Function => format!("SELECT 1 FROM {}(?1)", quoted(name)),
-        PartKind::Collation => format!("SELECT ?1 < ?2 COLLATE {}", quoted(name)),
+        PartKind::Function => format!("SELECT 1 FROM {}(?1)", quote(name)),
+        PartKind::Collation => format!("SELECT ?1 < ?2 COLLATE {}", quote(name)),
     };
     match sqlite.prepare(&sql) {
         Ok(_) => true,

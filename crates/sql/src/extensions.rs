@@ -11,7 +11,7 @@ use crate::classify_error::{self, Halt, reject};
 use crate::guard::Guard;
 use crate::{Functions, Outcome, Reply, SqlFailure, Written, tokens};
 use rusqlite::ffi;
-use sqlrep_lexer::unquote;
+use sqlrep_lexer::{quote, unquote};
 use sqlrep_vfs::Connection;
 use std::collections::BTreeSet;
 
@@ -164,7 +164,7 @@ fn collations(sqlite: &rusqlite::Connection) -> rusqlite::Result<Names> {
 }
 
 fn has_collation(sqlite: &rusqlite::Connection, name: &str) -> bool {
-    let sql = format!("SELECT '' < '' COLLATE \"{}\"", name.replace('"', "\"\""));
+    let sql = format!("SELECT '' < '' COLLATE {}", quote(name));
     sqlite.prepare(&sql).is_ok()
 }
 

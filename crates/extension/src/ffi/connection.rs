@@ -10,6 +10,7 @@ use super::file;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
 use crate::host::{CommitOrder, Host};
 use sqlrep_file_format::header;
+use sqlrep_lexer::quote;
 
 const FCNTL_FILE_POINTER: c_int = 7;
 const FCNTL_JOURNAL_POINTER: c_int = 28;
@@ -227,7 +228,7 @@ impl Host for Connection {
             // SAFETY: The name is a C string.
             unsafe { CStr::from_ptr(name) }.to_str().ok()?.to_owned()
         };
-        Some(format!("\"{}\"", name.replace('"', "\"\"")))
+        Some(quote(&name))
     }
 
     fn execute(&self, sql: &str) -> Result<String, i32> {

@@ -1,12 +1,12 @@
 //! Finds what a dump must declare so that loading it gives the same database or an error.
 
-use super::schema::{Filter, Table, quoted};
+use super::schema::{Filter, Table};
 use crate::application::{COLLATION, FUNCTION, INDEX, without_checks};
 use crate::missing::{self, PartKind, needed_parts};
 use rusqlite::{Connection, Result, Statement};
 use sqlrep_alter::Host;
 use sqlrep_alter::rebuild::{Rebuild, sql_message};
-use sqlrep_lexer::tokens;
+use sqlrep_lexer::{quote, tokens};
 use std::collections::BTreeSet;
 
 struct Unrestricted;
@@ -55,7 +55,7 @@ pub(super) fn may_fail_check(sqlite: &Connection, table: &Table) -> Result<bool>
     if !tokens(&table.sql).any(|word| word.eq_ignore_ascii_case("CHECK")) {
         return Ok(false);
     }
-    let pragma = format!("PRAGMA main.quick_check({})", quoted(&table.name));
+    let pragma = format!("PRAGMA main.quick_check({})", quote(&table.name));
     match sqlite.query_row(&pragma, [], |row| row.get::<_, String>(0)) {
         Ok(finding) => Ok(finding != "ok"),
         Err(error) => sql_message(error).map(|_| true),

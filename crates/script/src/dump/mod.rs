@@ -36,9 +36,8 @@ use literal::ByteOrder;
 use out::Out;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row};
-pub(crate) use schema::quoted;
 use schema::{Filter, Table};
-use sqlrep_lexer::terminator;
+use sqlrep_lexer::{quote, terminator};
 use std::io::Write;
 pub use warning::dump_warning;
 
@@ -177,7 +176,7 @@ impl<W: Write> Dump<'_, W> {
         }
         for (pragma, name) in declarations {
             self.out
-                .put(format!("PRAGMA {pragma}={};\n", quoted(&name)).as_bytes())?;
+                .put(format!("PRAGMA {pragma}={};\n", quote(&name)).as_bytes())?;
         }
         let mut has_autoincrement = false;
         for table in tables {
@@ -261,7 +260,7 @@ impl<W: Write> Dump<'_, W> {
         let sql = table.select(self.order.is_some());
         let mut select = self.sqlite.prepare(&sql).map_err(failed("read a table"))?;
         let mut rows = select.raw_query();
-        let name = quoted(&table.name);
+        let name = quote(&table.name);
         let plain = format!("INSERT INTO {name} VALUES(");
         let numbered = format!("INSERT INTO {name}({}) VALUES(", table.all_columns());
         let first = usize::from(table.rowid.is_some());

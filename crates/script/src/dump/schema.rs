@@ -6,6 +6,7 @@ use crate::error::failed;
 use crate::missing::module_of;
 use crate::table::COLUMNS_MAX;
 use rusqlite::{Connection, OptionalExtension};
+use sqlrep_lexer::quote;
 
 /// The aliases of the rowid. A column with the same name hides an alias.
 const ROWIDS: [&str; 3] = ["rowid", "_rowid_", "oid"];
@@ -52,21 +53,21 @@ impl Table {
 
     /// Returns the column list, preceded by the rowid if it has to be preserved.
     pub(super) fn all_columns(&self) -> String {
-        let names = self.columns.iter().map(|name| quoted(name));
+        let names = self.columns.iter().map(|name| quote(name));
         let rowid = self.rowid.map(str::to_owned);
         rowid.into_iter().chain(names).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the query that reads the table's rows. `wide` is set for a UTF-16 database.
     pub(super) fn select(&self, wide: bool) -> String {
-        let names = self.columns.iter().map(|name| column(&quoted(name), wide));
+        let names = self.columns.iter().map(|name| column(&quote(name), wide));
         let rowid = self.rowid.map(str::to_owned);
         let names: Vec<String> = rowid.into_iter().chain(names).collect();
         let order = self.order.as_ref().map(|name| format!(" ORDER BY {name}"));
         format!(
             "SELECT {} FROM main.{} NOT INDEXED{}",
             names.join(","),
-            quoted(&self.name),
+            quote(&self.name),
             order.unwrap_or_default()
         )
     }
@@ -82,10 +83,6 @@ fn column(name: &str, wide: bool) -> String {
             "CASE typeof({name}) WHEN 'text' THEN CAST({name} AS BLOB) WHEN 'blob' THEN hex({name}) ELSE {name} END"
         ),
     }
-}
-
-pub(crate) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// The selection of tables to dump.
@@ -229,7 +226,7 @@ fn describe(sqlite: &Connection, table: &mut Table) -> rusqlite::Result<()> {
         && !has_key_index(sqlite, &table.name)?
     {
         let facts = sqlite.column_metadata(Some("main"), table.name.as_str(), key.as_str())?;
-        (table.has_autoincrement, table.order) = (facts.4, Some(quoted(key)));
+        (table.has_autoincrement, table.order) = (facts.4, Some(quote(key)));
         return Ok(());
     }
     let is_free = |rowid: &&&str| !names.iter().any(|name| name.eq_ignore_ascii_case(rowid));
@@ -271,7 +268,7 @@ pub(super) fn exists(sqlite: &Connection, table: &Table) -> Result<bool, ScriptE
 }
 
 pub(super) fn is_empty(sqlite: &Connection, table: &Table) -> Result<bool, ScriptError> {
-    let sql = format!("SELECT 1 FROM main.{} LIMIT 1", quoted(&table.name));
+    let sql = format!("SELECT 1 FROM main.{} LIMIT 1", quote(&table.name));
     let found = list(sqlite, &sql, |_| Ok(()))?;
     Ok(found.is_empty())
 }

@@ -1,11 +1,11 @@
 //! Warns about a dump that may not restore its database, while another backup can still be made.
 
-use super::schema::{Table, quoted};
+use super::schema::Table;
 use crate::application::without_checks;
 use crate::error::code_and_message;
 use flate2::read::GzDecoder;
 use rusqlite::{Connection, Result};
-use sqlrep_lexer::tokens;
+use sqlrep_lexer::{quote, tokens};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 
@@ -67,7 +67,7 @@ fn first_problem(sqlite: &Connection, tables: &[Table]) -> Result<Option<String>
 
 /// Tries what a load would compute for `table`. An error is a problem too.
 fn problem(sqlite: &Connection, table: &Table, indexes_pattern: bool) -> Result<Option<String>> {
-    let name = quoted(&table.name);
+    let name = quote(&table.name);
     // Compiling is enough to find the missing parts of indexes, but not an unsupported pattern.
     sqlite.prepare(&format!("REINDEX main.{name}"))?;
     let constrains = |word: &str| matches!(&*word.to_ascii_uppercase(), "NULL" | "STRICT");

@@ -5,6 +5,7 @@
 use crate::local_file::substitute_unknown_collations;
 use flate2::read::MultiGzDecoder;
 use rusqlite::{Connection, OpenFlags};
+use sqlrep_lexer::quote;
 use std::error::Error;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
@@ -106,10 +107,6 @@ fn immutable_uri(path: &Path) -> String {
     let path = path.display().to_string().replace('%', "%25");
     let path = path.replace('?', "%3f").replace('#', "%23");
     format!("file:{path}?immutable=1")
-}
-
-fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn compare_table(sqlite: &Connection, name: &str) -> rusqlite::Result<Table> {

@@ -5,6 +5,7 @@ use crate::local_file::{open_read_only, substitute_unknown_collations};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use serde::Deserialize;
+use sqlrep_lexer::quote;
 use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -85,7 +86,7 @@ impl Content {
         for table in sqlite.prepare(&tables)?.query_map([], |row| row.get(0))? {
             let table: String = table?;
             let columns: String = sqlite.query_row(stored, [&table], |row| row.get(0))?;
-            let query = format!("SELECT {columns} FROM \"{}\"", table.replace('"', "\"\""));
+            let query = format!("SELECT {columns} FROM {}", quote(&table));
             rows += add_rows(&sqlite, &table, &query, &mut sum)?;
         }
         let digest = format!("{sum:032x}");

@@ -3,6 +3,7 @@
 
 use super::WriterState;
 use crate::{Rules, SqlFailure};
+use sqlrep_lexer::quote;
 use sqlrep_vfs::Connection;
 
 impl WriterState {
@@ -30,8 +31,7 @@ fn drop_all(sqlite: &rusqlite::Connection) -> rusqlite::Result<()> {
     let named = left.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     let named: Vec<(String, String)> = named.collect::<rusqlite::Result<_>>()?;
     for (kind, name) in named {
-        let name = name.replace('"', "\"\"");
-        sqlite.execute_batch(&format!("DROP {kind} temp.\"{name}\""))?;
+        sqlite.execute_batch(&format!("DROP {kind} temp.{}", quote(&name)))?;
     }
     Ok(())
 }

@@ -9,12 +9,9 @@
 
 use super::{Database, Import, ShellError};
 use rusqlite::types::Value;
+use sqlrep_lexer::quote;
 use sqlrep_script::Table;
 use std::io::Read;
-
-pub(super) fn quote(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
 
 #[derive(Default)]
 pub(super) struct Mapping {

@@ -1,7 +1,8 @@
 //! Inserts the rows of a batch or of a staging table, and finds the line of a row that fails.
 
-use super::columns::{Mapping, quote};
+use super::columns::Mapping;
 use super::{Database, ShellError, with_prefix};
+use sqlrep_lexer::quote;
 use std::ops::Range;
 
 /// Number of batches per transaction, if the rows don't fit in one transaction.

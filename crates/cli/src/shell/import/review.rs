@@ -1,7 +1,8 @@
 //! Looks for rows that SQLite would accept, but probably not store as the user intends.
 
 use super::ShellError;
-use super::columns::{Mapping, quote, simplify};
+use super::columns::{Mapping, simplify};
+use sqlrep_lexer::quote;
 use sqlrep_script::Row;
 
 /// A header is looked for in this many lines, if the first row isn't one.
