@@ -76,6 +76,5 @@ pub(crate) enum Command {
     /// Recover from quorum loss, or skip a log entry that crashes the node on startup
     Recover(RecoverArguments),
     /// Run benchmarks on this host
-    #[command(subcommand)]
     Bench(Bench),
 }

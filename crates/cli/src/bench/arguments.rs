@@ -1,14 +1,32 @@
-//! The subcommands and flags of `sqlrep bench`.
+//! The subcommands and flags of `sqlrep bench`. Each shared flag is defined once.
 
 use crate::node::Mode;
 use crate::units::{Delay, Size};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// A benchmark, and the flags that all benchmarks take.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Bench {
+    #[command(subcommand)]
+    pub(crate) benchmark: Benchmark,
+
+    /// Directory on the disk to be measured. The benchmarks large and sizes need free space for
+    /// about twelve times the database, and growth about 2 kB per row. Default: the current
+    /// directory
+    #[arg(long, global = true, default_value = ".", hide_default_value = true)]
+    pub(crate) dir: PathBuf,
+
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+}
 
 /// The benchmarks.
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Bench {
+pub(crate) enum Benchmark {
     /// Measure the Raft log, compared with raw writes and fsyncs
     Log(MeasureArguments),
     /// Measure SQLite on the page store, compared with plain SQLite
@@ -34,35 +52,67 @@ pub(crate) enum Bench {
     Growth(GrowthArguments),
 }
 
-/// The flags of the benchmarks that run in rounds.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct MeasureArguments {
-    /// Directory on the disk to be measured. Default: the current directory
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = ".",
-        hide_default_value = true
-    )]
-    pub(crate) dir: PathBuf,
+pub(crate) struct ModeFlag {
+    /// Replication mode. Default: statement
+    #[arg(long, default_value = "statement", hide_default_value = true)]
+    mode: Mode,
+}
 
-    /// Number of rounds. Default: 9, which gives stable medians on a busy host
-    #[arg(long, default_value_t = 9, value_parser = rounds, hide_default_value = true)]
-    pub(crate) rounds: usize,
+impl ModeFlag {
+    pub(crate) fn get(&self) -> sqlrep_node::Mode {
+        self.mode.to_node_mode()
+    }
+}
 
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RoundsFlag {
+    /// Number of rounds. Default: 9, which gives stable medians on a busy host; 3 for sizes and for
+    /// each step of growth
+    #[arg(long, value_parser = rounds)]
+    rounds: Option<usize>,
+}
+
+impl RoundsFlag {
+    pub(crate) fn or(&self, default: usize) -> usize {
+        self.rounds.unwrap_or(default)
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SliceFlag {
     /// Duration of each measurement within a round, in milliseconds. Default: 1000
     #[arg(long, value_name = "MS", default_value_t = 1000,
           value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
-    pub(crate) slice_ms: u64,
+    slice_ms: u64,
+}
+
+impl SliceFlag {
+    pub(crate) fn get(&self) -> Duration {
+        Duration::from_millis(self.slice_ms)
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct HtmlFlag {
+    /// Write an HTML report with charts to this file
+    #[arg(long = "html", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+}
+
+/// The flags of the benchmarks that run in rounds.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct MeasureArguments {
+    #[command(flatten)]
+    pub(crate) rounds: RoundsFlag,
+
+    #[command(flatten)]
+    pub(crate) slice: SliceFlag,
 
     /// Make every fsync take at least this time, also in the baselines. Default: no added delay;
     /// writes over HTTP are also measured with 1ms and 4ms
     #[arg(long, value_name = "DURATION")]
     pub(crate) sync_floor: Option<Delay>,
-
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 /// Flags of `sqlrep bench embedded`.
@@ -71,9 +121,8 @@ pub(crate) struct EmbeddedArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
 
     /// Run only these parts, separated by commas. Default: all
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
@@ -99,9 +148,8 @@ pub(crate) struct HttpArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
 
     /// Run only these parts, separated by commas. Default: all
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
@@ -132,9 +180,8 @@ pub(crate) struct ChangesArguments {
     #[command(flatten)]
     pub(crate) measure: MeasureArguments,
 
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
 }
 
 /// Flags of `sqlrep bench modes`.
@@ -161,36 +208,20 @@ pub(crate) struct ModesArguments {
     #[arg(long, value_name = "DURATION")]
     pub(crate) delay: Option<Delay>,
 
-    /// Write an HTML report with charts to this file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) html: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) html: HtmlFlag,
 }
 
 /// The flags of the benchmarks that use a large database.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DatabaseArguments {
-    /// Directory on the disk to be measured. It needs free space for about twelve times the size of
-    /// the database. Default: the current directory
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = ".",
-        hide_default_value = true
-    )]
-    pub(crate) dir: PathBuf,
-
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
 
     /// Size of the database, in MiB. Default: 1024
     #[arg(long, value_name = "MIB", default_value_t = 1024,
           value_parser = clap::value_parser!(u64).range(1..=65_536), hide_default_value = true)]
     pub(crate) mib: u64,
-
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 /// Flags of `sqlrep bench large`.
@@ -214,27 +245,15 @@ pub(crate) struct SizesArguments {
     #[command(flatten)]
     pub(crate) database: DatabaseArguments,
 
-    /// Number of rounds. Default: 3
-    #[arg(long, default_value_t = 3, value_parser = rounds, hide_default_value = true)]
-    pub(crate) rounds: usize,
+    #[command(flatten)]
+    pub(crate) rounds: RoundsFlag,
 }
 
 /// Flags of `sqlrep bench growth`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GrowthArguments {
-    /// Directory on the disk to be measured. It needs about 2 kB of free space per row. Default:
-    /// the current directory
-    #[arg(
-        long,
-        value_name = "DIR",
-        default_value = ".",
-        hide_default_value = true
-    )]
-    pub(crate) dir: PathBuf,
-
-    /// Replication mode. Default: statement
-    #[arg(long, default_value = "statement", hide_default_value = true)]
-    pub(crate) mode: Mode,
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
 
     /// Measure only a cluster with this number of nodes. Default: both sizes
     #[arg(long,
@@ -248,22 +267,14 @@ pub(crate) struct GrowthArguments {
           hide_default_value = true)]
     pub(crate) rows: u64,
 
-    /// Number of rounds at each step. Default: 3
-    #[arg(long, default_value_t = 3, value_parser = rounds, hide_default_value = true)]
-    pub(crate) rounds: usize,
+    #[command(flatten)]
+    pub(crate) rounds: RoundsFlag,
 
-    /// Duration of each measurement within a round, in milliseconds. Default: 1000
-    #[arg(long, value_name = "MS", default_value_t = 1000,
-          value_parser = clap::value_parser!(u64).range(1..=60_000), hide_default_value = true)]
-    pub(crate) slice_ms: u64,
+    #[command(flatten)]
+    pub(crate) slice: SliceFlag,
 
-    /// Write an HTML report with charts to this file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) html: Option<PathBuf>,
-
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) html: HtmlFlag,
 }
 
 /// A workload of `sqlrep bench modes`.

@@ -12,8 +12,8 @@ pub(crate) use arguments::Bench;
 use crate::exit::Exit;
 use crate::terminal;
 use arguments::{
-    DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments, HttpPart,
-    LargeArguments, MeasureArguments, ModesArguments, SizesArguments, WorkloadKind,
+    Benchmark, DeploymentKind, EmbeddedArguments, EmbeddedPart, GrowthArguments, HttpArguments,
+    HttpPart, MeasureArguments, ModesArguments, WorkloadKind,
 };
 use sqlrep_bench::embedded::{self, EmbeddedBench};
 use sqlrep_bench::growth::{self, GrowthBench};
@@ -33,32 +33,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-impl Bench {
-    /// Returns the values of `--dir` and `--json`.
-    fn directory_and_json(&self) -> (&Path, bool) {
-        let measure = match self {
-            Self::Log(measure) | Self::Store(measure) => measure,
-            #[cfg(unix)]
-            Self::Library(measure) => measure,
-            Self::Embedded(embedded) => &embedded.measure,
-            Self::Http(http) => &http.measure,
-            Self::Changes(changes) => &changes.measure,
-            Self::Modes(modes) => &modes.measure,
-            Self::Growth(growth) => return (&growth.dir, growth.json),
-            Self::Large(LargeArguments { database, .. })
-            | Self::Sizes(SizesArguments { database, .. }) => {
-                return (&database.dir, database.json);
-            }
-        };
-        (&measure.dir, measure.json)
-    }
-}
+/// Default number of rounds, and that of the benchmarks whose rounds take long.
+const ROUNDS: usize = 9;
+const LONG_ROUNDS: usize = 3;
 
 impl MeasureArguments {
-    fn slice(&self) -> Duration {
-        Duration::from_millis(self.slice_ms)
-    }
-
     fn floor(&self) -> Option<Duration> {
         self.sync_floor.map(|delay| delay.0)
     }
@@ -66,20 +45,19 @@ impl MeasureArguments {
 
 /// Runs a benchmark and prints its reports.
 pub(crate) fn run(bench: &Bench) -> Exit {
-    let (dir, json) = bench.directory_and_json();
-    let directory = match create_directory(dir) {
+    let directory = match create_directory(&bench.dir) {
         Ok(directory) => directory,
         Err(error) => {
             terminal::error(format!(
                 "failed to create a benchmark directory in {}: {error}; pass an existing \
                  directory as --dir",
-                dir.display()
+                bench.dir.display()
             ));
             return Exit::Usage;
         }
     };
     let mut printer = Printer {
-        json: json.then(Vec::new),
+        json: bench.json.then(Vec::new),
         printed: Ok(()),
     };
     let measured = run_benchmark(bench, directory.path(), &mut printer);
@@ -134,25 +112,25 @@ impl Printer {
 fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Result<(), BenchError> {
     let on_report = &mut |report: Report| printer.take(&report, report.json());
     let env = Env::real();
-    match bench {
-        Bench::Log(measure) => {
+    match &bench.benchmark {
+        Benchmark::Log(measure) => {
             let disk = with_sync_floor(RealDisk::open(directory)?, measure.floor(), &env);
             on_report(log(LogBench {
-                rounds: measure.rounds,
-                slice: measure.slice(),
+                rounds: measure.rounds.or(ROUNDS),
+                slice: measure.slice.get(),
                 ..LogBench::new(disk, env)
             })?);
         }
-        Bench::Store(measure) => {
+        Benchmark::Store(measure) => {
             let disk = Arc::new(RealDisk::open(directory)?);
             on_report(store(&StoreBench {
-                rounds: measure.rounds,
-                slice: measure.slice(),
+                rounds: measure.rounds.or(ROUNDS),
+                slice: measure.slice.get(),
                 sync_floor: measure.floor(),
                 ..StoreBench::new(disk, directory.to_owned(), env)
             })?);
         }
-        Bench::Embedded(EmbeddedArguments {
+        Benchmark::Embedded(EmbeddedArguments {
             measure,
             mode,
             only,
@@ -160,9 +138,9 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
             let bench = EmbeddedBench {
                 folder: directory.to_owned(),
                 env,
-                mode: mode.to_node_mode(),
-                rounds: measure.rounds,
-                slice: measure.slice(),
+                mode: mode.get(),
+                rounds: measure.rounds.or(ROUNDS),
+                slice: measure.slice.get(),
                 sync_floor: measure.floor(),
             };
             let parts: Vec<_> = only.iter().map(|one| one.to_library()).collect();
@@ -170,35 +148,35 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
                 on_report(embedded::embedded(&bench, part)?);
             }
         }
-        Bench::Large(arguments) => on_report(large(&LargeBench {
+        Benchmark::Large(arguments) => on_report(large(&LargeBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
             folder: directory.to_owned(),
             env,
-            mode: arguments.database.mode.to_node_mode(),
+            mode: arguments.database.mode.get(),
             mib: arguments.database.mib,
             version_bytes_max: arguments.version_memory.map(|size| size.0),
             transaction_bytes_max: arguments.transaction_memory.map(|size| size.0),
         })?),
-        Bench::Sizes(arguments) => on_report(sizes(&SizesBench {
+        Benchmark::Sizes(arguments) => on_report(sizes(&SizesBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
             folder: directory.to_owned(),
             env,
-            mode: arguments.database.mode.to_node_mode(),
+            mode: arguments.database.mode.get(),
             mib: arguments.database.mib,
-            rounds: arguments.rounds,
+            rounds: arguments.rounds.or(LONG_ROUNDS),
         })?),
-        Bench::Growth(growth) => run_growth(growth, directory, printer)?,
-        Bench::Http(http) => run_http(http, directory, on_report)?,
+        Benchmark::Growth(growth) => run_growth(growth, directory, printer)?,
+        Benchmark::Http(http) => run_http(http, directory, on_report)?,
         #[cfg(unix)]
-        Bench::Library(measure) => {
+        Benchmark::Library(measure) => {
             let bench = http_bench(measure, sqlrep_node::Mode::Page, directory)?;
             sqlrep_bench::http::library(&bench, on_report)?;
         }
-        Bench::Changes(arguments) => {
-            let mode = arguments.mode.to_node_mode();
+        Benchmark::Changes(arguments) => {
+            let mode = arguments.mode.get();
             on_report(changes(&http_bench(&arguments.measure, mode, directory)?)?);
         }
-        Bench::Modes(modes) => run_modes(modes, directory, printer)?,
+        Benchmark::Modes(modes) => run_modes(modes, directory, printer)?,
     }
     Ok(())
 }
@@ -211,8 +189,8 @@ fn http_bench(
     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
     Ok(HttpBench {
         mode,
-        rounds: measure.rounds,
-        slice: measure.slice(),
+        rounds: measure.rounds.or(ROUNDS),
+        slice: measure.slice.get(),
         sync_floor: measure.floor(),
         ..HttpBench::new(program, directory.to_owned(), Env::real())
     })
@@ -228,7 +206,7 @@ fn run_http(
         kills: arguments.kills,
         database_bytes: arguments.database_mb * 1_000_000,
         restart_load: Duration::from_secs(arguments.load_s),
-        ..http_bench(&arguments.measure, arguments.mode.to_node_mode(), directory)?
+        ..http_bench(&arguments.measure, arguments.mode.get(), directory)?
     };
     let all = [
         (HttpPart::Writes, Part::Writes),
@@ -306,8 +284,8 @@ fn run_modes(
     clients.dedup();
     let measure = &arguments.measure;
     let bench = ModesBench {
-        rounds: measure.rounds,
-        slice: measure.slice(),
+        rounds: measure.rounds.or(ROUNDS),
+        slice: measure.slice.get(),
         sync_floor: measure.floor(),
         delay: arguments.delay.map(|delay| delay.0),
         works: select(&Workload::ALL, &works),
@@ -320,7 +298,7 @@ fn run_modes(
         printer.take(&one, one.json());
         compared.push(one);
     });
-    if let Some(file) = &arguments.html {
+    if let Some(file) = &arguments.html.file {
         std::fs::write(file, page(&compared, &describe_host())).map_err(BenchError::Runtime)?;
     }
     result
@@ -335,11 +313,11 @@ fn run_growth(
         program: std::env::current_exe().map_err(BenchError::Runtime)?,
         folder: directory.to_owned(),
         env: Env::real(),
-        mode: arguments.mode.to_node_mode(),
+        mode: arguments.mode.get(),
         nodes: arguments.nodes,
         rows: arguments.rows,
-        rounds: arguments.rounds,
-        slice: Duration::from_millis(arguments.slice_ms),
+        rounds: arguments.rounds.or(LONG_ROUNDS),
+        slice: arguments.slice.get(),
     };
     let mut measured = Vec::new();
     let result = growth::growth(&bench, &mut |one| {
@@ -347,7 +325,7 @@ fn run_growth(
         printer.take(&report, report.json());
         measured.push(one);
     });
-    if let Some(file) = &arguments.html {
+    if let Some(file) = &arguments.html.file {
         std::fs::write(file, growth::page(&measured, &describe_host()))
             .map_err(BenchError::Runtime)?;
     }
