@@ -18,7 +18,31 @@ struct Layout {
     allows_cycles: bool,
 }
 
-const LAYOUTS: &[Layout] = &[CORE, NODE];
+const LAYOUTS: &[Layout] = &[CORE, NODE, HTTP_API];
+
+/// The table for this crate is in its `lib.rs`.
+const HTTP_API: Layout = Layout {
+    name: "http-api",
+    levels: &[
+        ("format", 1),
+        ("options", 1),
+        ("queue", 2),
+        ("response", 2),
+        ("request", 3),
+        ("access", 4),
+        ("router", 5),
+        ("admin", 6),
+        ("changes", 6),
+        ("monitoring", 6),
+        ("sql", 6),
+        ("routes", 7),
+        ("dispatch", 8),
+        ("in_process", 9),
+        ("server", 9),
+        ("deprecated", 10),
+    ],
+    allows_cycles: false,
+};
 
 const CORE: Layout = Layout {
     name: "core",
