@@ -63,7 +63,7 @@ impl Connection<'_> {
         sql: String,
         parameters: Vec<Parameter>,
     ) -> Result<Output, ConnectionError> {
-        let statement = Statement { sql, parameters };
+        let statement = Statement::new(sql, parameters);
         self.check_temp_tables()?;
         if self.is_autocommit() || self.state.is_deferred() {
             // Compiling a statement must not determine the type of a deferred transaction.

@@ -252,10 +252,8 @@ impl<'a> RequestHandler<'a> {
         }
         // Parameters without a value are NULL.
         values.resize(parameters(sql), Value::Null);
-        let statement = Statement {
-            sql: sql.to_owned(),
-            parameters: values.into_iter().map(Parameter::Positional).collect(),
-        };
+        let parameters = values.into_iter().map(Parameter::Positional).collect();
+        let statement = Statement::new(sql, parameters);
         self.sqlite.start_request(true);
         let result = match (commits(sql), self.failed_commit.take()) {
             (true, Some(failure)) => Err(failure),

@@ -67,7 +67,7 @@ impl Stream<'_> {
         let statements = steps[at + 1..=at + count].iter_mut().map(|step| {
             let sql = self.sql(&step.stmt).unwrap_or_default().to_owned();
             let parameters = parameters::take(&mut step.stmt);
-            (Statement { sql, parameters }, step.stmt.rows())
+            (Statement::new(sql, parameters), step.stmt.rows())
         });
         let statements = statements.collect();
         let results = self.connection.run_atomic_batch(atomic, statements).await;

@@ -78,10 +78,8 @@ impl Connection<'_> {
     ) -> Result<StatementResult, HranaError> {
         self.inner.start_request(!self.read_only);
         values.resize(parameters(sql).max(values.len()), Value::Null);
-        let statement = Statement {
-            sql: sql.to_owned(),
-            parameters: values.into_iter().map(Parameter::Positional).collect(),
-        };
+        let parameters = values.into_iter().map(Parameter::Positional).collect();
+        let statement = Statement::new(sql, parameters);
         let output = self.inner.run(statement, Rows::Keep).await?;
         let counted = output.changes_rows.then_some(ChangeCounts {
             rowid: output.rowid,

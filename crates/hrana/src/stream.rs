@@ -162,7 +162,7 @@ impl<'a> Stream<'a> {
             return Err(mismatch);
         }
         let parameters = parameters::take(&mut stmt);
-        Ok(Statement { sql, parameters })
+        Ok(Statement::new(sql, parameters))
     }
 
     /// Returns a request's SQL, which is given either inline or by id.

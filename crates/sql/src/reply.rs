@@ -27,10 +27,6 @@ pub(crate) const OPEN_SAVEPOINT: &str = "is still open at the end of the transac
 pub(crate) const INTERNAL_ERROR: &str = "the server failed inside while it ran this statement; \
      nothing of it was done. The server's log tells more; please report it";
 
-/// Flag that is set in the code of the last error if every outcome is an error but the request
-/// still changed the database. SQLite's extended result codes use only the low 16 bits.
-const PARTLY_APPLIED: i32 = 1 << 30;
-
 /// The response to a request, with one outcome per executed statement. A statement that contains
 /// only whitespace and comments has no outcome.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -89,23 +85,6 @@ impl Reply {
         Self {
             outcomes: vec![Outcome::Failed(error)],
         }
-    }
-
-    pub(crate) fn mark_partly_applied(&mut self) {
-        if let Some(Outcome::Failed(error)) = self.outcomes.last_mut() {
-            error.code |= PARTLY_APPLIED;
-        }
-    }
-
-    /// Clears the flag that [`Writer::run_marked`](crate::Writer::run_marked) sets, and returns
-    /// whether it was set. Clients must not see the flag.
-    pub fn take_partly_applied(&mut self) -> bool {
-        let Some(Outcome::Failed(error)) = self.outcomes.last_mut() else {
-            return false;
-        };
-        let marked = error.code & PARTLY_APPLIED != 0;
-        error.code &= !PARTLY_APPLIED;
-        marked
     }
 
     /// Returns the reply to a replay whose results differ from those that the session saw. Every

@@ -1,5 +1,6 @@
 //! Requests, statements and parameters.
 
+use crate::control::codec;
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -19,30 +20,26 @@ pub enum Parameter {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Statement {
     /// The SQL text.
+    #[serde(with = "codec")]
     pub sql: String,
     /// Bound values.
     pub parameters: Vec<Parameter>,
 }
 
 impl Statement {
+    /// Creates a statement. Prefer this function to a struct literal if the text is untrusted: it
+    /// also escapes the comments with the noncharacter U+FFFF that methods such as
+    /// [`Request::with_timeout`] produce.
+    #[must_use]
+    pub fn new(sql: impl Into<String>, parameters: Vec<Parameter>) -> Self {
+        let sql = codec::escape(sql.into());
+        Self { sql, parameters }
+    }
+
     /// Creates a statement without parameters.
     #[must_use]
     pub fn text(sql: impl Into<String>) -> Self {
-        Self {
-            sql: sql.into(),
-            parameters: Vec::new(),
-        }
-    }
-
-    /// Creates the `PRAGMA foreign_keys` that a client has sent after BEGIN. Since [`Rules::V6`] it
-    /// doesn't change the setting, even if it precedes all other statements, but it still keeps
-    /// DROP TABLE from deleting the rows of other tables.
-    #[must_use]
-    pub fn foreign_keys_in_transaction(on: bool) -> Self {
-        Self::text(match on {
-            true => "PRAGMA foreign_keys=ON --ignored",
-            false => "PRAGMA foreign_keys=OFF --ignored",
-        })
+        Self::new(sql, Vec::new())
     }
 
     /// Returns the size of the text and the parameters in bytes.

@@ -17,14 +17,10 @@ const BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 const IMAGE_BYTES_MAX: u64 = 16 << 20;
 
-/// The text of a request for a reset point. It is a comment, so every release executes it as
-/// nothing.
-const RESET_TEXT: &str = "--reset point";
-
 /// Returns a request that changes no data, and makes the leader flag its entry as a reset point.
 #[must_use]
 pub fn reset_request() -> Request {
-    Request::execute(RESET_TEXT)
+    Request::reset_point()
 }
 
 /// Tracks the entries that the leader has sealed since the last reset point.
@@ -59,7 +55,7 @@ impl ResetTracker {
 
     /// Flags the next entry if `request`, which is part of that entry, asks for a reset point.
     pub(crate) fn observe(&mut self, request: &Request) {
-        if matches!(&request.statements[..], [only] if only.sql == RESET_TEXT) {
+        if request.is_reset_point() {
             self.entries = ENTRIES_MAX;
         }
     }

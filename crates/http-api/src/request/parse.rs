@@ -183,7 +183,7 @@ impl<'a> Reader<'a> {
             }
         })?;
         let sql = sql.ok_or_else(invalid_request)?;
-        Ok(Statement { sql, parameters })
+        Ok(Statement::new(sql, parameters))
     }
 
     /// Parses an object of named parameters. If a name is repeated, the last value wins.

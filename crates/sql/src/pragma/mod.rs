@@ -13,7 +13,7 @@
 mod table;
 pub(crate) mod v1;
 
-use crate::{Rules, SqlSettings, timeout};
+use crate::{Rules, SqlSettings, control};
 use table::{Pragma, ReadBehavior, SetBehavior};
 
 /// The role of the connection that runs a statement.
@@ -181,16 +181,12 @@ impl Setting {
     pub(crate) fn parse(sql: &str) -> Option<Self> {
         let is_number =
             |text: &str| !text.is_empty() && text.bytes().all(|one| one.is_ascii_digit());
-        match timeout::strip(sql)
-            .strip_prefix("PRAGMA ")?
-            .split_once('=')?
-        {
+        let sql = control::timeout::strip(sql);
+        match sql.strip_prefix("PRAGMA ")?.split_once('=')? {
             ("foreign_keys", "ON") => Some(Self::ForeignKeys(true)),
             ("foreign_keys", "OFF") => Some(Self::ForeignKeys(false)),
-            ("foreign_keys", "ON --ignored") => Some(Self::IgnoredForeignKeys(true)),
-            ("foreign_keys", "OFF --ignored") => Some(Self::IgnoredForeignKeys(false)),
             ("busy_timeout", value) if is_number(value) => Some(Self::BusyTimeout),
-            _ => None,
+            _ => control::ignored_foreign_keys(sql).map(Self::IgnoredForeignKeys),
         }
     }
 }

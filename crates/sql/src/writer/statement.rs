@@ -206,7 +206,7 @@ impl WriterState {
         self.spent = true;
         self.flags.rejected_by_server = true;
         if self.budget.has_timed_out() {
-            return reject(ffi::SQLITE_INTERRUPT, crate::timeout::MESSAGE);
+            return reject(ffi::SQLITE_INTERRUPT, crate::control::timeout::MESSAGE);
         }
         let max = self.settings.steps_max;
         reject(

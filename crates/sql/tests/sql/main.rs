@@ -5,6 +5,7 @@
 mod alter_column;
 mod budget;
 mod built_ins;
+mod client_text;
 mod connection_counters;
 mod counters;
 mod determinism;

@@ -3,12 +3,9 @@
 //! The limit travels in a comment at the start of the request's first statement. Every release can
 //! therefore decode and execute the request, and one that doesn't know the comment ignores it.
 
+use super::codec::{TIMEOUT, TIMEOUT_END};
 use crate::Request;
 use std::time::Duration;
-
-/// The comment consists of these two parts, with the limit in nanoseconds between them.
-const START: &str = "/*sqlrep_timeout_ns=";
-const END: &str = "*/";
 
 /// rqlite's error for a write that exceeds `db_timeout`.
 pub(crate) const MESSAGE: &str = "execute timeout";
@@ -16,8 +13,8 @@ pub(crate) const MESSAGE: &str = "execute timeout";
 /// Removes the comment that carries a time limit from the start of `sql`.
 pub(crate) fn strip(sql: &str) -> &str {
     let parts = sql
-        .strip_prefix(START)
-        .and_then(|rest| rest.split_once(END));
+        .strip_prefix(TIMEOUT.internal)
+        .and_then(|rest| rest.split_once(TIMEOUT_END));
     parts.map_or(sql, |(_, rest)| rest)
 }
 
@@ -31,7 +28,8 @@ impl Request {
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         if let Some(first) = self.statements.first_mut() {
             let nanos = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
-            first.sql.insert_str(0, &format!("{START}{nanos}{END}"));
+            let comment = format!("{}{nanos}{TIMEOUT_END}", TIMEOUT.internal);
+            first.sql.insert_str(0, &comment);
         }
         self
     }
@@ -49,8 +47,12 @@ impl Request {
     /// Returns the limit that [`with_timeout`](Self::with_timeout) set.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
-        let rest = self.statements.first()?.sql.strip_prefix(START)?;
-        let (nanos, _) = rest.split_once(END)?;
+        let rest = self
+            .statements
+            .first()?
+            .sql
+            .strip_prefix(TIMEOUT.internal)?;
+        let (nanos, _) = rest.split_once(TIMEOUT_END)?;
         nanos.parse().ok().map(Duration::from_nanos)
     }
 }

@@ -5,10 +5,8 @@
 //! releases and earlier rules ignore such a statement, so it can be sent to any node. The new
 //! values are the last outcome of the reply: one row without columns, which no SQL can produce.
 
+use super::codec::COUNTERS;
 use crate::{ConnectionCounters, Outcome, Parameter, Reply, Request, Rows, Statement, Value};
-
-/// The text of the statement that carries the counters.
-const TEXT: &str = "--counters";
 
 fn encode(counters: ConnectionCounters) -> [Value; 3] {
     let ConnectionCounters {
@@ -36,7 +34,7 @@ impl Statement {
     pub(crate) fn counters(&self) -> Option<ConnectionCounters> {
         use Parameter::Positional;
         match &self.parameters[..] {
-            [Positional(a), Positional(b), Positional(c)] if self.sql == TEXT => {
+            [Positional(a), Positional(b), Positional(c)] if self.sql == COUNTERS.internal => {
                 Some(decode([a, b, c]))
             }
             _ => None,
@@ -49,10 +47,8 @@ impl Request {
     /// new values (see [`Reply::take_counters`]). No statement may be appended afterwards.
     #[must_use]
     pub fn with_counters(mut self, counters: ConnectionCounters) -> Self {
-        self.statements.push(Statement {
-            sql: TEXT.to_owned(),
-            parameters: encode(counters).map(Parameter::Positional).into(),
-        });
+        let values = encode(counters).map(Parameter::Positional);
+        self.statements.push(COUNTERS.statement(values.into()));
         self
     }
 
