@@ -227,29 +227,32 @@ pub(crate) fn request_error(reason: &str) -> SqlError {
 /// [`Part::Other`] are reported once, because no check depends on their number.
 fn parts(list: &[Statement]) -> impl Iterator<Item = Part> {
     let mut plain = None;
-    // The statement that carries the counters is a comment. Skipping it saves a scan.
     list.iter()
-        .filter(|statement| statement.counters().is_none())
-        .flat_map(move |statement| classify_text(&statement.sql, &mut plain))
+        .filter_map(move |statement| classify_text(statement, &mut plain))
+        .flatten()
 }
 
-/// Classifies the statements of one text. The text is split only if a relevant keyword appears
-/// where a statement could start. `plain` caches the previous text if it had no such keyword.
+/// Classifies the statements of one text, or returns `None` if there is nothing to report. The text
+/// is split only if a relevant keyword appears where a statement could start. `plain` caches the
+/// previous text if it had no such keyword.
 fn classify_text<'a>(
-    sql: &'a str,
+    statement: &'a Statement,
     plain: &mut Option<&'a str>,
-) -> Box<dyn Iterator<Item = Part> + 'a> {
-    if *plain == Some(sql) {
-        return Box::new(std::iter::empty());
+) -> Option<impl Iterator<Item = Part> + use<'a>> {
+    let sql = statement.sql.as_str();
+    // The statement that carries the counters is a comment. Skipping it saves a scan.
+    if *plain == Some(sql) || statement.counters().is_some() {
+        return None;
     }
     let mut after_semicolons = sql.match_indices(';').map(|(at, _)| &sql[at + 1..]);
-    if may_begin(sql) || after_semicolons.any(may_begin) {
-        *plain = None;
-        return Box::new(statements(sql).map(classify_statement));
-    }
-    *plain = Some(sql);
-    let has_statement = StatementKind::of(sql) != StatementKind::Empty;
-    Box::new(has_statement.then_some(Part::Other).into_iter())
+    let splits = may_begin(sql) || after_semicolons.any(may_begin);
+    *plain = (!splits).then_some(sql);
+    let mut is_other = !splits && StatementKind::of(sql) != StatementKind::Empty;
+    let mut split = splits.then(|| statements(sql));
+    Some(std::iter::from_fn(move || match &mut split {
+        Some(split) => split.next().map(classify_statement),
+        None => std::mem::take(&mut is_other).then_some(Part::Other),
+    }))
 }
 
 /// Whether `sql` starts with a relevant keyword, or with a comment that could precede one. Comments
