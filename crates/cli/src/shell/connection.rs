@@ -11,7 +11,7 @@
 //! reported as the outcome of the statement.
 
 use super::format::Rows;
-use super::hrana::{self, Failure, Reply};
+use super::hrana::{self, Failure, FailureKind, Reply};
 use super::import::Database;
 use super::level::Level;
 use super::session::ShellError;
@@ -37,9 +37,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The API's error message for a cluster without a leader, which is the same in every release.
-const NO_LEADER: &str = "leader not found";
 
 /// The effects of a [`Connection`]. Tests implement this trait with a mock.
 pub(super) trait Link {
@@ -95,7 +92,7 @@ impl Stream {
 
 impl From<Failure> for ShellError {
     fn from(failure: Failure) -> Self {
-        Self::Sql(failure.message().to_owned())
+        Self::Sql(failure.message)
     }
 }
 
@@ -148,7 +145,7 @@ impl<L: Link> Connection<L> {
         }
         let body = |stream: &Stream| hrana::execute(stream.baton(), sql, parameters);
         let mut result = self.exchange(&body(&self.stream), level);
-        if matches!(&result, Ok(Err(failure)) if failure.needs_new_baton()) {
+        if matches!(&result, Ok(Err(failure)) if failure.kind == FailureKind::BatonExpired) {
             result = self.exchange(&body(&self.stream), level);
         }
         if matches!(self.stream, Stream::Unsupported) {
@@ -180,9 +177,7 @@ impl<L: Link> Connection<L> {
             Stream::Used(_) | Stream::Unsupported => {}
         }
         let mut cause = match self.attempt(key.as_deref(), body, level) {
-            Ok(Err(failure)) if failure.is_unknown() && !failure.ends_stream() => {
-                failure.message().to_owned()
-            }
+            Ok(Err(failure)) if failure.kind == FailureKind::Unknown => failure.message,
             Err(ClientError::Unknown(cause)) => cause,
             known => return known,
         };
@@ -192,18 +187,20 @@ impl<L: Link> Connection<L> {
             let sent = self.env.clock.now();
             match self.attempt(key.as_deref(), body, level) {
                 Ok(Ok(rows)) => return Ok(Ok(rows)),
-                Ok(Err(failure)) if failure.is_outcome() => return Ok(Err(failure)),
-                Ok(Err(failure)) if failure.is_unknown() || failure.is_busy() => {
+                Ok(Err(failure)) if failure.kind == FailureKind::Outcome => {
+                    return Ok(Err(failure));
+                }
+                Ok(Err(failure)) if failure.is_inconclusive() => {
                     // If a retry times out although there is a leader, it was waiting for the first
                     // attempt, which is therefore still running.
                     let now = self.env.clock.now();
                     let timed_out = now.since(sent) >= ATTEMPT_TIMEOUT / 2;
-                    if timed_out && !failure.message().contains(NO_LEADER) {
+                    if timed_out && !failure.lacks_leader {
                         since = now;
                     }
                 }
                 Ok(Err(failure)) => {
-                    cause = format!("{cause}; a retry failed: {}", failure.message());
+                    cause = format!("{cause}; a retry failed: {}", failure.message);
                     break;
                 }
                 // The node may be restarting.
@@ -285,7 +282,7 @@ fn check(response: &RawResponse) -> Result<(), ClientError> {
         return Err(ClientError::Unknown(status.to_string()));
     }
     match serde_json::from_str::<Failure>(&response.text) {
-        Ok(failure) => check_status(status, failure.message()),
+        Ok(failure) => check_status(status, &failure.message),
         Err(_) => check_status(status, &response.text),
     }
 }

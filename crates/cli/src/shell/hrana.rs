@@ -7,10 +7,14 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rusqlite::types::Value;
 use serde::Deserialize;
 use serde_json::json;
+use sqlrep_connection::ConnectionError;
 use std::fmt::Display;
 
 /// The prefix of an error that a statement caused, as opposed to the cluster.
 const SQL_ERROR: &str = "SQLite error: ";
+
+/// The API's error message for a cluster without a leader, which is the same in every release.
+const NO_LEADER: &str = "leader not found";
 
 /// Builds a request that runs a statement with text parameters, and then asks whether a transaction
 /// is open.
@@ -28,49 +32,80 @@ pub(super) fn renew(baton: &str) -> String {
 
 /// The error of a statement or of a whole request.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "EncodedFailure")]
 pub(super) struct Failure {
+    pub(super) message: String,
+    pub(super) kind: FailureKind,
+    /// Whether the node failed to find a leader.
+    pub(super) lacks_leader: bool,
+}
+
+/// What a failure means for the statement and its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// The error is the outcome of the statement, and not only of this attempt.
+    Outcome,
+    /// The statement may or may not have taken effect.
+    Unknown,
+    /// This attempt wasn't executed, although a later one may be.
+    Busy,
+    /// The write wasn't executed, because its baton is too old to detect a retry.
+    BatonExpired,
+    /// The outcome is unknown, and later statements on the stream would fail too. Only release
+    /// a834171 reports this.
+    KeyExpired,
+    /// Later statements on the stream would fail too.
+    StreamExpired,
+    Other,
+}
+
+#[derive(Deserialize)]
+struct EncodedFailure {
     message: String,
     code: Option<String>,
     extended_code: Option<String>,
 }
 
+impl From<EncodedFailure> for Failure {
+    /// Drivers depend on the codes, so some kinds share a code and differ only in their message.
+    fn from(encoded: EncodedFailure) -> Self {
+        let of_statement = encoded.message.strip_prefix(SQL_ERROR);
+        let message = of_statement.unwrap_or(&encoded.message).to_owned();
+        let kind = match (encoded.code.as_deref(), encoded.extended_code.as_deref()) {
+            (Some("REPLY_NOT_KEPT"), _) | (_, Some("SQLITE_BUSY_SNAPSHOT")) => FailureKind::Outcome,
+            (Some("SQLITE_BUSY"), _) if message == ConnectionError::StateExpired.to_string() => {
+                FailureKind::BatonExpired
+            }
+            (Some("SQLITE_BUSY"), _) => FailureKind::Busy,
+            (Some("OUTCOME_UNKNOWN"), _) if message.starts_with("the idempotency key") => {
+                FailureKind::KeyExpired
+            }
+            (Some("OUTCOME_UNKNOWN"), _) => FailureKind::Unknown,
+            (Some("STREAM_EXPIRED"), _) => FailureKind::StreamExpired,
+            _ if of_statement.is_some() => FailureKind::Outcome,
+            _ => FailureKind::Other,
+        };
+        Self {
+            lacks_leader: message.contains(NO_LEADER),
+            message,
+            kind,
+        }
+    }
+}
+
 impl Failure {
-    pub(super) fn message(&self) -> &str {
-        let message = &self.message;
-        message.strip_prefix(SQL_ERROR).unwrap_or(message)
+    /// Returns whether later statements on the stream would fail too.
+    pub(super) const fn ends_stream(&self) -> bool {
+        matches!(
+            self.kind,
+            FailureKind::KeyExpired | FailureKind::StreamExpired
+        )
     }
 
-    /// Returns whether the statement may or may not have taken effect.
-    pub(super) fn is_unknown(&self) -> bool {
-        self.code.as_deref() == Some("OUTCOME_UNKNOWN")
-    }
-
-    /// Returns whether this attempt wasn't executed, although a later one may be.
-    pub(super) fn is_busy(&self) -> bool {
-        self.code.as_deref() == Some("SQLITE_BUSY") && !self.is_conflict()
-    }
-
-    /// Returns whether the write wasn't executed because its baton is too old to detect a retry.
-    pub(super) fn needs_new_baton(&self) -> bool {
-        self.is_busy() && self.message.contains("the connection was idle")
-    }
-
-    /// Returns whether later statements on the stream would fail too. On a node of release a834171,
-    /// that is the case once an idempotency key of the stream has expired.
-    pub(super) fn ends_stream(&self) -> bool {
-        self.code.as_deref() == Some("STREAM_EXPIRED")
-            || (self.is_unknown() && self.message.starts_with("the idempotency key"))
-    }
-
-    fn is_conflict(&self) -> bool {
-        self.extended_code.as_deref() == Some("SQLITE_BUSY_SNAPSHOT")
-    }
-
-    /// Returns whether the error is the outcome of the statement, and not only of this attempt.
-    pub(super) fn is_outcome(&self) -> bool {
-        (self.message.starts_with(SQL_ERROR) && !self.is_busy())
-            || self.is_conflict()
-            || self.code.as_deref() == Some("REPLY_NOT_KEPT")
+    /// Returns whether another attempt may still reveal the outcome.
+    pub(super) const fn is_inconclusive(&self) -> bool {
+        use FailureKind::{BatonExpired, Busy, KeyExpired, Unknown};
+        matches!(self.kind, Unknown | Busy | BatonExpired | KeyExpired)
     }
 }
 
@@ -211,6 +246,20 @@ mod tests {
             {{"type":"ok","response":{{"type":"get_autocommit","is_autocommit":true}}}}]}}"#
         );
         Ok(Reply::parse(&text)?.result.unwrap().values.remove(0))
+    }
+
+    /// The message must not change, because the shells and nodes of other releases use it.
+    #[test]
+    fn an_expired_baton_is_recognized_by_its_code_and_whole_message() {
+        let kind = |code: &str, message: &str| {
+            let error = json!({"code": code, "message": format!("{SQL_ERROR}{message}")});
+            serde_json::from_value::<Failure>(error).unwrap().kind
+        };
+        let message = "not executed: the connection was idle for so long that this request can't \
+                       be distinguished from a retry of an old one; send the statement again";
+        assert_eq!(kind("SQLITE_BUSY", message), FailureKind::BatonExpired);
+        assert_eq!(kind("SQLITE_CONSTRAINT", message), FailureKind::Outcome);
+        assert_eq!(kind("SQLITE_BUSY", &message[..40]), FailureKind::Busy);
     }
 
     #[test]

@@ -155,7 +155,10 @@ fn the_rejection_of_a_retry_leaves_the_outcome_unknown() {
 #[test]
 fn a_rejected_request_is_not_repeated() {
     for (event, expected) in [
-        (Fails("SQLITE_BUSY", "leader not found", 30), NO_LEADER),
+        (
+            Fails("SQLITE_BUSY", "leader not found", 30),
+            "leader not found",
+        ),
         (
             Status(401, r#"{"message":"wrong password","code":"AUTH"}"#),
             "the node rejected the request: wrong password",
