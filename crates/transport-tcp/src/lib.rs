@@ -53,6 +53,7 @@
 #![forbid(unsafe_code)]
 
 mod callers;
+mod capabilities;
 mod deprecated;
 mod encrypted;
 mod frames;
@@ -68,6 +69,8 @@ mod sockets;
 mod transport;
 mod validate;
 
+#[doc(hidden)]
+pub use capabilities::Capabilities;
 pub use deprecated::*;
 pub use encrypted::{LinkTls, TlsSockets};
 pub use options::{Identity, Options, Stats};

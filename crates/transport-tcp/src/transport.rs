@@ -8,7 +8,7 @@ use crate::listen;
 use crate::options::{Counters, TEXT_BYTES_MAX};
 use crate::self_connect::SelfConnectDetector;
 use crate::sockets::{Halves, Listener, Sockets, SystemSockets};
-use crate::{Identity, Options, Stats, resolve, validate};
+use crate::{Capabilities, Identity, Options, Stats, resolve, validate};
 use async_trait::async_trait;
 use sqlrep_core::{
     ClusterId, DirectoryId, Lane, Link, MemberCall, NodeId, Peer, Transport, TransportError,
@@ -38,7 +38,7 @@ struct TransportState {
     node_info: NodeInfo,
     members: BTreeMap<NodeId, DirectoryId>,
     /// The release version that each peer reported in its latest handshake.
-    releases: BTreeMap<NodeId, String>,
+    releases: BTreeMap<NodeId, (String, Capabilities)>,
     release_check: Option<ReleaseCheck>,
     callers: Callers,
     /// See [`TcpTransport::other_mode`].
@@ -183,7 +183,14 @@ impl TcpTransport {
     /// if there has been no handshake since startup.
     #[must_use]
     pub fn release_of(&self, node: NodeId) -> Option<String> {
-        self.shared.state().releases.get(&node).cloned()
+        Some(self.shared.state().releases.get(&node)?.0.clone())
+    }
+
+    /// Returns the capabilities in [`release_of`](Self::release_of).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn capabilities_of(&self, node: NodeId) -> Option<Capabilities> {
+        Some(self.shared.state().releases.get(&node)?.1)
     }
 
     /// Returns the mode of a node that this node failed to link with because their modes differ.
@@ -291,7 +298,8 @@ impl Shared {
             _ => own == other.cluster || state.members.contains_key(&other.node),
         };
         if belongs {
-            state.releases.insert(other.node, other.release.clone());
+            let release = (other.release.clone(), Capabilities::decode(&other.release));
+            state.releases.insert(other.node, release);
         }
     }
 

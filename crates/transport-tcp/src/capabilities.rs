@@ -1,0 +1,99 @@
+//! The capabilities that a node announces in the handshake, as suffixes of its release string.
+
+/// What a node supports, and how it was started. The default describes the first release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
+pub struct Capabilities {
+    /// Whether the node has a source of initial data.
+    pub initial_data: bool,
+    /// Whether the node has loadable extensions.
+    pub extensions: bool,
+    /// Whether the node can apply entries that load a database or change a setting.
+    pub loads: bool,
+    /// Whether the node accepts a voucher, instead of closing the connection.
+    pub vouchers: bool,
+    /// The memory that the node can provide for a write.
+    pub sql_memory_bytes: Option<u64>,
+    /// The newest version of the execution rules that the node supports.
+    pub rules: Option<u8>,
+}
+
+/// Returns the value of the suffix `+name.value`, or an empty text for `+name`.
+fn suffix<'a>(release: &'a str, name: &str) -> Option<&'a str> {
+    release.split('+').skip(1).find_map(|suffix| {
+        let (found, value) = suffix.split_once('.').unwrap_or((suffix, ""));
+        (found == name).then_some(value)
+    })
+}
+
+impl Capabilities {
+    /// Parses a release string. Unknown and malformed suffixes are ignored.
+    #[must_use]
+    pub fn decode(release: &str) -> Self {
+        let find = |name| suffix(release, name);
+        Self {
+            initial_data: find("seed").is_some(),
+            extensions: find("extensions").is_some(),
+            loads: find("loads").is_some(),
+            vouchers: find("vouchers").is_some(),
+            sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
+            rules: find("rules").and_then(|value| value.parse().ok()),
+        }
+    }
+
+    /// Returns the label for the source of a node's data.
+    #[must_use]
+    pub fn decode_origin(release: &str) -> Option<&str> {
+        suffix(release, "origin")
+    }
+
+    /// Returns the release string of a node.
+    #[must_use]
+    pub fn encode(self, version: &str, origin: Option<&str>) -> String {
+        let parts = [
+            Some(version.to_owned()),
+            origin.map(|label| format!("+origin.{label}")),
+            self.initial_data.then(|| "+seed".to_owned()),
+            self.extensions.then(|| "+extensions".to_owned()),
+            self.loads.then(|| "+loads".to_owned()),
+            self.vouchers.then(|| "+vouchers".to_owned()),
+            self.sql_memory_bytes
+                .map(|bytes| format!("+memory.{bytes}")),
+            // Earlier releases parse everything after `+rules.` as a number, so it must come last.
+            self.rules.map(|number| format!("+rules.{number}")),
+        ];
+        parts.into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoding_is_stable() {
+        let all = Capabilities {
+            initial_data: true,
+            extensions: true,
+            loads: true,
+            vouchers: true,
+            sql_memory_bytes: Some(32),
+            rules: Some(8),
+        };
+        let text = "v1+origin.a1+seed+extensions+loads+vouchers+memory.32+rules.8";
+        assert_eq!(all.encode("v1", Some("a1")), text);
+        assert_eq!(Capabilities::decode(text), all);
+        assert_eq!(Capabilities::decode_origin(text), Some("a1"));
+        for text in ["v1", "v1+seed", "v1+extensions", "v1+loads+rules.4"] {
+            assert_eq!(Capabilities::decode(text).encode("v1", None), text);
+        }
+    }
+
+    #[test]
+    fn unknown_and_malformed_suffixes_are_ignored() {
+        for text in ["", "v1+", "v1+memory.x+rules.x", "v1+origin.seed+seeds"] {
+            assert_eq!(Capabilities::decode(text), Capabilities::default());
+        }
+    }
+}
