@@ -17,7 +17,7 @@ use clap::{Parser, Subcommand};
 
 /// Replicated SQLite that survives the loss of machines
 #[derive(Debug, Parser)]
-#[command(name = "sqlrep", version, propagate_version = true)]
+#[command(name = "sqlrep", version = crate::version::VERSION.as_str(), propagate_version = true)]
 pub(crate) struct Program {
     #[command(subcommand)]
     pub(crate) command: Command,

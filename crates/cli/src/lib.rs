@@ -47,11 +47,14 @@ mod secrets;
 mod settings;
 mod shell;
 mod signals;
+#[cfg(test)]
+mod source_commit;
 mod status;
 mod terminal;
 mod text;
 mod units;
 mod usage;
+mod version;
 
 pub use exit::Exit;
 

@@ -7,5 +7,6 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
+    sqlrep_service::release::set_commit(env!("SOURCE_COMMIT"));
     sqlrep_cli::run(std::env::args_os())
 }

@@ -108,6 +108,7 @@ fn node_lines(status: &Value) -> String {
     let lines = [
         ("node", one("/store/node_id")),
         ("release", one("/sqlrep/version")),
+        ("commit", one("/build/commit")),
         ("role", one("/store/raft/state")),
         (
             "leader",
@@ -172,7 +173,8 @@ fn node_table(nodes: &Value) -> String {
             text_at(node, "/addr"),
             on("/voter", "voter", "read replica"),
             on("/reachable", "reachable", "unreachable"),
-            on("/leader", "leader", ""),
+            on("/leader", "leader", "-"),
+            text_at(node, "/version"),
         ]
     };
     let mut table = comfy_table::Table::new();
@@ -183,6 +185,7 @@ fn node_table(nodes: &Value) -> String {
         "votes",
         "reachable",
         "leads",
+        "version",
     ]);
     for node in list.into_iter().flatten() {
         table.add_row(cells(node));

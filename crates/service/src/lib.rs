@@ -27,6 +27,8 @@ mod listener;
 mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;
+#[doc(hidden)]
+pub mod release;
 mod session;
 mod tasks;
 mod writer;

@@ -117,6 +117,22 @@ fn status_reports_the_leader_and_the_members() {
     let whole = sqlrep(&["status", "--json", &address], "");
     let whole: Value = serde_json::from_str(&whole.out).unwrap();
     assert_eq!(whole["nodes"]["nodes"].as_array().unwrap().len(), 3);
+
+    let version = env!("CARGO_PKG_VERSION");
+    let (commit, release) = match env!("SOURCE_COMMIT") {
+        "" => ("unknown", version.to_owned()),
+        commit => (commit, format!("{version}+{}", &commit[..7])),
+    };
+    assert_eq!(whole["status"]["build"]["commit"], commit);
+    assert_eq!(whole["status"]["sqlrep"]["version"], version);
+    assert_eq!(
+        sqlrep(&["--version"], "").out,
+        format!("sqlrep {release}\n")
+    );
+    until("the version of every member", || {
+        let listed = sqlrep(&["nodes", &address], "").out;
+        (listed.matches(&format!(" v{release}\n")).count() == 3).then_some(())
+    });
 }
 
 /// A running `sqlrep cluster` process, with its standard output redirected to a file.

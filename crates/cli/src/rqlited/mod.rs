@@ -35,7 +35,7 @@ pub(crate) fn run(words: &[String]) -> Exit {
     let translation = match line::parse(words) {
         Ok(Parsed::Help) => return print(flags::help()),
         Ok(Parsed::Version) => {
-            let version = env!("CARGO_PKG_VERSION");
+            let version = crate::version::VERSION.as_str();
             return print(format!("sqlrep {version} (rqlited compatibility mode)\n"));
         }
         Ok(Parsed::Node(line)) => translate(line, &is_set_elsewhere),
