@@ -11,6 +11,7 @@ mod bench;
 mod change_stream;
 mod check;
 mod client;
+mod client_text;
 mod cluster;
 mod command;
 mod compatible;
