@@ -1,28 +1,23 @@
 //! Deprecated names that are kept for compatibility.
 
 use crate::{
-    AppliedState, BootstrapPlan, ClusterId, CommitOutcome, CommitStep, Entry, JoinOutcome,
-    LogState, Member, MemberError, NodeId, Payload, Peer, PeerError, SnapshotKind, StateMachine,
-    StepOutcome, Vote,
+    AppliedState, BootstrapPlan, ClusterId, Entry, JoinOutcome, LogState, Member, MemberError,
+    NodeId, Payload, Peer, PeerError, StateMachine, StepOutcome, Vote,
 };
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The former name of [`PeerError`].
-#[deprecated(note = "renamed to `PeerError`")]
-pub type AskError = PeerError;
+#[doc(hidden)]
+pub use crate::PeerError as AskError;
 
-/// The former name of [`CommitStep`].
-#[deprecated(note = "renamed to `CommitStep`")]
-pub type Closing<R> = CommitStep<R>;
+#[doc(hidden)]
+pub use crate::CommitStep as Closing;
 
-/// The former name of [`CommitOutcome`].
-#[deprecated(note = "renamed to `CommitOutcome`")]
-pub type Committing<R> = CommitOutcome<R>;
+#[doc(hidden)]
+pub use crate::CommitOutcome as Committing;
 
-/// The former name of [`JoinOutcome`].
-#[deprecated(note = "renamed to `JoinOutcome`")]
-pub type Entered = JoinOutcome;
+#[doc(hidden)]
+pub use crate::JoinOutcome as Entered;
 
 /// The former name of [`AppliedState`].
 #[deprecated(note = "renamed to `AppliedState`")]
@@ -32,9 +27,8 @@ pub type EntryEnd = AppliedState;
 #[deprecated(note = "renamed to `StepOutcome`")]
 pub type Stepped<R> = StepOutcome<R>;
 
-/// The former name of [`SnapshotKind`].
-#[deprecated(note = "renamed to `SnapshotKind`")]
-pub type Which = SnapshotKind;
+#[doc(hidden)]
+pub use crate::SnapshotKind as Which;
 
 /// The former name of [`force_new_cluster`](crate::force_new_cluster).
 #[deprecated(note = "renamed to `force_new_cluster`")]

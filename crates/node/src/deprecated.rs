@@ -1,10 +1,9 @@
 //! Deprecated aliases of renamed public items.
 
-use crate::{JoinState, Platform};
+use crate::Platform;
 
-/// Renamed to [`JoinState`].
-#[deprecated(note = "renamed to `JoinState`")]
-pub type Entering = JoinState;
+#[doc(hidden)]
+pub use crate::JoinState as Entering;
 
 /// Renamed to [`Platform`].
 #[deprecated(note = "renamed to `Platform`")]

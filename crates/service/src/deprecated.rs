@@ -1,6 +1,6 @@
 //! Former names of public items, kept so that existing code still compiles.
 
-use crate::{MetricValue, Response};
+use crate::Response;
 
 #[doc(hidden)]
 pub use crate::ByteStream as Pieces;
@@ -12,6 +12,5 @@ pub use crate::InvalidSessionId as NoSessionId;
 #[deprecated(note = "renamed to `Response`")]
 pub type Answer = Response;
 
-/// Former name of [`MetricValue`].
-#[deprecated(note = "renamed to `MetricValue`")]
-pub type Measured = MetricValue;
+#[doc(hidden)]
+pub use crate::MetricValue as Measured;

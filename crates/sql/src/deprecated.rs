@@ -20,9 +20,8 @@ pub type Held = crate::OpenTransaction;
 #[deprecated(note = "renamed to `TransactionReply`")]
 pub type Drafted = crate::TransactionReply;
 
-/// Former name of [`SharedOutcome`](crate::SharedOutcome).
-#[deprecated(note = "renamed to `SharedOutcome`")]
-pub type Shared = crate::SharedOutcome;
+#[doc(hidden)]
+pub use crate::SharedOutcome as Shared;
 
 impl crate::Writer {
     /// Former name of [`take_internal_error`](Self::take_internal_error).

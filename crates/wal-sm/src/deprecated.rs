@@ -4,9 +4,7 @@
     reason = "errors are documented under the new names"
 )]
 
-use crate::{
-    AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeader, Part, PreviousImage,
-};
+use crate::{AppliedPageSet, PageModeError, PageSet, PageSetApplier, PageSetHeader, Part};
 
 /// Renamed to [`PageSetApplier`].
 #[deprecated(note = "renamed to `PageSetApplier`")]
@@ -20,9 +18,8 @@ pub type Ended = AppliedPageSet;
 #[deprecated(note = "renamed to `PageSetHeader`")]
 pub type Head = PageSetHeader;
 
-/// Renamed to [`PreviousImage`].
-#[deprecated(note = "renamed to `PreviousImage`")]
-pub type Old = PreviousImage;
+#[doc(hidden)]
+pub use crate::PreviousImage as Old;
 
 impl PageSet {
     /// Renamed to [`header`](Self::header).

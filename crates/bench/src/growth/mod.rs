@@ -14,7 +14,6 @@
 
 mod page;
 
-#[allow(deprecated, reason = "keeps the old names available")]
 pub use crate::deprecated::Growing;
 pub use page::page;
 
