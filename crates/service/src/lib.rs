@@ -45,7 +45,7 @@ pub use deprecated::{Answer, Measured, NoSessionId, Pieces};
 pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
-pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, metric_help};
+pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, all_metrics, metric_help};
 pub use session::{
     CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, InvalidSessionId,
     SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,

@@ -33,7 +33,7 @@ pub enum MetricValue {
     Times(Histogram),
 }
 
-/// Names and help texts of metrics, without the `sqlrep_` prefix. [`metric_help`] knows them all.
+/// The first entries of [`all_metrics`]. This array is frozen, and lacks the newer metrics.
 #[rustfmt::skip]
 pub const METRICS: [(&str, &str); 101] = [
     ("raft_state", "1 for this node's Raft role, 0 for the other roles"),
@@ -159,6 +159,11 @@ pub const RENAMED_METRICS: [(&str, &str); 5] = [
     ("in_doubt", "suspected"),
 ];
 
+/// Returns the name of each metric, without the `sqlrep_` prefix, and its help text.
+pub fn all_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
+    METRICS.iter().chain(ADDED_METRICS).copied()
+}
+
 /// Returns the help text that `/metrics` shows for a metric, or `None` if the name is unknown.
 #[must_use]
 pub fn metric_help(name: &str) -> Option<String> {
@@ -169,9 +174,8 @@ pub fn metric_help(name: &str) -> Option<String> {
         Some((start, end)) => name.starts_with(start) && name.ends_with(end),
         None => name == known,
     };
-    let mut all = METRICS.iter().chain(ADDED_METRICS);
-    let known = all.find(|(known, _)| matches_name(known));
-    known.map(|(_, help)| (*help).to_owned())
+    let known = all_metrics().find(|(known, _)| matches_name(known));
+    known.map(|(_, help)| help.to_owned())
 }
 
 #[cfg(test)]
@@ -181,8 +185,8 @@ mod tests {
     #[test]
     fn documentation_lists_the_same_metrics() {
         let page = include_str!("../../../docs/monitoring.md");
-        let row = |(name, help): &(&str, &str)| format!("| `sqlrep_{name}` | {help} |");
-        let rows: Vec<String> = METRICS.iter().chain(ADDED_METRICS).map(row).collect();
+        let row = |(name, help): (&str, &str)| format!("| `sqlrep_{name}` | {help} |");
+        let rows: Vec<String> = all_metrics().map(row).collect();
         assert!(
             page.ends_with(&(rows.join("\n") + "\n")),
             "{}",
