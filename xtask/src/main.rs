@@ -11,6 +11,7 @@
     reason = "this is a command-line program"
 )]
 
+mod api;
 mod apps;
 mod cargo;
 mod clients;
@@ -71,6 +72,9 @@ const USAGE: &str = "usage: cargo xtask <TASK>
 Checks and generated files:
   tidy                    check the project's conventions
   rules                   list the tests of each safety rule
+  api [--release]         regenerate the listing of the public API; --release freezes it
+  api --list DIR | --compare OLD NEW
+                          print the API of a checkout, or the breaks between two checkouts
   settings                regenerate the flag tables in docs/settings.md
   licences                regenerate the list of third-party licenses
 
@@ -142,6 +146,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["install"] => install::run(&Tree::read()),
         ["install", "--git"] => install::run_git(&Tree::read()),
         ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
+        ["api", ref words @ ..] => api::run(&Tree::read(), words),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),
         ["settings"] => settings::write(&Tree::read()),
@@ -161,10 +166,11 @@ fn run(words: &[&str]) -> ExitCode {
 /// Runs every check and prints the problems that each one found.
 fn tidy() -> ExitCode {
     let tree = Tree::read();
-    let checks: [(&str, Vec<String>); 10] = [
+    let checks: [(&str, Vec<String>); 11] = [
         ("layers", layers::check(&tree)),
         ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
+        ("api", api::check(&tree)),
         ("source", source::check(&tree)),
         ("width", width::check(&tree)),
         ("rules", rules::check(&tree)),

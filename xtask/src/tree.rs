@@ -26,6 +26,11 @@ impl Tree {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
             .parent()
             .expect("xtask is a subdirectory of the project");
+        Self::read_at(root)
+    }
+
+    /// Reads the checkout in `root`.
+    pub(crate) fn read_at(root: &Path) -> Self {
         let mut files = Vec::new();
         read_directory(root, root, &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));

@@ -14,7 +14,7 @@ mod names;
 use crate::tree::{SourceFile, Tree};
 use names::{Names, is_private_dependency};
 
-pub(crate) use names::is_test;
+pub(crate) use names::{is_test, leaves};
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
@@ -310,7 +310,7 @@ impl<'ast> Visit<'ast> for Mentions<'_> {
     }
 }
 
-fn is_public(visibility: &Visibility) -> bool {
+pub(crate) fn is_public(visibility: &Visibility) -> bool {
     matches!(visibility, Visibility::Public(_))
 }
 

@@ -167,7 +167,7 @@ pub(super) fn public_types(items: &[Item]) -> Vec<String> {
 }
 
 /// Returns each path that a `use` declaration imports, with its local name.
-fn leaves(tree: &UseTree) -> Vec<(Vec<String>, String)> {
+pub(crate) fn leaves(tree: &UseTree) -> Vec<(Vec<String>, String)> {
     let one = |name: &syn::Ident, as_name: &syn::Ident| {
         vec![(vec![name.to_string()], as_name.to_string())]
     };
