@@ -144,7 +144,7 @@ pub(crate) async fn count() -> Result<u64, Box<dyn Error>> {
 
 #[tokio::main(flavor = "current_thread")]
 #[allow(clippy::print_stdout, reason = "an example shows what it did")]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub async fn main() -> Result<(), Box<dyn Error>> {
     println!("three members counted to {}", Box::pin(count()).await?);
     Ok(())
 }

@@ -33,7 +33,7 @@ pub fn power_losses(sync_the_folder: bool) -> Result<Vec<String>, DiskError> {
 }
 
 #[allow(clippy::print_stdout, reason = "an example shows its result")]
-fn main() -> Result<(), DiskError> {
+pub fn main() -> Result<(), DiskError> {
     println!("without a sync of the folder: {:?}", power_losses(false)?);
     println!("with one:                     {:?}", power_losses(true)?);
     Ok(())

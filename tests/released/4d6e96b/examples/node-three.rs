@@ -57,7 +57,7 @@ pub(crate) async fn three(folder: &Path) -> Result<(usize, usize), Anything> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Anything> {
+pub async fn main() -> Result<(), Anything> {
     let folder = tempfile::tempdir()?;
     let (strict, local) = Box::pin(three(folder.path())).await?;
     #[allow(clippy::print_stdout, reason = "an example shows something")]

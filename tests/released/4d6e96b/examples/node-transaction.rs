@@ -70,7 +70,7 @@ pub(crate) async fn transaction(folder: &Path) -> Result<(u32, i64), Anything> {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Anything> {
+pub async fn main() -> Result<(), Anything> {
     let folder = tempfile::tempdir()?;
     let (conflicts, balance) = Box::pin(transaction(folder.path())).await?;
     #[allow(clippy::print_stdout, reason = "an example shows something")]

@@ -80,7 +80,7 @@ async fn run() -> Answer<()> {
     Ok(serving.await?)
 }
 
-fn main() -> Answer<()> {
+pub fn main() -> Answer<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().build()?.block_on(run())
 }

@@ -25,7 +25,7 @@ const MEMORY_BYTES_MAX: u64 = 512 * MIB;
 /// About four rows fill a page.
 const ROW_BYTES: u64 = 1000;
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let done = match &arguments[..] {
         [folder] => run(Path::new(folder), 1024),

@@ -313,7 +313,7 @@ fn print_all() -> Answer<()> {
     Ok(())
 }
 
-fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     match print_all() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
