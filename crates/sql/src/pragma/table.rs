@@ -189,6 +189,9 @@ impl Pragma {
             }
             SetBehavior::Argument => "read-only".to_owned(),
             SetBehavior::Stored => "stored in the database".to_owned(),
+            SetBehavior::Reported if self.name == "busy_timeout" => {
+                "limits the wait for other writers".to_owned()
+            }
             SetBehavior::Ignored | SetBehavior::Reported => "no effect".to_owned(),
             SetBehavior::Only(values, reason) => format!("only to `{}`: {reason}", values[0]),
             SetBehavior::PageSize => format!("only to its current value: {FORMAT}"),
