@@ -50,6 +50,10 @@ pub struct Options {
     pub writers_wait: bool,
     /// A description of the client, which the status and the log show while it holds the writer.
     pub client: String,
+    /// The idempotency key of a write in autocommit mode, unless the request is [`Retryable`].
+    /// Every statement needs a new key.
+    #[doc(hidden)]
+    pub write_key: Option<sqlrep_core::IdempotencyKey>,
 }
 
 /// Opens connections to a node's database.
@@ -132,6 +136,19 @@ impl Connection<'_> {
         self.may_write = may_write;
         self.begin_failed = false;
         self.row_bytes = 0;
+    }
+
+    /// Returns the options, which can change between statements.
+    #[doc(hidden)]
+    pub const fn options_mut(&mut self) -> &mut Options {
+        &mut self.options
+    }
+
+    /// Returns the newest log index that the connection has written or observed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn observed_index(&self) -> Option<LogIndex> {
+        self.state.seen.map(|(_, index)| index)
     }
 
     /// Returns the size of the rows that the current request has produced.

@@ -109,7 +109,9 @@ impl Connection<'_> {
 
     /// Returns the current statement's idempotency key, for use outside a transaction.
     pub(crate) fn key(&self) -> Option<IdempotencyKey> {
-        let request = self.deduplication.as_ref()?;
+        let Some(request) = &self.deduplication else {
+            return self.options.write_key.clone();
+        };
         let ((first, second), turn, call) = (self.state.name, self.state.turn, request.position);
         let key = IdempotencyKey::new(&format!("h{first:x}.{second:x}.{turn:x}.{call:x}")).ok()?;
         Some(match request.known {
