@@ -1,0 +1,223 @@
+//! The configuration of a node.
+
+use crate::Pending;
+use crate::error::{Error, Result};
+use crate::host::Host;
+use crate::node::Node;
+use crate::types::{ToSql, ValueRef, borrow, convert};
+use sqlrep_access::{Acceptor, Connector, Identity, Trust};
+use sqlrep_core::NodeId;
+use sqlrep_node::{LinkTls, NodeOptions};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The replication mode, which is fixed when a cluster is formed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// The leader executes writes, and replicates the changed pages.
+    #[default]
+    Page,
+    /// Every node executes every write.
+    Statement,
+}
+
+/// Configures and starts a [`Node`]. Use the same configuration for the first start and restarts.
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until it is started"]
+pub struct Builder {
+    options: NodeOptions,
+    id: Option<String>,
+    secret: Option<PathBuf>,
+    tls: Option<(Identity, Trust)>,
+    #[cfg(feature = "server")]
+    clients: crate::server::ClientOptions,
+}
+
+impl Node {
+    /// Returns a builder for a node that stores its data in `directory`, which is created if it is
+    /// missing. By default, the node forms a cluster by itself.
+    pub fn builder(directory: impl Into<PathBuf>) -> Builder {
+        Builder {
+            options: NodeOptions::new(directory),
+            id: None,
+            secret: None,
+            tls: None,
+            #[cfg(feature = "server")]
+            clients: crate::server::ClientOptions::default(),
+        }
+    }
+}
+
+impl Builder {
+    /// Sets the replication mode, which must be the same on all nodes. By default, a new directory
+    /// uses page mode, and an existing directory keeps its mode.
+    pub fn mode(mut self, mode: Mode) -> Self {
+        self.options.mode = Some(match mode {
+            Mode::Page => sqlrep_node::Mode::Page,
+            Mode::Statement => sqlrep_node::Mode::Statement,
+        });
+        self
+    }
+
+    /// Sets the node's ID, a name or a number. By default, a new directory gets a random ID.
+    pub fn id(mut self, id: impl Into<String>) -> Self {
+        self.id = Some(id.into());
+        self
+    }
+
+    /// Sets the `host:port` on which to listen for other nodes. The default is a free loopback
+    /// port. Members need fixed addresses to find each other after a restart.
+    pub fn raft_address(mut self, address: impl Into<String>) -> Self {
+        self.options.raft_address = address.into();
+        self
+    }
+
+    /// Sets the `host:port` at which other nodes reach this node, if it listens on another address.
+    pub fn advertised_raft_address(mut self, address: impl Into<String>) -> Self {
+        self.options.raft_advertised = Some(address.into());
+        self
+    }
+
+    /// Sets the Raft addresses of the nodes to join. They may include this node's own address.
+    pub fn join(mut self, addresses: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        let addresses = addresses.into_iter();
+        self.options.join = addresses.map(|one| one.as_ref().to_owned()).collect();
+        self
+    }
+
+    /// Forms a new cluster once this many nodes of [`join`](Self::join) are running.
+    pub fn bootstrap_expect(mut self, nodes: u32) -> Self {
+        self.options.bootstrap_expect = Some(nodes);
+        self
+    }
+
+    /// Joins as a read replica, which has a copy of the data but doesn't vote.
+    pub fn read_replica(mut self) -> Self {
+        self.options.voter = false;
+        self
+    }
+
+    /// Encrypts and authenticates the traffic between nodes with the secret in this file, which
+    /// all nodes share. `openssl rand -hex 32` prints a suitable secret.
+    pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.secret = Some(path.into());
+        self
+    }
+
+    /// Encrypts and authenticates the traffic between nodes with these PEM files. Other nodes must
+    /// present the same certificate, or one that `authority` has signed.
+    pub fn raft_tls(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+        authority: impl Into<PathBuf>,
+    ) -> Self {
+        let (certificate, key) = (certificate.into(), key.into());
+        let trust = Trust {
+            authorities: Some(authority.into()),
+            ..Trust::default()
+        };
+        self.tls = Some((Identity::Files { certificate, key }, trust));
+        self
+    }
+
+    /// Sets a cluster setting, such as `request_bytes_max`, by its name in the manual.
+    pub fn cluster_setting(mut self, name: impl Into<String>, value: impl ToString) -> Self {
+        self.options
+            .cluster_settings
+            .insert(name.into(), value.to_string());
+        self
+    }
+
+    /// Defines a scalar SQL function with this number of `arguments`, or any number for `None`.
+    /// It requires page mode, and every node needs it. An error or a panic fails the statement.
+    pub fn function<T: ToSql>(
+        mut self,
+        name: impl Into<String>,
+        arguments: Option<u8>,
+        call: impl Fn(&[ValueRef<'_>]) -> Result<T, Box<dyn std::error::Error>> + Send + Sync + 'static,
+    ) -> Self {
+        self.options.functions.add(name, arguments, move |values| {
+            let values: Vec<_> = values.iter().map(borrow).collect();
+            convert(&call(&values).map_err(|error| error.to_string())?)
+        });
+        self
+    }
+
+    /// Loads the SQLite extensions in a shared library, a directory or an archive. They require
+    /// page mode, and every node needs them.
+    pub fn extensions(mut self, path: impl Into<PathBuf>) -> Self {
+        self.options.extensions.push(path.into());
+        self
+    }
+
+    /// Opens the data directory and the ports, or fails with [`Error::Node`]. This doesn't wait for
+    /// other nodes: the first statement or [`Node::ready`] does.
+    pub fn start(self) -> Pending<'static, Node> {
+        Box::pin(Node::spawn(move |host| self.run(host)))
+    }
+
+    fn run(mut self, host: &mut Host) -> Result<()> {
+        let id = self.id.as_deref().map(NodeId::named);
+        self.options.node_id = id.transpose().map_err(Error::node)?;
+        if self.secret.is_some() && self.tls.is_some() {
+            return Err(Error::node(
+                "secret_file and raft_tls are mutually exclusive",
+            ));
+        }
+        let secret = self
+            .secret
+            .map(|path| (Identity::Secret(path), Trust::default()));
+        if let Some((own, trust)) = self.tls.or(secret) {
+            let connector = Connector::new(trust.clone(), Some(own.clone()));
+            self.options.tls = Some(LinkTls {
+                connector: Arc::new(connector.map_err(Error::node)?),
+                acceptor: Arc::new(Acceptor::new(own, Some(trust)).map_err(Error::node)?),
+                plain_too: false,
+            });
+        }
+        #[cfg(feature = "server")]
+        if self.clients != crate::server::ClientOptions::default() {
+            return crate::server::run(host, self.options, self.clients);
+        }
+        host.run_node(self.options)
+    }
+}
+
+/// These methods require the feature `server`.
+#[cfg(feature = "server")]
+impl Builder {
+    /// Serves the HTTP API, the web console and libSQL's drivers on this `host:port`. The other
+    /// options for clients require it.
+    pub fn http_address(mut self, address: impl Into<String>) -> Self {
+        self.clients.http = Some(address.into());
+        self
+    }
+
+    /// Sets the `host:port` at which clients reach this node, if it listens on another address.
+    pub fn advertised_http_address(mut self, address: impl Into<String>) -> Self {
+        self.clients.advertised = Some(address.into());
+        self
+    }
+
+    /// Also serves dqlite's clients on this `host:port`.
+    pub fn dqlite_address(mut self, address: impl Into<String>) -> Self {
+        self.clients.dqlite = Some(address.into());
+        self
+    }
+
+    /// Requires TLS on the ports for clients, with these PEM files.
+    pub fn http_tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        let (certificate, key) = (certificate.into(), key.into());
+        self.clients.tls = Some(Identity::Files { certificate, key });
+        self
+    }
+
+    /// Authenticates clients with this users file, like `sqlrep node --auth`. To join each other,
+    /// nodes then need [`secret_file`](Self::secret_file) or [`raft_tls`](Self::raft_tls).
+    pub fn auth_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.clients.users = Some(path.into());
+        self
+    }
+}

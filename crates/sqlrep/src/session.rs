@@ -1,0 +1,262 @@
+//! The connection of one call or one transaction.
+
+use crate::backend::{Backend, Stage};
+use crate::error::{Error, Result};
+use crate::params::ParamList;
+use crate::restrictions::{self, History, is_select};
+use sqlrep_connection::{Connection, ConnectionError, Options, Output, Rows, State};
+use sqlrep_core::{ReadLevel, WriteError};
+use sqlrep_lexer::{StatementKind, statements};
+use sqlrep_sql::{Statement, Value};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The SQL of one call.
+pub(crate) enum Work {
+    One(Statement),
+    Batch(String),
+}
+
+impl Work {
+    pub(crate) fn query(sql: &str, params: ParamList) -> Result<Self> {
+        let sql = sqlrep_connection::single_statement(sql).map_err(|error| match error {
+            ConnectionError::ManyStatements => {
+                Error::misuse("the SQL text has more than one statement; use execute_batch")
+            }
+            error => Error::Misuse(error.to_string()),
+        })?;
+        restrictions::check_pragmas(sql)?;
+        params.bind(sql).map(Self::One)
+    }
+
+    pub(crate) fn execute(sql: &str, params: ParamList) -> Result<Self> {
+        if restrictions::kind(sql).changes_rows() && restrictions::has_keyword(sql, "RETURNING") {
+            return Err(Error::misuse(
+                "not executed: RETURNING requires query or query_row",
+            ));
+        }
+        Self::query(sql, params)
+    }
+
+    pub(crate) fn batch(sql: &str) -> Result<Self> {
+        restrictions::check_pragmas(sql)?;
+        Ok(Self::Batch(sql.to_owned()))
+    }
+
+    pub(crate) fn sql(&self) -> &str {
+        match self {
+            Self::One(statement) => &statement.sql,
+            Self::Batch(sql) => sql,
+        }
+    }
+}
+
+/// The options of a handle.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) level: ReadLevel,
+    pub(crate) timeout: Duration,
+}
+
+pub(crate) struct Session<'a> {
+    backend: &'a Backend,
+    settings: Settings,
+    connection: Connection<'a>,
+    history: History,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) fn new(backend: &'a Backend, settings: Settings) -> Self {
+        let mut options = Options::default();
+        options.client = "the embedding application".to_owned();
+        let state = State::default().with_foreign_keys(true);
+        let mut connection = backend.connector.connect(state, options);
+        if let Some(index) = *backend.written.borrow() {
+            connection.observe_index(index);
+        }
+        Self {
+            backend,
+            settings,
+            connection,
+            history: History::default(),
+        }
+    }
+
+    pub(crate) fn is_autocommit(&self) -> bool {
+        self.connection.is_autocommit()
+    }
+
+    /// Runs a call that isn't part of a transaction.
+    pub(crate) async fn run_alone(mut self, work: Work) -> Result<Output> {
+        if let Work::One(statement) = &work {
+            restrictions::check_alone(&statement.sql)?;
+        }
+        let result = self.run(work).await;
+        if !self.is_autocommit() {
+            self.roll_back().await;
+            return result.and(Err(Error::misuse(
+                "the batch left a transaction open, which was rolled back; end it with COMMIT",
+            )));
+        }
+        let output = result?;
+        // The batch has been committed, so no error may invite a retry.
+        let checked = self.check_temp_objects().await;
+        checked.map(|()| output).map_err(|error| match error {
+            Error::Misuse(cause) => Error::Misuse(format!("the batch was executed, but {cause}")),
+            _ => Error::ResultLost,
+        })
+    }
+
+    pub(crate) async fn run(&mut self, work: Work) -> Result<Output> {
+        match work {
+            Work::One(statement) => {
+                self.history.admit(&statement.sql, self.is_autocommit())?;
+                let output = self.send(&statement).await?;
+                self.check_utf8(statement, &output).await?;
+                Ok(output)
+            }
+            Work::Batch(sql) => self.run_batch(&sql).await.map(|()| Output::default()),
+        }
+    }
+
+    async fn run_batch(&mut self, sql: &str) -> Result<()> {
+        let mut completed = 0;
+        let all: Vec<&str> = statements(sql).collect();
+        for (index, sql) in all.into_iter().enumerate() {
+            self.history.admit(sql, self.is_autocommit())?;
+            match self.send(&Statement::text(sql)).await {
+                Ok(_) if self.is_autocommit() => completed = index + 1,
+                Ok(_) => {}
+                Err(error @ (Error::Unavailable(_) | Error::Stopped)) if completed > 0 => {
+                    let cause = error.to_string();
+                    return Err(Error::IncompleteBatch { completed, cause });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a statement. Outside a transaction, it is retried while that is safe.
+    pub(crate) async fn send(&mut self, statement: &Statement) -> Result<Output> {
+        let deadline = Instant::now() + self.settings.timeout;
+        if !self.is_autocommit() {
+            return self.attempt(statement, self.settings.level, deadline).await;
+        }
+        // Any other statement may write, so it must not be compiled with a stale schema.
+        let (level, stage) = match self.settings.level {
+            level if only_reads(&statement.sql) => (level, Stage::Joined),
+            _ => (ReadLevel::Linearizable, Stage::CaughtUp),
+        };
+        self.backend.wait_for(stage, deadline).await?;
+        let mut failures = 0;
+        loop {
+            self.connection.options_mut().write_key = (stage == Stage::CaughtUp)
+                .then(|| self.backend.write_key())
+                .flatten();
+            match self.attempt(statement, level, deadline).await {
+                Ok(output) => return Ok(output),
+                Err(error) => self.backend.back_off(error, failures, deadline).await?,
+            }
+            failures += 1;
+        }
+    }
+
+    async fn attempt(
+        &mut self,
+        statement: &Statement,
+        level: ReadLevel,
+        deadline: Instant,
+    ) -> Result<Output> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let may_commit = match self.is_autocommit() {
+            true => restrictions::kind(&statement.sql) != StatementKind::Begin,
+            false => sqlrep_connection::may_commit(&statement.sql),
+        };
+        let options = self.connection.options_mut();
+        options.level = Some(level);
+        options.wait_max = Some(left);
+        options.bound.wait_max = Some(left);
+        self.connection.start_request(true);
+        let result = Box::pin(self.connection.run(statement.clone(), Rows::Keep)).await;
+        // A statement that fails can still have written, as with `OR FAIL`.
+        let seen = match &result {
+            Err(ConnectionError::Write(WriteError::ReplyNotKept { at })) => Some(at.index),
+            _ => self.connection.observed_index(),
+        };
+        if seen > *self.backend.written.borrow() {
+            self.backend
+                .written
+                .send_modify(|newest| *newest = seen.max(*newest));
+        }
+        result.map_err(|error| match Error::from_connection(error) {
+            // The transaction is never committed after this error, so the outcome is known.
+            Error::UnknownOutcome(_) if !(may_commit && self.is_autocommit()) => {
+                Error::Unavailable("the connection to the leader was lost".to_owned())
+            }
+            error => error,
+        })
+    }
+
+    pub(crate) async fn roll_back(&mut self) {
+        self.connection.reset().await;
+    }
+
+    /// Fails if a TEMP object remains. Later calls would miss its triggers, or use a table of the
+    /// same name instead.
+    pub(crate) async fn check_temp_objects(&mut self) -> Result<()> {
+        if !self.history.made_temp_object {
+            return Ok(());
+        }
+        let objects = "SELECT 1 FROM sqlite_temp_master WHERE name NOT GLOB 'sqlite_*'";
+        match self.send(&Statement::text(objects)).await?.rows.is_empty() {
+            true => Ok(()),
+            false => Err(restrictions::temp_object_error()),
+        }
+    }
+
+    /// Fails if a SELECT has returned invalid UTF-8. The node replaces that with U+FFFD, so only
+    /// reading the bytes distinguishes it from a stored U+FFFD.
+    async fn check_utf8(&mut self, mut statement: Statement, output: &Output) -> Result<()> {
+        let is_suspect =
+            |value: &Value| matches!(value, Value::Text(text) if text.contains('\u{fffd}'));
+        let columns = 0..output.columns.len();
+        let suspects: Vec<usize> = columns
+            .clone()
+            .filter(|index| output.rows.iter().any(|row| is_suspect(&row[*index])))
+            .collect();
+        if suspects.is_empty() || !is_select(&statement.sql) {
+            return Ok(());
+        }
+        let bytes = |index| format!("iif(typeof(c{index}) = 'text', CAST(c{index} AS BLOB), 0)");
+        let terminated = format!(
+            "{}{}",
+            statement.sql,
+            sqlrep_lexer::terminator(&statement.sql)
+        );
+        statement.sql = format!(
+            "WITH [utf-8 check]({}) AS ({}\n) SELECT {} FROM [utf-8 check]",
+            Vec::from_iter(columns.map(|index| format!("c{index}"))).join(","),
+            terminated.trim_end_matches([';', '\n']),
+            Vec::from_iter(suspects.iter().map(bytes)).join(","),
+        );
+        for row in self.send(&statement).await?.rows {
+            for (value, index) in row.iter().zip(&suspects) {
+                if matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err()) {
+                    let name = &output.columns[*index].name;
+                    return Err(Error::Conversion(format!(
+                        "column {index} ({name}) contains invalid UTF-8; CAST it AS BLOB"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The statement that begins a read-only transaction.
+pub(crate) const BEGIN_READ: &str = "BEGIN READONLY";
+
+fn only_reads(sql: &str) -> bool {
+    sql == BEGIN_READ || is_select(sql)
+}
