@@ -49,8 +49,9 @@ pub(crate) fn workspace_metadata(root: &Path) -> TaskResult<Value> {
 /// copy of the project would otherwise overwrite the artifacts of the original.
 pub(crate) fn throwaway_build_options(tree: &Tree) -> Vec<String> {
     let settings = ["opt-level=0", "debug=false", "codegen-units=255"];
-    let options = |name| {
-        settings.map(|setting| format!("--config=profile.dev.package.sqlrep-{name}.{setting}"))
+    let options = |name: &str| {
+        let prefix = if name == "sqlrep" { "" } else { "sqlrep-" };
+        settings.map(|setting| format!("--config=profile.dev.package.{prefix}{name}.{setting}"))
     };
     tree.crates().into_iter().flat_map(options).collect()
 }

@@ -40,6 +40,7 @@ const LEVELS: [(&str, u32); 38] = [
     ("webhook", 40),
     ("node", 50),
     ("server", 55),
+    ("sqlrep", 58),
     ("bench", 60),
     ("cli", 70),
     ("sim", 70),
@@ -109,7 +110,9 @@ fn check_manifest(name: &str, level_of_crate: u32, manifest: &str, problems: &mu
         Err(error) => return problems.push(format!("{name}: Cargo.toml: {error}")),
     };
     for used in used(&parsed) {
-        let ours = used.strip_prefix("sqlrep-");
+        // The package `sqlrep` has no prefix, and its tests depend on it to enable a feature.
+        let facade = (used == "sqlrep" && name != used).then_some(used);
+        let ours = used.strip_prefix("sqlrep-").or(facade);
         if ours.is_some_and(|ours| level(ours).is_none_or(|other| other >= level_of_crate)) {
             problems.push(format!(
                 "{name} depends on {used}, which is not on a lower level"
@@ -142,6 +145,7 @@ mod tests {
     fn dependencies_on_higher_or_equal_levels_are_reported() {
         assert!(problems("store", "sqlrep-disk").is_empty());
         assert_eq!(problems("store", "sqlrep-vfs").len(), 1);
+        assert_eq!(problems("server", "sqlrep").len(), 1);
         assert_eq!(problems("wal-sm", "sqlrep-statement-sm").len(), 1);
     }
 
