@@ -34,12 +34,12 @@ version = "0.0.0"
 edition = "2024"
 
 [dependencies]
-sqlrep-extension = "0.1"
-sqlrep-node = "0.1"
-sqlrep-service = "0.1"
-sqlrep-sql = "0.1"
+sqlrep = "0.1"
 tempfile = "3"
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+
+[dev-dependencies]
+sqlrep-extension = "0.1"
 
 [build-dependencies]
 cc = { version = "1", features = ["parallel"] }
@@ -48,6 +48,12 @@ cc = { version = "1", features = ["parallel"] }
 "#;
 
 const PROGRAM: &str = include_str!("install/embedding.rs");
+
+/// A second program, which checks that the packaged extension can build its library.
+const EXTENSION_PROGRAM: &str = "fn main() {
+    assert!(!sqlrep_extension::LIBRARY.is_empty());
+    sqlrep_extension::register().unwrap();
+}";
 
 /// Tests the packaged crates, and the binary that `cargo install --path` installs.
 pub(crate) fn run(tree: &Tree) -> ExitCode {
@@ -141,7 +147,11 @@ fn embed(tree: &Tree, target: &Path, directory: &Path) -> TaskResult<()> {
     let lock = fs::copy(root.join("Cargo.lock"), program.join("Cargo.lock"));
     lock.map_err(|error| format!("Cargo.lock: {error}"))?;
     let mut run = users_cargo(tree, "run", &program, target);
-    run_command("a program that embeds sqlrep-node", run.env("TZ", ZONE))
+    run_command("a program that embeds sqlrep", run.env("TZ", ZONE))?;
+    create_directory(&program.join("examples"))?;
+    write_file(&program.join("examples/extension.rs"), EXTENSION_PROGRAM)?;
+    run.args(["--example", "extension"]);
+    run_command("a program that uses sqlrep-extension", &mut run)
 }
 
 /// Returns the project's profile tables, so that the dependencies built for the tests are reused.
