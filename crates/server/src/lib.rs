@@ -2,7 +2,7 @@
 //!
 //! [`run`] starts everything that [`ServerOptions`] describes, calls the application, and shuts
 //! down gracefully when the application returns. `sqlrep node` is a command-line wrapper around
-//! this function, and `examples/embedded_server.rs` is a minimal program that uses it.
+//! this function, and the crate `sqlrep` wraps it for applications.
 //!
 //! | Concern | Entry point |
 //! | --- | --- |

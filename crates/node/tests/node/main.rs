@@ -5,7 +5,6 @@ mod advertised;
 mod backup;
 mod changes;
 mod disk_failures;
-mod examples;
 mod files;
 mod functions;
 mod keys;
