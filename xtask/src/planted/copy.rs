@@ -65,7 +65,12 @@ impl Copy {
         let from = self.from.join(path);
         let mut bytes = fs::read(&from).map_err(|error| describe_error(&from, &error))?;
         bytes.extend(self.suffixes.get(path).map_or("", String::as_str).bytes());
-        self.write(path, &bytes)
+        self.write(path, &bytes)?;
+        // Cargo's runner must stay executable.
+        let metadata = fs::metadata(&from).map_err(|error| describe_error(&from, &error))?;
+        let to = self.to.join(path);
+        fs::set_permissions(&to, metadata.permissions())
+            .map_err(|error| describe_error(&to, &error))
     }
 
     fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), String> {
@@ -117,6 +122,15 @@ fn remove(path: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn scripts_stay_executable() {
+        let to = tempfile::tempdir().unwrap();
+        let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.cargo");
+        Copy::of(&from, to.path(), BTreeMap::new()).unwrap();
+        let permissions = |path: &Path| fs::metadata(path.join("runner")).unwrap().permissions();
+        assert_eq!(permissions(to.path()), permissions(&from));
+    }
 
     #[test]
     fn copy_is_patched_restored_and_cleaned() {
