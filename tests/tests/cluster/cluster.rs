@@ -70,21 +70,16 @@ impl Cluster {
                 node.spawn(&bootstrap_flags);
             }
         }
-        for at in 0..self.nodes.len() {
-            until_within(
-                limit,
-                &format!("node {} is ready", self.nodes[at].id),
-                || {
-                    self.nodes.iter_mut().for_each(NodeProcess::assert_running);
-                    self.nodes[at].is_ready().then_some(())
-                },
-            );
-        }
+        self.wait_until_ready_within(limit);
     }
 
     pub(crate) fn wait_until_ready(&self) {
+        self.wait_until_ready_within(LIMIT);
+    }
+
+    fn wait_until_ready_within(&self, limit: Duration) {
         for node in &self.nodes {
-            until(&format!("node {} is ready", node.id), || {
+            until_within(limit, &format!("node {} is ready", node.id), || {
                 node.is_ready().then_some(())
             });
         }

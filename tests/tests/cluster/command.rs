@@ -5,6 +5,7 @@ use sqlrep_launcher::{Process, clean_command};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::process::Command;
+use std::time::Duration;
 
 /// Path of the `sqlrep` binary under test.
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_sqlrep");
@@ -49,7 +50,11 @@ pub(crate) fn run(mut command: Command, input: &str) -> Run {
         .stdout(out.try_clone().unwrap())
         .stderr(err.try_clone().unwrap());
     let mut process = Process::spawn(&mut command).unwrap();
-    let Some(status) = process.wait_timeout(LIMIT).unwrap() else {
+    let status = (0..LIMIT.as_secs()).find_map(|_| {
+        crate::exits::assert_none();
+        process.wait_timeout(Duration::from_secs(1)).unwrap()
+    });
+    let Some(status) = status else {
         process.kill().unwrap();
         panic!(
             "{command:?} timed out; standard error: {}",

@@ -229,6 +229,7 @@ fn large_load_survives_concurrent_writes_and_failover() {
     let receiver = (leader + 1) % 3;
     let upload = start_upload(&cluster.nodes[receiver], &file);
     cluster.nodes[leader].kill();
+    assert!(!upload.is_finished(), "the load ended before the kill");
     cluster.start_all();
     let response = upload.join().unwrap().unwrap();
     assert_eq!(

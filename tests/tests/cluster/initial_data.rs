@@ -108,6 +108,7 @@ fn a_node_that_brings_its_data_too_late_fails_at_every_start() {
     for start in 1..=2 {
         let late = &mut cluster.nodes[1];
         late.spawn(&flags);
+        late.expect_exit();
         until("the node exits", || {
             assert!(!late.is_ready());
             (!late.is_running()).then_some(())

@@ -277,6 +277,7 @@ fn joining_an_http_port_or_with_another_cluster_size_fails() {
     let three = format!("{both},{}", cluster.new_node(3).raft);
     pair.nodes[0].spawn(&[both, "--bootstrap-expect=2".to_owned()]);
     pair.nodes[1].spawn(&[three, "--bootstrap-expect=3".to_owned()]);
+    pair.nodes.iter().for_each(|node| node.expect_exit());
     let first = until("one of the nodes exits", || {
         pair.nodes.iter_mut().position(|node| !node.is_running())
     });

@@ -50,25 +50,9 @@ pub(crate) fn writers(
     (0..count).map(writer).collect()
 }
 
-/// Inserts an ID.
-const LIGHT: &str = "INSERT INTO ledger (id) VALUES (?)";
-
-/// Inserts an ID after about a million steps of computation.
-const HEAVY: &str = "INSERT INTO ledger (id) WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 100000) \
-                     SELECT max(?, 0 * count(*)) FROM c";
-
 impl Load {
     /// Starts one writer per node, and a second writer on the first node.
     pub(crate) fn start(cluster: &Cluster) -> Self {
-        Self::with_sql(cluster, LIGHT)
-    }
-
-    /// Like [`start`](Self::start), but each write is expensive to apply.
-    pub(crate) fn heavy(cluster: &Cluster) -> Self {
-        Self::with_sql(cluster, HEAVY)
-    }
-
-    fn with_sql(cluster: &Cluster, sql: &'static str) -> Self {
         let (stop, outcomes) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let acknowledged = Arc::new(AtomicU64::new(0));
         let nodes = cluster.nodes.iter().chain([&cluster.nodes[0]]);
@@ -77,7 +61,7 @@ impl Load {
             .collect();
         let writers = writers(clients.len(), &stop, {
             let (outcomes, acknowledged) = (Arc::clone(&outcomes), acknowledged.clone());
-            move |from, id| record(&outcomes, &acknowledged, id, write(&clients[from], sql, id))
+            move |from, id| record(&outcomes, &acknowledged, id, write(&clients[from], id))
         });
         Self {
             stop,
@@ -92,13 +76,20 @@ impl Load {
     }
 
     /// Stops the writers, and returns the acknowledged IDs and the rejected IDs.
-    pub(crate) fn finish(self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+    pub(crate) fn finish(mut self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         self.stop.store(true, Ordering::Release);
-        for writer in self.writers {
+        for writer in self.writers.drain(..) {
             writer.join().unwrap();
         }
         let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
         (outcomes.done, outcomes.rejected)
+    }
+}
+
+/// The writers of a failed test must not keep running during the other tests.
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Release);
     }
 }
 
@@ -116,8 +107,8 @@ fn record(outcomes: &Mutex<Outcomes>, acknowledged: &AtomicU64, id: u64, outcome
     }
 }
 
-fn write(client: &Client, sql: &str, id: u64) -> Outcome {
-    let body = serde_json::json!([[sql, id]]);
+fn write(client: &Client, id: u64) -> Outcome {
+    let body = serde_json::json!([["INSERT INTO ledger (id) VALUES (?)", id]]);
     let outcome = client.write("/db/execute", &body);
     if matches!(outcome, Outcome::Rejected(_)) {
         // The node is down or there is no leader. Pause to avoid a busy loop.

@@ -24,6 +24,7 @@ mod disk;
 mod divergence;
 mod dqlite;
 mod dump_warnings;
+mod exits;
 #[cfg(target_os = "linux")]
 mod extension;
 mod faults;
@@ -72,6 +73,7 @@ mod succession;
 mod survivor;
 mod terminal;
 mod time_zones;
+mod trap;
 mod upgrade;
 mod usage;
 mod waiting;

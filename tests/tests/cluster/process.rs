@@ -2,13 +2,14 @@
 
 use crate::client::Client;
 use crate::command::{BINARY, Run, TEST_ENVIRONMENT, run};
+use crate::exits::{self, Watched};
 use crate::mode::mode;
 use crate::waiting::LIMIT;
 use sqlrep_launcher::{NodeCommand, Process, Signal};
-use std::io::Write;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Arc, MutexGuard};
 
 /// A node that can be started and stopped repeatedly. It dereferences to its [`Client`], and
 /// dropping it kills the process.
@@ -17,7 +18,7 @@ pub(crate) struct NodeProcess {
     pub(crate) directory: PathBuf,
     pub(crate) client: Client,
     pub(crate) raft: String,
-    process: Option<Process>,
+    process: Option<Arc<Watched>>,
 }
 
 /// Reserves `count` loopback addresses until the test process exits.
@@ -78,7 +79,8 @@ impl NodeProcess {
             .append(true)
             .open(self.log_path());
         command.stdin(Stdio::null()).stdout(Stdio::null());
-        self.process = Some(Process::spawn(command.stderr(log.unwrap())).unwrap());
+        let process = Process::spawn(command.stderr(log.unwrap())).unwrap();
+        self.process = Some(Watched::new(self.id, self.log_path(), process));
     }
 
     /// Runs the node with flags that are expected to make it fail, and waits for it to exit.
@@ -101,7 +103,11 @@ impl NodeProcess {
         self.stderr().matches("log to replay").count()
     }
 
-    fn process(&self) -> &Process {
+    fn process(&self) -> MutexGuard<'_, Process> {
+        self.watched().process()
+    }
+
+    fn watched(&self) -> &Watched {
         self.process.as_ref().expect("the node is not running")
     }
 
@@ -116,19 +122,27 @@ impl NodeProcess {
 
     /// Kills the node with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) {
-        let mut process = self.process.take().expect("the node is not running");
-        process.kill().unwrap();
+        self.assert_running();
+        self.process().kill().unwrap();
+        self.process = None;
     }
 
     /// Sends SIGTERM and waits for the node to exit.
     pub(crate) fn stop(&mut self) -> ExitStatus {
+        self.assert_running();
         self.signal(Signal::TERM);
         self.wait_for_exit()
     }
 
+    /// Lets the process exit without failing the test. This is needed only if the test waits for
+    /// something else before it calls [`wait_for_exit`](Self::wait_for_exit).
+    pub(crate) fn expect_exit(&self) {
+        self.watched().expect_exit();
+    }
+
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
-        let mut process = self.process.take().expect("the node is not running");
-        let status = process.wait_timeout(LIMIT).unwrap();
+        let status = self.process().wait_timeout(LIMIT).unwrap();
+        self.process = None;
         status.expect("timed out waiting for the node to exit")
     }
 
@@ -141,16 +155,13 @@ impl NodeProcess {
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
-        let process = self.process.as_mut();
-        process.is_some_and(|process| process.try_wait().unwrap().is_none())
+        exits::assert_none();
+        self.process.is_some() && self.process().try_wait().unwrap().is_none()
     }
 
-    /// Panics with the node's exit status if the node has exited.
-    pub(crate) fn assert_running(&mut self) {
-        let process = self.process.as_mut().expect("the node was not started");
-        if let Some(status) = process.try_wait().unwrap() {
-            panic!("node {} exited unexpectedly: {status}", self.id);
-        }
+    /// Panics with the node's exit status and log if the node has exited.
+    pub(crate) fn assert_running(&self) {
+        self.watched().assert_running();
     }
 
     /// Returns the sorted numbers of the node's database generations, including a generation that
@@ -179,7 +190,11 @@ impl Drop for NodeProcess {
         if std::thread::panicking() {
             // Show the log of a failed test. Errors can't be reported while panicking.
             let log = std::fs::read(self.log_path()).unwrap_or_default();
-            drop(std::io::stderr().write_all(&log));
+            println!(
+                "log of node {}:\n{}",
+                self.id,
+                String::from_utf8_lossy(&log)
+            );
         }
     }
 }

@@ -6,11 +6,12 @@ use crate::cluster::Cluster;
 use crate::load::{Load, random_text};
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
+use crate::trap::Trap;
 use crate::waiting::until;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// Adds enough data that a snapshot can't be transferred between two polls.
+/// Adds enough data that a snapshot takes several windows of chunks.
 const BALLAST: &str =
     "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 2000)
      INSERT INTO ballast SELECT randomblob(4000) FROM c";
@@ -86,13 +87,10 @@ fn paused_follower_does_not_block_purging_and_gets_a_snapshot() {
     );
 }
 
-/// Kills a node while it receives a snapshot, that is, while it has a second generation next to the
-/// live one.
-fn kill_during_snapshot(node: &mut NodeProcess) {
-    until("a snapshot arrives", || {
-        (node.generations().len() > 1).then_some(())
-    });
-    node.kill();
+/// Starts a new node, and pauses it while it receives a snapshot into a second generation.
+fn pause_during_snapshot(node: &mut NodeProcess, flags: &[String]) {
+    Trap::Snapshot.catch(node, flags);
+    assert!(node.generations().len() > 1, "{:?}", node.generations());
 }
 
 /// Rules 3, 15 and 17: a new node and a node that was down receive a snapshot of the purged state.
@@ -115,16 +113,14 @@ fn node_that_needs_purged_entries_gets_a_snapshot() {
     let mut new_node = cluster.new_node(4);
     let join_flags = cluster.join_flags();
     for _ in 0..2 {
-        new_node.spawn(&join_flags);
-        kill_during_snapshot(&mut new_node);
+        pause_during_snapshot(&mut new_node, &join_flags);
+        new_node.kill();
     }
     cluster.start_all();
-    new_node.spawn(&join_flags);
-    until("a snapshot arrives", || {
-        (new_node.generations().len() > 1).then_some(())
-    });
+    pause_during_snapshot(&mut new_node, &join_flags);
     let sender = cluster.leader();
     cluster.nodes[sender].kill();
+    new_node.resume();
     cluster.start_all();
     cluster.nodes.push(new_node);
     cluster.wait_until_ready();
@@ -137,5 +133,6 @@ fn node_that_needs_purged_entries_gets_a_snapshot() {
 
 test_in_both_modes!(
     paused_follower_does_not_block_purging_and_gets_a_snapshot,
+    #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     node_that_needs_purged_entries_gets_a_snapshot,
 );

@@ -15,7 +15,8 @@ fn now() -> Moment {
     CLOCK.get_or_init(SystemClock::start).now()
 }
 
-/// Calls `check` until it returns a value. On timeout, panics with the description `what`.
+/// Calls `check` until it returns a value. On timeout, panics with the description `what`. Also
+/// panics as soon as a node of the test exits unexpectedly.
 pub(crate) fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
     until_within(LIMIT, what, check)
 }
@@ -28,6 +29,7 @@ pub(crate) fn until_within<T>(
 ) -> T {
     let deadline = now().after(limit);
     loop {
+        crate::exits::assert_none();
         if let Some(value) = check() {
             return value;
         }

@@ -1,0 +1,47 @@
+/* A preloaded library that stops a node once, at the point that TRAP names. See trap.rs. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+static atomic_bool has_stopped;
+
+static int is_armed(const char *name) { return !has_stopped && !strcmp(getenv("TRAP"), name); }
+
+static void stop(void) {
+    if (!atomic_exchange(&has_stopped, 1)) raise(SIGSTOP);
+}
+
+static int contains(const void *bytes, size_t length, const char *text) {
+    return memmem(bytes, length, text, strlen(text)) != NULL;
+}
+
+ssize_t write(int fd, const void *bytes, size_t length) {
+    /* Signal handlers call this function, so it can't use dlsym. */
+    ssize_t written = syscall(SYS_write, fd, bytes, length);
+    if (fd != STDERR_FILENO) return written;
+    if (is_armed("Opened") && contains(bytes, length, "log to replay")) stop();
+    if (is_armed("Replay") && contains(bytes, length, "replaying the log")) {
+        /* The applier logs its progress before an entry if a second has passed. Delaying each
+         * message therefore makes the applier log the next entry too. */
+        if (contains(bytes, length, "applied=3")) stop();
+        else usleep(1100 * 1000);
+    }
+    return written;
+}
+
+ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
+    if (offset >= 1 << 20 && is_armed("Snapshot")) {
+        char link[32], path[4096];
+        snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+        ssize_t path_length = readlink(link, path, sizeof path);
+        if (path_length > 0 && contains(path, path_length, "/main.db")) stop();
+    }
+    ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
+    return next(fd, bytes, length, offset);
+}
