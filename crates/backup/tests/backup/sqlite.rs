@@ -212,9 +212,7 @@ fn wal_stays_within_its_limit_while_the_destination_is_unavailable() {
         let writing = async {
             let insert = "INSERT INTO t (x) VALUES (randomblob(30000))";
             fixture.application.execute(insert, []).unwrap();
-            while fixture.store.list(Level::CHANGES).await.unwrap().is_empty() {
-                sleep(Duration::from_millis(1)).await;
-            }
+            fixture.until_stored(Level::CHANGES, 1).await;
             fs::rename(&destination, &away).unwrap();
             fs::write(&destination, "not a directory").unwrap();
             for _ in 0..400 {
@@ -257,16 +255,14 @@ fn replication_waits_for_the_database_to_be_created() {
             stop_receiver,
         );
         let writing = async {
-            sleep(Duration::from_millis(20)).await;
             assert!(fixture.store.list(Level::CHANGES).await.unwrap().is_empty());
             let application = Connection::open(&late).unwrap();
             application.execute_batch("CREATE TABLE late (x)").unwrap();
-            while fixture.store.list(Level::CHANGES).await.unwrap().is_empty() {
-                sleep(Duration::from_millis(1)).await;
-            }
+            fixture.until_stored(Level::CHANGES, 1).await;
             stop.send_replace(true);
         };
-        let (done, ()) = tokio::join!(replicated, writing);
+        // Replication is polled first, and looks for the database before it first yields.
+        let (done, ()) = tokio::join!(biased; replicated, writing);
         done.unwrap();
         let restored = fixture.restored().await;
         assert!(restored.windows(4).any(|word| word == b"late"));
@@ -284,12 +280,9 @@ fn new_backup_is_about_as_large_as_the_database() {
     Runtime::new().unwrap().block_on(async {
         let (stop, stop_receiver) = watch::channel(false);
         let merging = async {
-            sleep(Duration::from_millis(500)).await;
+            fixture.until_stored(Level::CHANGES, 1).await;
             write(&fixture.application, &SimulatedEntropy::new(1));
-            let merged = async || !fixture.store.list(Level(1)).await.unwrap().is_empty();
-            while !merged().await {
-                sleep(Duration::from_millis(50)).await;
-            }
+            fixture.until_stored(Level(1), 1).await;
             stop.send(true).unwrap();
         };
         tokio::join!(fixture.replicate(false, stop_receiver), merging);

@@ -1,7 +1,6 @@
 //! Bootstrapping a cluster, and joining an existing one.
 
 use super::*;
-use membership::until;
 use sqlrep_core::{BootstrapPlan, JoinOutcome, Lane, Link, MemberError, TransportError};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;

@@ -1,6 +1,5 @@
 //! Loads, which replace the cluster's state through the log.
 
-use super::membership::until;
 use super::*;
 use sqlrep_core::{EntryId, Retry, Role, StateMachine};
 

@@ -301,11 +301,11 @@ impl Node {
 
 /// Waits, in simulated time, until a condition holds.
 pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..2000 {
+    for _ in 0..6000 {
         if holds() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("timed out after 20 s waiting until: {what}");
+    panic!("timed out after a minute waiting until: {what}");
 }

@@ -72,17 +72,6 @@ impl Cluster {
     }
 }
 
-/// Waits for up to a minute of simulated time until a condition holds.
-pub(crate) async fn until(what: &str, is_so: impl Fn() -> bool) {
-    for _ in 0..6000 {
-        if is_so() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("timed out after a minute waiting until: {what}");
-}
-
 fn ids(node: &Node) -> Vec<u64> {
     node.member
         .status()

@@ -2,7 +2,6 @@
 
 use super::bootstrap::{JoinTask, peer, plan};
 use super::*;
-use membership::until;
 use sqlrep_core::{BootstrapPlan, JoinOutcome, MemberStatus, Role};
 use tokio::time::Instant;
 

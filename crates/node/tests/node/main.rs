@@ -16,10 +16,22 @@ mod simulated;
 mod single_node;
 
 use sqlrep_node::NodeOptions;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Size of a log segment. Zero-filling segments of the default size would dominate the run time.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 fn small_segments(options: &mut NodeOptions) {
     options.log_segment_bytes = SEGMENT_BYTES;
+}
+
+/// Polls `condition` until it holds, in real or simulated time. Panics with `what` on timeout.
+async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(200);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        // The interval is short, because some simulated tests wait for a transient state.
+        sleep(Duration::from_millis(1)).await;
+    }
 }

@@ -44,7 +44,7 @@ impl Fixture {
         assert_same_pages(&self.restored().await, &self.whole(), 512);
     }
 
-    async fn until_stored(&self, level: Level, files: usize) {
+    pub(super) async fn until_stored(&self, level: Level, files: usize) {
         while self.store.list(level).await.unwrap().len() < files {
             sleep(Duration::from_millis(5)).await;
         }

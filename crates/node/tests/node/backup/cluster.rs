@@ -80,10 +80,9 @@ impl Cluster {
         &self.nodes[at].as_ref().unwrap().1
     }
 
-    /// Drops a node to simulate a crash, and restarts it after a short delay.
+    /// Drops a node to simulate a crash, and restarts it once it has released its disk.
     pub(crate) async fn crash(&mut self, at: usize) {
         drop(self.nodes[at].take());
-        sleep(Duration::from_millis(200)).await;
         // The long polls of other members must not keep the node alive.
         let is_released = || self.disks[at].strong_count() == 0;
         super::wait_until("the crashed node should release its disk", is_released).await;

@@ -6,6 +6,7 @@ mod crash_points;
 mod flaky_store;
 mod ownership;
 
+use crate::wait_until;
 use cluster::{Cluster, JUMP_MAX_MS};
 use flaky_store::FlakyStore;
 use sqlrep_backup::{Destination, FileId, Goal, Levels, Plan, Store, list_files, restore};
@@ -19,19 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::time::sleep;
 
 const LIMIT: Duration = Duration::from_secs(120);
 const WRITES: i64 = 200;
-
-async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let poll = async {
-        while !condition() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, poll).await.expect(what);
-}
 
 fn ids(database: &Path) -> Vec<i64> {
     let database = Connection::open(database).unwrap();

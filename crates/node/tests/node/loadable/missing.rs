@@ -1,6 +1,7 @@
 //! Nodes that lack an extension which the schema needs.
 
 use super::*;
+use crate::wait_until;
 use sqlrep_node::Profile;
 use sqlrep_service::Role;
 
@@ -150,8 +151,11 @@ async fn members_report_the_difference_and_survive_a_leader_without_the_extensio
         node.admin().extensions().differences == expected && (metric == 0.0) == expected.is_empty()
     };
     let here = "the extensions differ: this node lacks sample.so, which node 1 has";
-    until(|| reports(&second, &[here])).await;
-    until(|| reports(&first, &["the extensions differ: node 2 lacks sample.so"])).await;
+    wait_until("the node warns", || reports(&second, &[here])).await;
+    wait_until("its peer warns", || {
+        reports(&first, &["the extensions differ: node 2 lacks sample.so"])
+    })
+    .await;
 
     if second.admin().role() != Role::Leader {
         let transfer = first.admin().step_down(NodeId::new(2), LIMIT).await;
@@ -162,7 +166,10 @@ async fn members_report_the_difference_and_survive_a_leader_without_the_extensio
 
     Box::pin(second.stop()).await;
     let second = start(extended(directory.path(), 2).join([first.raft_address()])).await;
-    until(|| reports(&first, &[]) && reports(&second, &[])).await;
+    wait_until("the warnings end", || {
+        reports(&first, &[]) && reports(&second, &[])
+    })
+    .await;
     assert_intact(&second).await;
     for node in [second, first] {
         Box::pin(node.stop()).await;

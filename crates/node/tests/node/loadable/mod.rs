@@ -280,7 +280,7 @@ async fn a_node_that_installs_a_snapshot_keeps_its_extensions() {
     let leader = start(short_log).await;
     create_schema(&leader).await;
     leader.admin().checkpoint().await.unwrap();
-    until(|| leader.status().log.purged.is_some()).await;
+    crate::wait_until("the log is purged", || leader.status().log.purged.is_some()).await;
     let replica = extended(directory.path(), 2).join([leader.raft_address()]);
     let replica = start(replica.non_voter()).await;
     assert_intact(&replica).await;
@@ -288,15 +288,6 @@ async fn a_node_that_installs_a_snapshot_keeps_its_extensions() {
     for node in [replica, leader] {
         Box::pin(node.stop()).await;
     }
-}
-
-async fn until(holds: impl Fn() -> bool) {
-    let wait = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, wait).await.unwrap();
 }
 
 #[tokio::test]

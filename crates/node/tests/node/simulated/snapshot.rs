@@ -4,6 +4,7 @@
 use super::divergence::wait_until_converged;
 use super::mode::test_in_both_modes;
 use super::world::{World, rows, simulated, write};
+use crate::wait_until;
 use sqlrep_core::ReadLevel;
 use sqlrep_node::Node;
 use sqlrep_service::Role;
@@ -17,17 +18,6 @@ const WINDOW_BYTES: f64 = 32.0 * 262_144.0;
 
 fn metric(node: &Node, name: &str) -> f64 {
     node.status().metrics[name]
-}
-
-/// Waits until `condition` returns `true`, in simulated time.
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    for _ in 0..200_000 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    panic!("timed out after 200 s waiting until {what}");
 }
 
 /// Rule 11: the network fails after half of the database has been transferred. When it recovers,

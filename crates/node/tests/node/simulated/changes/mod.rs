@@ -7,12 +7,12 @@ mod reading;
 use super::sessions::leader;
 use super::world::{LIMIT, World, write};
 use crate::changes::{Seen, TABLE};
+use crate::wait_until;
 use sqlrep_node::Node;
 use sqlrep_service::FeedError;
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -46,14 +46,6 @@ async fn insert(node: &Node, ids: RangeInclusive<i64>, bytes: usize) {
 /// Returns `first`, followed by the events of the given rows.
 fn then_rows(first: Seen, ids: RangeInclusive<i64>) -> Vec<Seen> {
     [first].into_iter().chain(ids.map(Seen::Row)).collect()
-}
-
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < 2 * LIMIT, "timed out until {what}");
-        sleep(Duration::from_millis(1)).await;
-    }
 }
 
 #[track_caller]
