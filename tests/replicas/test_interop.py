@@ -14,7 +14,7 @@ import time
 import urllib.error
 import urllib.request
 
-from programs import ENVIRONMENT, DIRECTORY, LITESTREAM, SQLREP, is_listening, free_port, run, running, wait_until
+from programs import ENVIRONMENT, DIRECTORY, LITESTREAM, SERVERS, SQLREP, is_listening, free_port, run, running, wait_until
 from servers import azure, cutting_proxy, google, s3, sftp
 
 RANDOM = random.Random(11)
@@ -246,6 +246,8 @@ corruption(fixture)
 second_writer(fixture)
 following()
 directory_of_databases()
+if not SERVERS:
+    raise SystemExit  # `cargo xtask replicas --local` installs no emulators.
 with s3() as replica:
     Fixture("s3", replica).run_interop()
     cluster(replica["url"].replace("/app?", "/cluster?"))

@@ -17,18 +17,23 @@ const CARGO_PREFIXES: [&str; 2] = ["CARGO_MANIFEST_", "CARGO_PKG_"];
 /// Returns a cargo command that runs in `directory`, with the environment that it would have in a
 /// shell.
 pub(crate) fn cargo(directory: &Path) -> Command {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(directory);
+    without_package_variables(env!("CARGO"), directory)
+}
+
+/// Like [`cargo`], but for another program that may run cargo.
+pub(crate) fn without_package_variables(program: &str, directory: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(directory);
     for (name, _) in std::env::vars_os() {
         let name_text = name.to_string_lossy();
         if CARGO_PREFIXES
             .iter()
             .any(|prefix| name_text.starts_with(prefix))
         {
-            cargo.env_remove(&name);
+            command.env_remove(&name);
         }
     }
-    cargo
+    command
 }
 
 /// Returns the output of `cargo metadata` for the workspace, without its dependencies.

@@ -11,10 +11,13 @@ use std::process::ExitCode;
 pub(crate) fn run(tree: &Tree) -> ExitCode {
     let mut cargo = cargo(&tree.root);
     cargo
-        .args(["test", "--locked", "--"])
+        .args(["test", "--locked", "--no-fail-fast", "--"])
         .args(["--include-ignored", "--skip", "upgrade::"])
         .env("SQLREP_TEST_FULL", "1")
         // `cargo test` runs the mode-independent tests in page mode, so cover the other mode here.
         .env("SQLREP_TEST_MODE", "statement");
+    if std::env::var_os("SQLREP_TEST_TIMEOUT").is_none() {
+        cargo.env("SQLREP_TEST_TIMEOUT", "3600");
+    }
     exit_code("e2e", run_command("cargo test", &mut cargo))
 }

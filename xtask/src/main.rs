@@ -34,38 +34,21 @@ mod settings;
 mod signatures;
 mod sim;
 mod source;
+mod suites;
 mod task;
 mod tree;
 mod tuned;
 mod upgrade;
 mod valgrind;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod watchdog_tests;
 mod width;
 
+use replicas::Scope;
 use sim::Build;
 use std::process::ExitCode;
 use tree::Tree;
-
-/// The tasks of `cargo xtask full`: everything that is too slow for each commit, including the
-/// tasks that `.ci/run` rotates through.
-const FULL: [&[&str]; 16] = [
-    &["e2e"],
-    &["install"],
-    &["clients"],
-    &["drivers"],
-    &["dqlite"],
-    &["replicas"],
-    &["console"],
-    &["apps"],
-    &["apps", "--django-suite"],
-    &["pods"],
-    &["upgrade"],
-    &["planted"],
-    &["valgrind"],
-    &["sim", "--seeds", "500"],
-    &["differential", "--seeds", "10000"],
-    // Last, because it invalidates the build of the project's own crates.
-    &["install", "--git"],
-];
 
 const USAGE: &str = "usage: cargo xtask <TASK>
 
@@ -79,13 +62,16 @@ Checks and generated files:
   licences                regenerate the list of third-party licenses
 
 Tests:
-  full                    run all of the tests below
+  full [--resume] [SUITE...] | --list
+                          run all suites or the named ones; --resume skips those that passed
+  select                  show which suites CI runs for the recent commits, and why
   e2e                     run all of cargo test, including the slow and full-size tests
   install [--git]         package the crates and install the binary, as a user would
   clients                 test rqlite's client libraries
   drivers                 test libSQL's drivers
   dqlite                  run the test suites of dqlite's clients
   replicas [--measure]    test interoperability with Litestream, or compare speed with it
+  replicas --local        the same test without the emulators of storage services
   console [SCREENSHOT]    test the web console in Chromium
   apps [--django-suite]   test applications that use libsqlrep, or run Django's own tests on it
   pods                    test the Kubernetes manifest in network namespaces
@@ -113,29 +99,19 @@ fn main() -> ExitCode {
     run(&words)
 }
 
-/// Runs all tasks in [`FULL`], and stops at the first failure.
-fn full() -> ExitCode {
-    for words in FULL {
-        println!("== {}", words.join(" "));
-        let code = run(words);
-        if code != ExitCode::SUCCESS {
-            return code;
-        }
-    }
-    ExitCode::SUCCESS
-}
-
 fn run(words: &[&str]) -> ExitCode {
     match *words {
-        ["full"] => full(),
+        ["full", ref words @ ..] => suites::full::run(&Tree::read(), words),
+        ["select"] => suites::select::print(&Tree::read()),
         ["tidy"] => tidy(),
         // `stories` is the old name of `e2e`.
         ["e2e" | "stories"] => e2e::run(&Tree::read()),
         ["clients"] => clients::run(&Tree::read()),
         ["drivers"] => drivers::run(&Tree::read()),
         ["dqlite"] => dqlite::run(&Tree::read()),
-        ["replicas"] => replicas::run(&Tree::read(), false),
-        ["replicas", "--measure"] => replicas::run(&Tree::read(), true),
+        ["replicas"] => replicas::run(&Tree::read(), Scope::All),
+        ["replicas", "--local"] => replicas::run(&Tree::read(), Scope::Local),
+        ["replicas", "--measure"] => replicas::run(&Tree::read(), Scope::Measure),
         ["peers", ref words @ ..] => peers::run(&Tree::read(), words),
         ["console"] => console::run(&Tree::read(), None),
         ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),
@@ -166,7 +142,7 @@ fn run(words: &[&str]) -> ExitCode {
 /// Runs every check and prints the problems that each one found.
 fn tidy() -> ExitCode {
     let tree = Tree::read();
-    let checks: [(&str, Vec<String>); 11] = [
+    let checks = [
         ("layers", layers::check(&tree)),
         ("modules", modules::check(&tree)),
         ("signatures", signatures::check(&tree)),
@@ -175,12 +151,14 @@ fn tidy() -> ExitCode {
         ("width", width::check(&tree)),
         ("rules", rules::check(&tree)),
         ("docs", docs::check(&tree)),
-        ("settings", settings::check(&tree)),
         ("planted", planted::check(&tree)),
         ("licences", licences::check(&tree)),
     ];
+    // This check builds the binary, which must not delay the report of another problem.
+    let is_clean = checks.iter().all(|(_, problems)| problems.is_empty());
+    let settings = is_clean.then(|| ("settings", settings::check(&tree)));
     let mut found = 0;
-    for (name, problems) in checks {
+    for (name, problems) in checks.into_iter().chain(settings) {
         println!(
             "tidy {name}: {}",
             if problems.is_empty() { "ok" } else { "FAILED" }

@@ -26,17 +26,32 @@ go 1.21
 require github.com/fsouza/fake-gcs-server v1.56.1
 ";
 
-/// Runs the interoperability test or, if `measure` is set, a benchmark of both programs.
-pub(crate) fn run(tree: &Tree, measure: bool) -> ExitCode {
-    let result = run_test(&tree.root, measure);
+/// What to run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The interoperability test with every kind of destination.
+    All,
+    /// The test with directories only, which needs no emulator.
+    Local,
+    /// A benchmark of both programs.
+    Measure,
+}
+
+pub(crate) fn run(tree: &Tree, scope: Scope) -> ExitCode {
+    let result = run_test(&tree.root, scope);
     exit_code("replicas", result.inspect(|()| println!("replicas: ok")))
 }
 
-fn run_test(root: &Path, measure: bool) -> TaskResult<()> {
+fn run_test(root: &Path, scope: Scope) -> TaskResult<()> {
+    let measure = scope == Scope::Measure;
+    let packages = match scope {
+        Scope::Local => &PACKAGES[..1],
+        _ => &PACKAGES,
+    };
     let directory = temporary_directory()?;
     let (scripts_dir, packages_dir) =
         (root.join("tests/replicas"), directory.path().join("python"));
-    let servers = if measure {
+    let servers = if scope != Scope::All {
         Vec::new()
     } else {
         servers(root, &scripts_dir, directory.path())?
@@ -49,7 +64,7 @@ fn run_test(root: &Path, measure: bool) -> TaskResult<()> {
         "--target",
     ]);
     let program = build_sqlrep(root)?;
-    run_command("pip install", pip.arg(&packages_dir).args(PACKAGES)).map_err(|problem| {
+    run_command("pip install", pip.arg(&packages_dir).args(packages)).map_err(|problem| {
         format!(
             "{problem}; python3 with pip (Debian: apt-get install python3-pip) and access to \
              PyPI are required"

@@ -1,0 +1,69 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+# The image pins the toolchain, so that a new release of clippy can't fail an unchanged commit.
+jobs:
+  gate:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95.0-trixie
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # Recent commits select the suites.
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  full:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        suites:
+          - lint advisories test sim-short
+          - e2e
+          - clients console litestream apps dqlite drivers replicas django
+          - pods
+          - upgrade
+          - planted
+          - valgrind sim differential
+          - install install-git
+    container:
+      image: rust:1.95.0-trixie
+      # `pods` creates network namespaces.
+      options: --init ${{ matrix.suites == 'pods' && '--privileged' || '' }}
+    env:
+      CARGO_INCREMENTAL: "0"
+      CARGO_PROFILE_DEV_DEBUG: "false"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # `upgrade` builds the earlier releases.
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/install ${{ matrix.suites }}
+      - run: cargo xtask full ${{ matrix.suites }}
