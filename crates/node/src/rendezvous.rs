@@ -1,17 +1,13 @@
 //! Contact with other nodes before this node starts, to agree on the data to start from.
 
 use crate::directory::Identity;
-use crate::peer::rules;
 use crate::{Mode, Net, NodeError, NodeOptions};
 use sqlrep_core::{ClusterId, DirectoryId, NodeId};
-use sqlrep_transport_tcp::{Listener, Options, Sockets, TlsSockets, system_sockets};
+use sqlrep_transport_tcp::{Capabilities, Listener, Options, Sockets, TlsSockets, system_sockets};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use sqlrep_transport_tcp::{NOTICE_BYTES_MAX, Rendezvous, Sighting};
-
-/// Precedes [`NodeOptions::origin`] in the release string.
-const ORIGIN: &str = "+origin.";
 
 /// Starts answering on the Raft address of a node that has no data directory yet. Returns the
 /// rendezvous and the address at which other nodes reach it. See [`Rendezvous::new`] for
@@ -57,23 +53,19 @@ pub(crate) async fn open_as(
 /// Returns the [`NodeOptions::origin`] of a node.
 #[must_use]
 pub fn origin(sighting: &Sighting) -> Option<&str> {
-    sighting.release.split_once(ORIGIN)?.1.split('+').next()
+    Capabilities::decode_origin(&sighting.release)
 }
 
 /// Returns the release string that this node announces in the handshake.
 pub(crate) fn release(options: &NodeOptions) -> String {
-    let mut release = rules::release_string(options.rules_max, options.sql_memory_bytes_max);
-    if !options.extensions.is_empty() {
-        release.insert_str(crate::RELEASE.len(), crate::extensions::MARK);
-    }
-    if options.has_initial_data {
-        release.insert_str(crate::RELEASE.len(), crate::initial_data::MARK);
-    }
-    match &options.origin {
-        // Earlier releases need the rules to come last.
-        Some(origin) => release.replacen('+', &format!("{ORIGIN}{origin}+"), 1),
-        None => release,
-    }
+    let mut own = Capabilities::default();
+    own.initial_data = options.has_initial_data;
+    own.extensions = !options.extensions.is_empty();
+    own.loads = true;
+    own.vouchers = true;
+    own.sql_memory_bytes = Some(options.sql_memory_bytes_max);
+    own.rules = Some(options.rules_max.number());
+    own.encode(crate::RELEASE, options.origin.as_deref())
 }
 
 /// Maximum time to wait for an address that is in use. The listener of a node that has just been

@@ -39,8 +39,9 @@ fn full_status(router: &Router, status: &Status) -> Value {
     let options = &router.api.options;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let on_or_off = |on: bool| if on { "true" } else { "false" };
+    let commit = sqlrep_service::release::commit().unwrap_or("unknown");
     let mut whole = json!({
-        "build": { "version": API_VERSION, "commit": "unknown", "branch": "unknown", "build_time": "unknown", "compiler": "rustc" },
+        "build": { "version": API_VERSION, "commit": commit, "branch": "unknown", "build_time": "unknown", "compiler": "rustc" },
         "cluster": { "addr": status.raft_address, "api_addr": status.http_address, "https": on_or_off(options.tls.is_some()) },
         "http": {
             "bind_addr": router.local_addr.to_string(),

@@ -5,7 +5,9 @@
 //! walked separately, and the owner of a page that is never reached remains unknown. The result
 //! only helps operators assess what was lost; nothing else depends on it.
 
-use sqlrep_disk::{Disk, File, OpenMode};
+use sqlrep_disk::{Disk, OpenMode};
+use sqlrep_file_format::header::FREELIST_TRUNK;
+use sqlrep_file_format::page::{freelist_leaves, next_page, u32_at};
 use sqlrep_store::{Inspection, PageNumber};
 use sqlrep_vfs::rusqlite::{Connection, OpenFlags, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +16,6 @@ use std::path::Path;
 
 /// A description of each page's owner, by page number.
 type Owners = BTreeMap<u32, String>;
-
-/// Offset of the header field that holds the page number of the first freelist trunk page
-/// (<https://sqlite.org/fileformat2.html>, section 1.3).
-const FREELIST_AT: u64 = 32;
 
 /// Returns the owners of the damaged pages, where they can be determined.
 pub(super) fn owners(
@@ -109,12 +107,14 @@ fn freelist(
     let (Some(size), Ok(file)) = (found.page_size, disk.open(path, OpenMode::Existing)) else {
         return;
     };
-    let mut seen = BTreeSet::new();
-    let mut next = if damaged.contains(&1) {
-        None
-    } else {
-        word(&*file, FREELIST_AT)
+    let read = |page: u32| {
+        let mut image = vec![0; size.bytes() as usize];
+        let at = (u64::from(page) - 1) * u64::from(size.bytes());
+        file.read_exact_at(at, &mut image).ok().map(|()| image)
     };
+    let mut seen = BTreeSet::new();
+    let header = read(1).filter(|_| !damaged.contains(&1));
+    let mut next = header.map(|header| u32_at(&header, FREELIST_TRUNK));
     while let Some(trunk) = next.filter(|page| seen.insert(*page)) {
         let inside = PageNumber::new(trunk).is_some_and(|page| found.pages.contains(page));
         if !inside {
@@ -124,21 +124,10 @@ fn freelist(
             owners.insert(trunk, "the freelist".to_owned());
             return;
         }
-        let at = (u64::from(trunk) - 1) * u64::from(size.bytes());
-        let leaves = word(&*file, at + 4).unwrap_or_default();
-        for leaf in 0..leaves.min(size.bytes() / 4 - 2) {
-            let page = word(&*file, at + 8 + 4 * u64::from(leaf));
-            if let Some(page) = page.filter(|page| damaged.contains(page)) {
-                owners.insert(page, "the freelist".to_owned());
-            }
+        let Some(image) = read(trunk) else { return };
+        for page in freelist_leaves(&image).filter(|page| damaged.contains(page)) {
+            owners.insert(page, "the freelist".to_owned());
         }
-        next = word(&*file, at);
+        next = Some(next_page(&image));
     }
-}
-
-/// Reads a big-endian 32-bit integer, or returns `None` if the read fails.
-fn word(file: &dyn File, at: u64) -> Option<u32> {
-    let mut bytes = [0; 4];
-    file.read_exact_at(at, &mut bytes).ok()?;
-    Some(u32::from_be_bytes(bytes))
 }

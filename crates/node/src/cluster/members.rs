@@ -2,7 +2,7 @@
 //! member by its user-visible ID.
 
 use super::admin_error;
-use crate::peer::{self, AdvertisedAddresses, Description, PeerResponse, Peers, advertised};
+use crate::peer::{self, AdvertisedAddresses, Description, PeerResponse, Peers, advertised, rules};
 use futures_util::future::join_all;
 use sqlrep_core::{Comparison, MemberStatus, NodeId};
 use sqlrep_service::{AdminError, NodeStatus};
@@ -139,10 +139,11 @@ impl Members {
         }
         let since = Instant::now();
         let described = self.peers.describe(node, wait_max).await;
+        let peer = (self.peers.tcp.as_ref()).and_then(|tcp| tcp.capabilities_of(node));
         let (http_address, version, error) = match described {
             Ok(description) => (
                 Some(description.http_address),
-                Some(description.release),
+                Some(rules::identify_release(description.release, peer)),
                 None,
             ),
             Err(error) => (None, None, Some(error)),

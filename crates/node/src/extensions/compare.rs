@@ -19,9 +19,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The part of the release string that announces extensions.
-pub(crate) const MARK: &str = "+extensions";
-
 /// The subdirectory of the data directory that holds the copies.
 pub(super) const DIRECTORY: &str = "extensions";
 
@@ -151,8 +148,8 @@ pub(crate) async fn follow(peers: Peers, state: Arc<ExtensionState>) {
 
 /// Returns whether `node` announced extensions in its last handshake with this node.
 fn is_marked(peers: &Peers, node: NodeId) -> bool {
-    let release = (peers.tcp.as_ref()).and_then(|tcp| tcp.release_of(node));
-    release.is_some_and(|release| release.contains(MARK))
+    let peer = (peers.tcp.as_ref()).and_then(|tcp| tcp.capabilities_of(node));
+    peer.is_some_and(|peer| peer.extensions)
 }
 
 /// Returns `None` if the member gives no usable response.

@@ -11,7 +11,7 @@
 mod compare;
 mod stage;
 
-pub(crate) use compare::{ExtensionState, MARK, announce, follow};
+pub(crate) use compare::{ExtensionState, announce, follow};
 
 use crate::directory::{Identity, check_options};
 use crate::{NodeError, NodeOptions};

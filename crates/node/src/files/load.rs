@@ -26,6 +26,7 @@ use flate2::read::MultiGzDecoder;
 use futures_util::future::BoxFuture;
 use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
+use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome, SqlSettings};
@@ -323,14 +324,14 @@ impl Upload {
         let mut plain = Vec::new();
         let begin = self.file.cursor().take(MAGIC_BYTES).read_to_end(&mut plain);
         begin.map_err(failed)?;
-        if plain == validate::MAGIC {
+        if plain == MAGIC {
             return Ok(true);
         }
         let mut decompressed = Vec::new();
         let decoder = MultiGzDecoder::new(self.file.cursor());
         let begin = decoder.take(MAGIC_BYTES).read_to_end(&mut decompressed);
         // Anything else is treated as SQL text, and the SQL parser reports any errors.
-        if begin.is_err() || decompressed != validate::MAGIC {
+        if begin.is_err() || decompressed != MAGIC {
             return Ok(false);
         }
         let plain = self.scratch.file()?;
@@ -403,7 +404,7 @@ impl Replacement {
 const EMPTY: u64 = 0;
 
 /// Number of bytes needed to recognize a SQLite file.
-const MAGIC_BYTES: u64 = validate::MAGIC.len() as u64;
+const MAGIC_BYTES: u64 = MAGIC.len() as u64;
 
 /// The worker thread that owns an upload.
 struct Worker(Actor<Option<Upload>>);

@@ -6,6 +6,8 @@ use super::btrees::{Schema, quick_check};
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, script_error, store_error};
 use crate::Mode;
+use sqlrep_file_format::header::SCHEMA_FORMAT;
+use sqlrep_lexer::quote;
 use sqlrep_service::FileError;
 use sqlrep_sql::{Functions, SqlSettings};
 use sqlrep_vfs::rusqlite::types::{ToSqlOutput, ValueRef};
@@ -13,14 +15,8 @@ use sqlrep_vfs::rusqlite::{self, Connection, ErrorCode, OpenFlags};
 use std::io::{BufReader, BufWriter, Write};
 use std::ops::{Deref, DerefMut};
 
-/// The magic string at the start of a SQLite file.
-pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
-
 /// Buffer size for reading and writing SQL text.
 const BUFFER_BYTES: usize = 256 << 10;
-
-/// Offset of the schema format number in the header of a SQLite file.
-const SCHEMA_FORMAT_AT: u64 = 44;
 
 /// A connection to a scratch file, which releases the file when it is dropped.
 pub(super) struct ScratchConnection(Option<Connection>);
@@ -139,10 +135,10 @@ pub(super) fn compact(
     // Old formats ignore DESC in an index, so the format is part of the order.
     let mut format = [0; 4];
     file.file
-        .read(SCHEMA_FORMAT_AT, &mut format)
+        .read(SCHEMA_FORMAT as u64, &mut format)
         .map_err(store_error)?;
     copy.file
-        .write(SCHEMA_FORMAT_AT, &format)
+        .write(SCHEMA_FORMAT as u64, &format)
         .map_err(store_error)?;
     Ok(copy)
 }
@@ -182,8 +178,7 @@ fn table_with_largest_rowid(sqlite: &Connection) -> rusqlite::Result<Option<Stri
         {
             continue;
         }
-        let quoted = table.replace('"', "\"\"");
-        let query = format!("SELECT 1 FROM main.\"{quoted}\" WHERE {rowid} = ?1");
+        let query = format!("SELECT 1 FROM main.{} WHERE {rowid} = ?1", quote(&table));
         if sqlite.prepare(&query)?.exists([i64::MAX])? {
             return Ok(Some(table));
         }

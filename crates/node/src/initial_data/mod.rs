@@ -34,7 +34,7 @@ mod watcher;
 pub use handle::InitialData;
 pub use loader::{InitialDataError, Source, SourceError};
 pub(crate) use state::InitialState;
-pub(crate) use watcher::{MARK, watch};
+pub(crate) use watcher::watch;
 
 use std::time::Duration;
 

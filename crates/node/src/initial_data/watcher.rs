@@ -11,9 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Announced in the handshake by a node that has a source of initial data.
-pub(crate) const MARK: &str = "+seed";
-
 /// Timeout for contacting another member.
 const CONTACT_MAX: Duration = Duration::from_secs(2);
 
@@ -26,7 +23,7 @@ impl InitialState {
         if node == self.peers.node {
             return Some(self.has_source);
         }
-        Some(self.peers.tcp.as_ref()?.release_of(node)?.contains(MARK))
+        Some(self.peers.tcp.as_ref()?.capabilities_of(node)?.initial_data)
     }
 
     /// Returns whether the member `node` is running and may have a source.

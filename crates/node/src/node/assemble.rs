@@ -43,7 +43,7 @@ pub(super) fn node_service(
             raft_address: own.raft.clone(),
             description: Description {
                 http_address: own.http_address().to_owned(),
-                release: crate::RELEASE.to_owned(),
+                release: sqlrep_service::release::with_commit(crate::RELEASE),
             },
             advertised: AdvertisedAddresses::new(options),
         },

@@ -12,7 +12,6 @@
 
 use super::changes_calls::ChangesCall;
 use super::messages::{self, PeerRequest, PeerResponse};
-use super::rules;
 use crate::JoinAuthorizer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,8 +38,8 @@ impl Authorizer {
     /// See [`sqlrep_core::PeerService::voucher`].
     pub(crate) fn voucher(&self, to: NodeId, with_pass: bool) -> Bytes {
         let is_understood = self.tcp.as_ref().is_none_or(|tcp| {
-            let release = tcp.release_of(to);
-            release.is_some_and(|release| rules::reads_vouchers(&release))
+            let peer = tcp.capabilities_of(to);
+            peer.is_some_and(|peer| peer.vouchers)
         });
         if !is_understood {
             return Bytes::new();

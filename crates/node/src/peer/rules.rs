@@ -1,67 +1,48 @@
 //! Negotiates features between releases, so that a cluster can be upgraded one node at a time. A
 //! cluster uses only the SQL execution rules that all of its members support.
 //!
-//! In the handshake, a node announces the newest rules that it supports as a suffix of its release
-//! string: `v0.1.0+rules.2`. A release without that suffix supports only version 1. The same is
-//! assumed of a member that has not connected since this node started, unless the log already
-//! contains newer rules.
+//! In the handshake, a node announces the newest rules that it supports among its
+//! [`Capabilities`]. A release that announces none supports only version 1. The same is assumed of
+//! a member that has not connected since this node started, unless the log already contains newer
+//! rules.
 
 use super::peers::Peers;
-use super::sql_memory;
-use crate::RELEASE;
 use crate::machine::{Kind, Machine, Member};
 use crate::settings::{StoredSettings, switch_rules};
 use futures_util::future::join_all;
 use sqlrep_core::NodeId;
 use sqlrep_sql::Rules;
-use sqlrep_transport_tcp::TcpTransport;
+use sqlrep_transport_tcp::{Capabilities, TcpTransport};
 use std::sync::Arc;
 use std::time::Duration;
-
-const MARK: &str = "+rules.";
-
-/// Announced by releases that support database loads and settings changes through the log.
-const LOADS: &str = "+loads";
-
-/// Announced by releases that accept a voucher on the client lane.
-const VOUCHERS: &str = "+vouchers";
 
 /// Timeout for contacting a member in order to learn its release.
 const CONTACT_MAX: Duration = Duration::from_secs(2);
 
-/// Returns the release string that this node announces in the handshake.
-pub(crate) fn release_string(newest: Rules, sql_memory_bytes: u64) -> String {
-    let memory = sql_memory::announce(sql_memory_bytes);
-    format!(
-        "{RELEASE}{LOADS}{VOUCHERS}{memory}{MARK}{}",
-        newest.number()
-    )
+/// Returns the newest rules that both this node and `peer` support, or `None` if `peer` announces
+/// no rules.
+fn common_rules(peer: Capabilities) -> Option<Rules> {
+    Rules::from_number(peer.rules?.min(Rules::default().number()))
 }
 
-/// Returns the newest rules that both this node and `release` support, or `None` if `release`
-/// announces no rules.
-fn parse_rules(release: &str) -> Option<Rules> {
-    let (_, number) = release.split_once(MARK)?;
-    let number: u8 = number.parse().ok()?;
-    Rules::from_number(number.min(Rules::default().number()))
-}
-
-/// Returns whether a node of this release can apply load and settings entries.
-fn supports_loads(release: &str) -> bool {
-    release.contains(LOADS)
-}
-
-/// Returns whether a node of this release accepts a voucher. An earlier release would close the
-/// connection.
-pub(crate) fn reads_vouchers(release: &str) -> bool {
-    release.contains(VOUCHERS)
+/// Adds the commit to the version that a member reports, if it runs one of the first three
+/// releases. They all report the same version and no commit, but support different rules.
+pub(crate) fn identify_release(reported: String, peer: Option<Capabilities>) -> String {
+    let commit = match (reported.as_str(), peer.map(|peer| peer.rules)) {
+        ("v0.1.0", Some(None)) => "4d6e96b",
+        ("v0.1.0", Some(Some(4))) => "a834171",
+        ("v0.1.0", Some(Some(7))) => "a612d3f",
+        _ => return reported,
+    };
+    format!("{reported}+{commit}")
 }
 
 /// Checks whether a node of this release may connect to a cluster with these settings. An earlier
 /// release would ignore the settings that it doesn't know: it would serve drivers without foreign
 /// keys, for example, and would drop those settings when it changes a limit.
 pub(crate) fn check_release(release: &str, settings: &StoredSettings) -> Result<(), String> {
-    match settings.unsupported_switch(parse_rules(release).unwrap_or(Rules::V1)) {
+    let rules = common_rules(Capabilities::decode(release));
+    match settings.unsupported_switch(rules.unwrap_or(Rules::V1)) {
         Some(name) => Err(format!(
             "the cluster setting {name} is on, which that release doesn't support; upgrade the node"
         )),
@@ -99,17 +80,16 @@ impl Peers {
         if let Err(error) = self.describe(node, wait_max.min(CONTACT_MAX)).await {
             tracing::debug!(%node, %error, "failed to contact a member to learn its release");
         }
-        Some(parse_rules(&tcp.release_of(node)?).unwrap_or(Rules::V1))
+        Some(common_rules(tcp.capabilities_of(node)?).unwrap_or(Rules::V1))
     }
 
     /// Returns whether `node` supports `rules`, and the requests that were added with them.
     /// Version 5 added forwarded write batches and named COMMITs. Without handshakes, all members
     /// are assumed to run this release.
     pub(crate) fn supports(&self, node: NodeId, rules: Rules) -> bool {
-        self.tcp.as_ref().is_none_or(|tcp| {
-            let release = tcp.release_of(node);
-            release.and_then(|release| parse_rules(&release)) >= Some(rules)
-        })
+        self.tcp
+            .as_ref()
+            .is_none_or(|tcp| tcp.capabilities_of(node).and_then(common_rules) >= Some(rules))
     }
 
     /// Fails if a member runs an earlier release that cannot apply an entry containing `what`. Such
@@ -121,8 +101,8 @@ impl Peers {
         };
         let cluster = self.member.membership().borrow().clone();
         let is_old = |node: &&NodeId| {
-            let release = tcp.release_of(**node);
-            **node != self.node && release.is_some_and(|release| !supports_loads(&release))
+            let peer = tcp.capabilities_of(**node);
+            **node != self.node && peer.is_some_and(|peer| !peer.loads)
         };
         match cluster.members.keys().find(is_old) {
             None => Ok(()),
@@ -154,7 +134,7 @@ pub(crate) fn follow(
         let others = cluster.members.keys().filter(|node| **node != this);
         let mut known = own;
         for node in others {
-            known = known.min(parse_rules(&tcp.release_of(*node)?)?);
+            known = known.min(common_rules(tcp.capabilities_of(*node)?)?);
         }
         Some(known)
     });
@@ -180,6 +160,21 @@ mod tests {
     }
 
     #[test]
+    fn only_the_first_releases_are_identified_by_their_rules() {
+        for (version, suffixes, expected) in [
+            ("v0.1.0", Some(""), "v0.1.0+4d6e96b"),
+            ("v0.1.0", Some("+rules.4"), "v0.1.0+a834171"),
+            ("v0.1.0", Some("+rules.7"), "v0.1.0+a612d3f"),
+            ("v0.1.0", Some("+rules.6"), "v0.1.0"),
+            ("v0.1.0", None, "v0.1.0"),
+            ("v0.1.4", Some("+rules.7"), "v0.1.4"),
+        ] {
+            let peer = suffixes.map(Capabilities::decode);
+            assert_eq!(identify_release(version.to_owned(), peer), expected);
+        }
+    }
+
+    #[test]
     fn rules_are_parsed_from_the_release_and_capped_at_ours() {
         for (release, rules) in [
             ("v0.1.0", None),
@@ -189,13 +184,8 @@ mod tests {
             ("v0.1.0+rules.x", None),
             ("v0.1.0+rules.0", None),
         ] {
-            assert_eq!(parse_rules(release), rules, "{release}");
+            let peer = Capabilities::decode(release);
+            assert_eq!(common_rules(peer), rules, "{release}");
         }
-        assert_eq!(parse_rules(&release_string(Rules::V2, 1)), Some(Rules::V2));
-        assert!(
-            reads_vouchers(&release_string(Rules::V1, 1))
-                && !reads_vouchers("v0.1.0+loads+rules.4")
-        );
-        assert!(supports_loads(&release_string(Rules::V1, 1)) && !supports_loads("v0.1.0+rules.2"));
     }
 }

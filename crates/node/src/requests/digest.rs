@@ -88,7 +88,7 @@ impl DigestHistory {
         let cluster = self.peers.member.membership().borrow().clone();
         let doubtful = cluster.members.keys().filter(|node| {
             !self.peers.supports(**node, Rules::V8)
-                && (!has_contacted || tcp.release_of(**node).is_some())
+                && (!has_contacted || tcp.capabilities_of(**node).is_some())
         });
         let contacts: Vec<_> = doubtful
             .map(|node| self.peers.rules_of_member(*node, CONTACT_MAX))
