@@ -43,14 +43,21 @@ fn next_difference(old: &[u8], new: &[u8], from: usize) -> Option<usize> {
 /// [`EQUAL_BYTES_MIN`] unchanged bytes or the end of the page.
 fn run_end(old: &[u8], new: &[u8], start: usize) -> usize {
     let mut end = start + 1;
-    for at in start + 1..new.len() {
-        if old[at] != new[at] {
-            end = at + 1;
-        } else if at + 1 - end >= EQUAL_BYTES_MIN {
-            break;
+    loop {
+        // A gap can't begin at or before a changed byte of the window, so in a long run only
+        // the last byte of each window is compared.
+        let [olds, news] = [old, new].map(|page| page[end..].as_chunks::<EQUAL_BYTES_MIN>().0);
+        let windows = olds.iter().zip(news);
+        end += EQUAL_BYTES_MIN
+            * windows
+                .take_while(|(old, new)| old.last() != new.last())
+                .count();
+        let mut window = end..new.len().min(end + EQUAL_BYTES_MIN);
+        match window.rfind(|at| old[*at] != new[*at]) {
+            Some(changed) => end = changed + 1,
+            None => return end,
         }
     }
-    end
 }
 
 /// A decoder for the runs of one page.
@@ -132,6 +139,19 @@ mod tests {
             b"\0\0",
         ] {
             assert!(apply(bad, &mut [0; 8]).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn every_pattern_of_changes_ends_at_its_first_long_gap() {
+        for pattern in 0..1u16 << 12 {
+            let new: Vec<u8> = (0..12)
+                .map(|bit| u8::from(pattern >> bit & 1 == 1))
+                .collect();
+            for start in (0..12).filter(|at| new[*at] == 1) {
+                let gap = (start..).find(|at| pattern >> at & 0b111 == 0).unwrap();
+                assert_eq!(run_end(&[0; 12], &new, start), gap, "{new:?}");
+            }
         }
     }
 
