@@ -232,7 +232,14 @@ async fn old_changes(
         .iter()
         .position(|file| !is_old(file) && file.unix_ms <= now_ms);
     let last = changes[..recent.unwrap_or(kept)].iter().rposition(is_old);
-    let old = changes[..last.map_or(0, |last| last + 1)].iter();
+    let (old, remaining) = changes.split_at(last.map_or(0, |last| last + 1));
+    // A transaction inside a merged range is restored from all earlier files of that range.
+    let needed = remaining.first().and_then(|first| {
+        let mut ranges = merged.iter().map(|file| file.id.min..file.id.max);
+        ranges.find(|range| range.contains(&first.id.max))
+    });
+    let is_needed = |max| needed.as_ref().is_some_and(|range| range.contains(&max));
+    let old = old.iter().filter(|file| !is_needed(file.id.max));
     Ok(old.filter(is_replaced).map(|file| file.id).collect())
 }
 

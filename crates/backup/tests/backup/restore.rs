@@ -362,6 +362,26 @@ fn restore_names_the_damaged_file_and_leaves_no_output() {
     });
 }
 
+#[tokio::test]
+async fn recent_transactions_stay_restorable_when_they_were_merged_with_expired_ones() {
+    let mut backup = TestBackup::new().await;
+    for txid in 1..=12 {
+        backup.change(3, &[(2, txid)]).await;
+        if txid % 4 == 0 {
+            compact(&backup.store, Level(1)).await.unwrap();
+        }
+    }
+    expire(&*backup.store, &Levels::default(), 12 * MINUTE_MS)
+        .await
+        .unwrap();
+    for txid in 7..=12 {
+        let (_, state) = backup.restored(Goal::Txid(Txid(txid))).await.unwrap();
+        assert_eq!(state, backup.states[usize::try_from(txid).unwrap()]);
+    }
+    let changes = backup.store.list(Level::CHANGES).await.unwrap();
+    assert_eq!(changes[0].id.max, Txid(5));
+}
+
 #[test]
 fn retention_deletes_only_files_that_no_restore_needs() {
     run(async {

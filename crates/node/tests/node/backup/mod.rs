@@ -9,7 +9,9 @@ mod ownership;
 use crate::wait_until;
 use cluster::{Cluster, JUMP_MAX_MS};
 use flaky_store::FlakyStore;
-use sqlrep_backup::{Destination, FileId, Goal, Levels, Plan, Store, list_files, restore};
+use sqlrep_backup::{
+    Destination, FileId, Goal, Level, Levels, Plan, Store, StoredFile, list_files, restore,
+};
 use sqlrep_core::LogIndex;
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use sqlrep_node::{ContinuousBackup, Mode, Node};
@@ -106,9 +108,30 @@ async fn run_scenario(mode: Mode, seed: u64) {
     .await;
     cluster.stop().await;
     let files = list_files(&*store).await.unwrap();
-    for file in files {
+    // A crash or a failed request can interrupt a deletion, and leave expired files without their
+    // predecessors. The next deletion finishes that work.
+    for file in files
+        .iter()
+        .filter(|file| !is_left_by_a_deletion(file.id, &files))
+    {
         assert_restores_to_log_state(&store, file.id, &written).await;
     }
+}
+
+/// Returns whether `file` is a level 0 file inside a merged range whose first file was deleted.
+fn is_left_by_a_deletion(file: FileId, files: &[StoredFile]) -> bool {
+    let at = |level| {
+        files
+            .iter()
+            .map(|file| file.id)
+            .filter(move |id| id.level == level)
+    };
+    let is_deleted = |txid| !at(Level::CHANGES).any(|id| id.min == txid);
+    let is_inside = |merged: &FileId| (merged.min..merged.max).contains(&file.max);
+    file.level == Level::CHANGES
+        && at(Level(1))
+            .filter(is_inside)
+            .any(|merged| is_deleted(merged.min))
 }
 
 /// Checks that restoring to the last transaction of `file` yields exactly the rows written up to
