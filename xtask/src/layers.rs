@@ -5,7 +5,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 38] = [
+const LEVELS: [(&str, u32); 39] = [
     ("env", 0),
     ("file-format", 0),
     ("lexer", 0),
