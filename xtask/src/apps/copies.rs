@@ -6,8 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 /// Shell commands that copy the file `$DB`.
-const COPIES: [&str; 8] = [
+const COPIES: [&str; 9] = [
     r#"php -r 'copy(getenv("DB"), "copy");'"#,
+    r#"php -r '$z = new ZipArchive; $z->open("z", ZipArchive::CREATE);
+        $z->addFile(getenv("DB")); $z->close();'"#,
     r#"ruby -rfileutils -e 'FileUtils.cp(ENV["DB"], "copy")'"#,
     r#"node -e 'fs.copyFileSync(process.env.DB, "copy")'"#,
     r#"node -e 'fs.promises.copyFile(process.env.DB, "copy")'"#,

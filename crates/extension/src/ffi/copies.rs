@@ -164,6 +164,9 @@ extern "C" fn enable() {
         let is_enabled = warnings::are_enabled() && !program.ends_with("sqlrep");
         IS_ENABLED.store(is_enabled, Relaxed);
         IS_SHELL.store(program.ends_with("sqlite3"), Relaxed);
+        if is_enabled {
+            preload::load_libzip_before_php();
+        }
         if is_enabled && preload::is_go_program() {
             warnings::print(&format!(
                 "warning: {} is a Go program, whose file copies can't be detected; a copy of a \

@@ -142,8 +142,27 @@ pub(super) fn is_outside_system_sqlite() -> bool {
 
 /// Returns whether the program contains Go's runtime, which makes its own system calls.
 pub(super) fn is_go_program() -> bool {
+    has_symbol(c"_cgo_topofstack")
+}
+
+/// Makes PHP's `ZipArchive` call the wrappers of the open functions.
+///
+/// PHP loads its modules with `RTLD_DEEPBIND`, so the libraries that they bring in bypass a
+/// preloaded library. A library that is already loaded keeps the normal order of lookups.
+pub(super) fn load_libzip_before_php() {
+    if has_symbol(c"zend_execute") {
+        for name in [c"libzip.so.4", c"libzip.so.5"] {
+            // SAFETY: The name is a C string.
+            std::mem::forget(unsafe { Library::open(name.as_ptr(), 0) });
+            // The library is optional, and the application must not see this error.
+            dlerror();
+        }
+    }
+}
+
+fn has_symbol(name: &CStr) -> bool {
     // SAFETY: The name is a C string.
-    let symbol = unsafe { dlsym(ptr::null_mut(), c"_cgo_topofstack".as_ptr()) };
+    let symbol = unsafe { dlsym(ptr::null_mut(), name.as_ptr()) };
     // The application must not see the error of this lookup.
     dlerror();
     !symbol.is_null()
