@@ -48,6 +48,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
     (
         "tokio::net::",
         &[
+            "crates/access/src/http/",
             "crates/backup/",
             "crates/transport-tcp/",
             "crates/dqlite/",
