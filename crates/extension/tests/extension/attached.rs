@@ -124,7 +124,7 @@ fn exclusive_mode_locks_the_main_file_but_hides_no_write_to_the_mount() {
             assert_eq!(connection.run("PRAGMA locking_mode"), "exclusive");
             rival.run("PRAGMA busy_timeout = 0");
             // An older SQLite can't name the mount, so all files of its transactions are unlocked.
-            if rival.run("SELECT sqlite_version() >= '3.39'") == "1" {
+            if writer.run("SELECT sqlite_version() >= '3.39'") == "1" {
                 assert_eq!(rival.try_run("SELECT * FROM one"), Err(SQLITE_BUSY));
             }
         }
