@@ -15,7 +15,7 @@ use crate::{Outcome, Reply, Request, Statement};
 const PARTLY_APPLIED: i32 = 1 << 30;
 
 impl Statement {
-    /// Creates the `PRAGMA foreign_keys` that a client has sent after BEGIN. Since [`Rules::V6`] it
+    /// Creates the `PRAGMA foreign_keys` that a client has sent after BEGIN. Since `Rules::V6` it
     /// doesn't change the setting, even if it precedes all other statements, but it still keeps
     /// DROP TABLE from deleting the rows of other tables.
     #[must_use]
