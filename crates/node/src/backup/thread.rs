@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// Extra time that a follower allows for the response to a status request.
@@ -72,32 +73,41 @@ impl BackupManager {
         self,
         stopped: oneshot::Receiver<Option<LastNode>>,
     ) -> Result<(), BackupError> {
+        // With an inline store, the runtime outlives the node and wouldn't end these tasks.
+        let mut tasks = self.spawn_tasks();
         let last = tokio::select! {
             biased;
             last = stopped => last,
             never = self.run() => match never {},
         };
-        match last {
+        let result = match last {
             Ok(Some(last)) => self.finish(last).await,
             _ => Ok(()),
-        }
+        };
+        tasks.shutdown().await;
+        result
     }
 
-    async fn run(&self) -> Infallible {
-        let follow = follow(
+    /// Starts the tasks that run regardless of the node's role.
+    fn spawn_tasks(&self) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(follow(
             self.member.clone(),
             self.tracker.clone(),
             self.shared.clone(),
             self.env.clock.clone(),
-        );
-        tokio::spawn(follow);
+        ));
         if !self.takeover.is_empty() {
-            tokio::spawn(authority::publish_takeover(
+            tasks.spawn(authority::publish_takeover(
                 self.member.clone(),
                 self.backup.store.clone(),
                 self.takeover.clone(),
             ));
         }
+        tasks
+    }
+
+    async fn run(&self) -> Infallible {
         loop {
             // The maintenance is listed on every node, and a former leader's errors are outdated.
             for task in [

@@ -4,6 +4,7 @@
 mod cluster;
 mod crash_points;
 mod flaky_store;
+mod inline;
 mod ownership;
 
 use crate::wait_until;
