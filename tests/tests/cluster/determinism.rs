@@ -9,6 +9,7 @@ use crate::process::NodeProcess;
 use crate::waiting::{pause, until};
 use rusqlite::{Connection, OpenFlags};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -71,18 +72,20 @@ const CLIENTS: usize = 6;
 /// Number of requests in each phase of the test.
 const REQUESTS_PER_PHASE: usize = 240;
 
-/// Sends `REQUESTS_PER_PHASE` requests concurrently through `clients`, and runs `meanwhile` at the
-/// same time.
+/// Sends at least `REQUESTS_PER_PHASE` requests concurrently through `clients`, and continues until
+/// `meanwhile` has ended.
 fn run_phase(clients: &[Client], meanwhile: impl FnOnce()) {
     let next = AtomicUsize::new(0);
     let done = AtomicUsize::new(0);
     thread::scope(|scope| {
+        // Unlike a flag, this reference also ends the requests if `meanwhile` panics.
+        let faults = Arc::new(());
         for client_index in 0..CLIENTS {
             let (client, next, done) = (&clients[client_index % clients.len()], &next, &done);
+            let faults = Arc::downgrade(&faults);
+            let is_due = move |at: &usize| *at < REQUESTS_PER_PHASE || faults.strong_count() > 0;
             scope.spawn(move || {
-                while let Some(at) =
-                    Some(next.fetch_add(1, Ordering::Relaxed)).filter(|at| *at < REQUESTS_PER_PHASE)
-                {
+                while let Some(at) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(&is_due) {
                     if client.write("/db/request", &request(at, client_index)) == Outcome::Committed
                     {
                         done.fetch_add(1, Ordering::Relaxed);

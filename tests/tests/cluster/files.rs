@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::command::{program, run, sqlrep};
 use crate::load::Load;
 use crate::mode::test_in_both_modes;
+use crate::trap::{Hold, MARK};
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
@@ -190,19 +191,18 @@ fn commands_load_back_up_and_import_common_formats() {
     assert!(cluster.leader() < 3);
 }
 
-/// Starts an upload in the background, and returns once part of the file is in the log.
-fn start_upload(node: &Client, file: &[u8]) -> std::thread::JoinHandle<Result<Response, String>> {
-    let (through, file) = (node.clone(), file.to_owned());
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "the upload runs concurrently with the test"
-    )]
-    let upload = std::thread::spawn(move || through.upload("/db/load", &file));
-    until("part of the file is in the log", || {
-        let metrics = node.status()["sqlrep"]["metrics"].clone();
-        (metrics["load_replicated_pages"].as_f64()? > 1000.0).then_some(())
-    });
-    upload
+/// Uploads `file` through the node `receiver`, and kills the node `victim` while it writes the part
+/// with [`MARK`] to its log. Restarts that node, and returns the response to the upload.
+fn kill_during_load(
+    cluster: &mut Cluster,
+    file: &[u8],
+    [receiver, victim, bystander]: [usize; 3],
+) -> Result<Response, String> {
+    let hold = Hold::start(cluster, victim, bystander);
+    let (through, file) = (cluster.nodes[receiver].client.clone(), file.to_owned());
+    let upload = hold.kill(cluster, victim, move || through.upload("/db/load", &file));
+    cluster.start_all();
+    upload.join().unwrap()
 }
 
 /// Whichever node is killed during a load, the cluster has either the old or the new database.
@@ -215,23 +215,19 @@ fn large_load_survives_concurrent_writes_and_failover() {
     let sqlite = Connection::open(&path).unwrap();
     sqlite
         .execute_batch(&format!(
-            "CREATE TABLE ledger (id INTEGER); CREATE TABLE t (id INTEGER PRIMARY KEY, x);
+            "CREATE TABLE ledger (id INTEGER); CREATE TABLE t (id INTEGER PRIMARY KEY, note, x);
             WITH n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {count})
-            INSERT INTO t SELECT i, randomblob(4000) FROM n;"
+            INSERT INTO t SELECT i, iif(i = {count} / 4, '{MARK}', NULL), randomblob(4000) FROM n;"
         ))
         .unwrap();
     drop(sqlite);
     let file = std::fs::read(&path).unwrap();
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Hold::cluster();
     cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
     let load = Load::start(&cluster);
     let leader = cluster.leader();
-    let receiver = (leader + 1) % 3;
-    let upload = start_upload(&cluster.nodes[receiver], &file);
-    cluster.nodes[leader].kill();
-    assert!(!upload.is_finished(), "the load ended before the kill");
-    cluster.start_all();
-    let response = upload.join().unwrap().unwrap();
+    let roles = [(leader + 1) % 3, leader, (leader + 2) % 3];
+    let response = kill_during_load(&mut cluster, &file, roles).unwrap();
     assert_eq!(
         (response.status, response.header("x-sqlrep-outcome")),
         (200, "committed"),
@@ -239,11 +235,13 @@ fn large_load_survives_concurrent_writes_and_failover() {
     );
     load.finish();
     // If the node that receives the file is killed, the load has no effect and the next load works.
-    let lost = start_upload(&cluster.nodes[receiver], &file);
-    cluster.nodes[receiver].kill();
-    lost.join().unwrap().unwrap_err();
-    cluster.start_all();
     cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (-1)");
+    let leader = cluster.leader();
+    let roles = [(leader + 1) % 3, (leader + 1) % 3, (leader + 2) % 3];
+    kill_during_load(&mut cluster, &file, roles).unwrap_err();
+    cluster.nodes[0].execute_ok("INSERT INTO ledger VALUES (-2)");
+    let kept = cluster.query_all("SELECT id FROM ledger WHERE id < 0");
+    assert_eq!(kept, json!([[-1], [-2]]));
     load_file(&cluster.nodes[leader], &file);
     assert_eq!(cluster.query_all("SELECT id FROM ledger"), json!(null));
     let rows = cluster.query_all("SELECT count(*), sum(length(x)) FROM t");
@@ -386,6 +384,7 @@ test_in_both_modes!(
     database_file_is_loaded_and_downloaded_through_any_node,
     dump_is_loaded_in_common_encodings,
     commands_load_back_up_and_import_common_formats,
+    #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     large_load_survives_concurrent_writes_and_failover,
     backup_of_one_mode_loads_into_the_other,
     backup_is_consistent_and_truncation_is_an_error,

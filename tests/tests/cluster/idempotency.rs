@@ -5,6 +5,7 @@ use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::load::writers;
 use crate::mode::test_in_both_modes;
+use crate::trap::{Hold, MARK};
 use crate::waiting::{pause, until};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -140,6 +141,31 @@ fn retries_with_a_key_write_exactly_once_despite_failover() {
     check(&cluster, written);
 }
 
+/// Rules 28 and 30: the leader is killed after a write has reached a follower. The next leader
+/// commits that write, and recognizes the client's retry.
+fn retry_of_a_write_in_flight_is_replayed_after_failover() {
+    let mut cluster = Hold::cluster();
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER, note TEXT)");
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    let write = |client: &Client| {
+        let body = json!([["INSERT INTO ledger VALUES (1, ?)", MARK]]);
+        client.send_with_key("in flight", &body.to_string())
+    };
+    let client = cluster.nodes[leader].client.clone();
+    let hold = Hold::start(&cluster, follower, (leader + 2) % 3);
+    let first = hold.kill(&mut cluster, leader, move || write(&client));
+    first.join().unwrap().unwrap_err();
+    let retried = until("a retry is acknowledged", || {
+        let response = write(&cluster.nodes[follower]).unwrap();
+        let parsed = response.json();
+        (response.status == 200 && parsed["error"].is_null()).then_some(parsed)
+    });
+    assert_eq!(retried["replayed"], json!(true), "{retried}");
+    cluster.start_all();
+    check(&cluster, 1);
+}
+
 /// Retries the write of `id`, and returns the `replayed` flag and the log index from the response.
 fn retry(client: &Client, id: u64) -> (Value, String) {
     let response = until("a retry is acknowledged", || attempt(client, id));
@@ -229,5 +255,7 @@ fn transfer_leadership(cluster: &mut Cluster, at: usize) {
 
 test_in_both_modes!(
     retries_with_a_key_write_exactly_once_despite_failover,
+    #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
+    retry_of_a_write_in_flight_is_replayed_after_failover,
     keys_survive_restarts_and_snapshots,
 );

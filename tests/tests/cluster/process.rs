@@ -6,6 +6,7 @@ use crate::exits::{self, Watched};
 use crate::mode::mode;
 use crate::waiting::LIMIT;
 use sqlrep_launcher::{NodeCommand, Process, Signal};
+use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -18,6 +19,8 @@ pub(crate) struct NodeProcess {
     pub(crate) directory: PathBuf,
     pub(crate) client: Client,
     pub(crate) raft: String,
+    /// Additional environment variables for every start.
+    pub(crate) environment: Vec<(&'static str, OsString)>,
     process: Option<Arc<Watched>>,
 }
 
@@ -34,6 +37,7 @@ impl NodeProcess {
             directory: parent.join(format!("node-{id}")),
             client: Client::new(http),
             raft: raft.to_owned(),
+            environment: Vec::new(),
             process: None,
         }
     }
@@ -48,6 +52,7 @@ impl NodeProcess {
     pub(crate) fn command_as(&self, name: Option<&str>, more: &[String]) -> Command {
         let mut command = self.command_line(name, more).build(BINARY);
         command.envs(TEST_ENVIRONMENT);
+        command.envs(self.environment.clone());
         command
     }
 

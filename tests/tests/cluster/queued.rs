@@ -1,15 +1,17 @@
 //! Queued writes are executed exactly once despite failover, and are flushed on graceful shutdown.
 
 use crate::cluster::Cluster;
+use crate::trap::{Hold, MARK};
 use crate::waiting::until;
 use serde_json::json;
 
 const QUEUE: &str = "/db/execute?queue";
 
 #[test]
+#[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
 fn queued_writes_are_executed_once_and_in_order() {
-    let mut cluster = Cluster::start(3);
-    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x INTEGER)");
+    let mut cluster = Hold::cluster();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x, note)");
     let leader = cluster.leader();
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let insert = |node: usize, x: usize, more: &str| {
@@ -19,9 +21,15 @@ fn queued_writes_are_executed_once_and_in_order() {
         assert_eq!(status, 200, "{response}");
         response["sequence_number"].as_u64().unwrap()
     };
-    let numbers: Vec<u64> = (0..300).map(|x| insert(one, x, "&noleader")).collect();
+    let numbers: Vec<u64> = (0..299).map(|x| insert(one, x, "&noleader")).collect();
     assert!(numbers.is_sorted_by(|one, next| one < next));
-    cluster.nodes[leader].kill();
+    // The next leader commits this batch, and the queue sends it again because it got no response.
+    let hold = Hold::start(&cluster, one, other);
+    let marked = json!([["INSERT INTO t (x, note) VALUES (299, ?)", MARK]]);
+    let client = cluster.nodes[one].client.clone();
+    let path = format!("{QUEUE}&noleader&wait&timeout=300s");
+    let queued = hold.kill(&mut cluster, leader, move || client.post(&path, &marked));
+    assert_eq!(queued.join().unwrap().unwrap().0, 200);
     let insert = |node: usize, x: usize, more: &str| {
         let body = json!([["INSERT INTO t (x) VALUES (?)", x]]);
         cluster.nodes[node]

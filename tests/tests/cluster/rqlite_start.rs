@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::command::{program, run};
 use crate::invalid_input::assert_fails;
 use crate::process::NodeProcess;
+use crate::trap::{Trap, is_trapped};
 use crate::waiting::until;
 use liblzma::read::XzDecoder;
 use serde_json::{Value, json};
@@ -94,6 +95,7 @@ fn wait_for_members(cluster: &Cluster, voters: usize) {
 
 /// The first node has no `-join`, so only rqlite's snapshot tells it that there are other nodes.
 #[test]
+#[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
 fn equal_data_is_taken_over_in_place_once_all_voters_have_started() {
     let mut cluster = on_rqlite_data(&["stopped/n1", "stopped/n2", "stopped/n3", "killed/n2"]);
     let before: Vec<_> = cluster
@@ -111,13 +113,17 @@ fn equal_data_is_taken_over_in_place_once_all_voters_have_started() {
     assert!(cluster.nodes[0].stop().success());
     assert!(files(&cluster.nodes[0].directory) == before[0]);
 
-    // The loading node is killed as soon as it has recorded its role.
-    for at in [0, 2] {
-        spawn(&mut cluster, at, &flags[at]);
-    }
-    let record = cluster.nodes[0].directory.join("rqlite-import");
-    until("the data is compared", || record.exists().then_some(()));
+    // The loading node is killed after it has recorded its role, and before it has loaded anything.
+    let mut command = rqlited(&cluster.nodes[0], &flags[0]);
+    command.envs(Trap::Opened.environment(&cluster.nodes[0]));
+    cluster.nodes[0].spawn_as(command);
+    spawn(&mut cluster, 2, &flags[2]);
+    until("the node has opened its directory", || {
+        is_trapped(&cluster.nodes[0]).then_some(())
+    });
     cluster.nodes[0].kill();
+    let record = fs::read_to_string(cluster.nodes[0].directory.join("rqlite-import")).unwrap();
+    assert!(record.contains("\"loading\""), "{record}");
     spawn(&mut cluster, 0, &flags[0]);
     wait_for_members(&cluster, 3);
     assert_eq!(cluster.query_all(COUNT), json!([[2000]]));

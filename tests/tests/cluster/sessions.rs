@@ -3,7 +3,7 @@
 use crate::client::{Client, Outcome};
 use crate::cluster::Cluster;
 use crate::mode::{mode, test_in_both_modes};
-use crate::waiting::until;
+use crate::trap::{Hold, MARK};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::thread::JoinHandle;
@@ -80,75 +80,83 @@ fn session_is_usable_through_every_node() {
     cluster.assert_same_checksums();
 }
 
-fn count_rows(client: &Client) -> Option<u64> {
-    let rows = client.rows("SELECT count(*) FROM ledger", "none").ok()?;
-    rows[0][0].as_u64()
-}
-
-/// Runs a session with one write from begin to commit. A failure before the commit has no effect.
-fn run_session(client: &Client, id: u64) -> Outcome {
-    let limits = json!({ "begin": "immediate", "total_ms": 60_000 });
-    let session = match open(client, &limits) {
-        Ok(session) => session,
-        Err(error) => return Outcome::Rejected(error),
-    };
-    let insert = json!([["INSERT INTO ledger VALUES (?)", id]]);
-    match run(client, &session, &insert) {
-        Ok((200, response)) if response["results"][0]["error"].is_null() => {
-            commit(client, &session)
-        }
-        other => Outcome::Rejected(format!("{other:?}")),
+/// Opens a session and inserts a row.
+fn open_and_insert(client: &Client, id: u64, note: &str, private: bool) -> Result<String, String> {
+    let options =
+        json!({ "begin": "immediate", "private": private, "total_ms": 60_000, "idle_ms": 60_000 });
+    let session = open(client, &options)?;
+    // Private sessions would conflict if SQLite chose their rowids.
+    let sql = "INSERT INTO ledger (rowid, id, note) VALUES (?, ?, ?)";
+    let insert = json!([[sql, id, id, note]]);
+    match run(client, &session, &insert)? {
+        (200, response) if response["results"][0]["error"].is_null() => Ok(session),
+        other => Err(format!("{other:?}")),
     }
 }
 
-/// Runs a session with one write, and commits it on a new thread. In page mode, the whole session
-/// runs on that thread, because the session holds the write lock.
-fn start_commit(client: Client, id: u64) -> JoinHandle<Outcome> {
-    let mut session = None;
-    if mode() == "statement" {
-        let limits = json!({ "total_ms": 60_000, "idle_ms": 60_000 });
-        let open = open(&client, &limits).unwrap();
-        let insert = json!([["INSERT INTO ledger VALUES (?)", id]]);
-        assert_eq!(run(&client, &open, &insert).unwrap().0, 200);
-        session = Some(open);
-    }
+/// Commits `session` on a new thread. Without a session, the thread first opens one that inserts
+/// `id`. A failure before the commit has no effect.
+fn start_commit(client: &Client, id: u64, session: Option<String>) -> JoinHandle<Outcome> {
+    let client = client.clone();
     #[allow(
         clippy::disallowed_methods,
         reason = "each test client runs on its own thread"
     )]
-    std::thread::spawn(move || match session {
-        Some(session) => commit(&client, &session),
-        None => run_session(&client, id),
+    std::thread::spawn(move || {
+        match session.map_or_else(|| open_and_insert(&client, id, "", false), Ok) {
+            Ok(session) => commit(&client, &session),
+            Err(error) => Outcome::Rejected(error),
+        }
     })
 }
 
-/// Rule 41: the leader is killed while sessions on all nodes commit. Each transaction is applied
-/// once or not at all, consistent with the outcome that its client received.
+/// Rule 41: the leader is killed while one commit is in flight, and sessions on all nodes commit
+/// around it. Each transaction is applied once or not at all, consistent with the outcome that its
+/// client received.
 fn commit_outcome_is_accurate_when_the_leader_is_killed() {
-    let mut cluster = Cluster::start(3);
-    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
+    let mut cluster = Hold::cluster();
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER, note TEXT)");
     let (mut done, mut rejected) = (BTreeSet::new(), BTreeSet::new());
-    let mut id = 0;
-    for _ in 0..3 {
+    let mut ids = 1..;
+    // The node that receives the commit and the node that holds it: 0 is the leader, 1 a follower.
+    for (receiver, holder, is_private) in
+        [(0, 1, false), (1, 0, false), (1, 1, false), (1, 1, true)]
+    {
         let leader = cluster.leader();
-        let before = until("the leader returns the row count", || {
-            count_rows(&cluster.nodes[leader])
-        });
+        let at = |distance: usize| (leader + distance) % 3;
+        let (node, id) = (&cluster.nodes[at(receiver)], ids.next().unwrap());
+        let acknowledged = start_commit(node, id, None).join().unwrap();
+        assert_eq!(acknowledged, Outcome::Committed);
+        done.insert(id);
+
+        let held_id = ids.next().unwrap();
+        let session = open_and_insert(node, held_id, MARK, is_private).unwrap();
         let mut commits = Vec::new();
-        for node in cluster.nodes.iter().cycle().take(12) {
-            id += 1;
-            commits.push((id, start_commit((**node).clone(), id)));
+        for (at, id) in (0..3).cycle().take(12).zip(&mut ids) {
+            // While the marked session has the write lock, these can't commit, or can't even begin.
+            let node = &cluster.nodes[at];
+            let session = (mode() == "statement").then(|| open_and_insert(node, id, "", true));
+            commits.push((at, id, start_commit(node, id, session.map(Result::unwrap))));
         }
-        if mode() == "page" {
-            let node = &cluster.nodes[(leader + 1) % 3];
-            until("a session has committed", || {
-                (count_rows(node)? > before).then_some(())
-            });
-        }
-        cluster.nodes[leader].kill();
-        for (id, commit) in commits {
-            match commit.join().unwrap() {
+        let hold = Hold::start(&cluster, at(holder), at(2));
+        let client = node.client.clone();
+        let held = hold.kill(&mut cluster, leader, move || commit(&client, &session));
+
+        commits.push((at(receiver), held_id, held));
+        for (at, id, commit) in commits {
+            let outcome = commit.join().unwrap();
+            // Only a private session outlives the leader.
+            let is_private = if id == held_id {
+                is_private
+            } else {
+                mode() == "statement"
+            };
+            if is_private && at != leader {
+                assert_eq!(outcome, Outcome::Committed, "{id} on a follower");
+            }
+            match outcome {
                 Outcome::Committed => {
+                    assert_ne!((at, id), (leader, held_id), "the commit had no quorum");
                     done.insert(id);
                 }
                 Outcome::Rejected(_) => {
@@ -157,15 +165,13 @@ fn commit_outcome_is_accurate_when_the_leader_is_killed() {
                 Outcome::Unknown(_) => {}
             }
         }
+        if holder == 1 {
+            // The entry has reached a follower, so the next leader commits it.
+            cluster.leader();
+            done.insert(held_id);
+        }
         cluster.start_all();
     }
-    if mode() == "statement" {
-        assert!(
-            done.len() >= 12,
-            "the sessions on followers must commit: {done:?}"
-        );
-    }
-    assert!(!done.is_empty());
     cluster.check_ledger(&done, &rejected);
 }
 
@@ -189,5 +195,6 @@ fn a_private_session_continues_after_a_write_to_an_rtree() {
 test_in_both_modes!(
     a_private_session_continues_after_a_write_to_an_rtree,
     session_is_usable_through_every_node,
+    #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     commit_outcome_is_accurate_when_the_leader_is_killed,
 );

@@ -1,4 +1,4 @@
-/* A preloaded library that stops a node once, at the point that TRAP names. See trap.rs. */
+/* A preloaded library that stops a node at the point that TRAP names. See trap.rs. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <signal.h>
@@ -35,13 +35,20 @@ ssize_t write(int fd, const void *bytes, size_t length) {
     return written;
 }
 
+static int path_contains(int fd, const char *text) {
+    char link[32], path[4096];
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    ssize_t length = readlink(link, path, sizeof path);
+    return length > 0 && contains(path, length, text);
+}
+
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t offset) {
-    if (offset >= 1 << 20 && is_armed("Snapshot")) {
-        char link[32], path[4096];
-        snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-        ssize_t path_length = readlink(link, path, sizeof path);
-        if (path_length > 0 && contains(path, path_length, "/main.db")) stop();
-    }
+    if (offset >= 1 << 20 && is_armed("Snapshot") && path_contains(fd, "/main.db")) stop();
     ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
-    return next(fd, bytes, length, offset);
+    ssize_t written = next(fd, bytes, length, offset);
+    /* The test creates the file again for each pause. */
+    if (is_armed("Append") && contains(bytes, length, getenv("TRAP_MARK")) &&
+        path_contains(fd, ".seg") && unlink(getenv("TRAP_FILE")) == 0)
+        raise(SIGSTOP);
+    return written;
 }

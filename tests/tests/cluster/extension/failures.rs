@@ -3,7 +3,7 @@
 use super::application::Library;
 use super::mounted::Mounted;
 use super::stepped::Stepped;
-use crate::waiting::until;
+use crate::trap::{Hold, MARK};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 
@@ -21,20 +21,16 @@ enum Victim {
 enum Step {
     Reading,
     Written,
-    /// The commit is in the leader's log, and the slow disks delay its quorum.
+    /// The commit is in the leader's log, and has no quorum yet.
     Proposed,
     Acknowledged,
-}
-
-fn last_index(cluster: &Mounted, node: usize) -> Option<u64> {
-    cluster.nodes[node].status()["store"]["raft"]["last_log_index"].as_u64()
 }
 
 /// Rule 46: an application that survives sees no error, and its transaction takes effect exactly
 /// once. The transaction of a killed application takes effect only if it had reached its COMMIT.
 fn check_kills(victims: &[Victim], steps: &[Step]) {
-    let (mut cluster, library) = (Mounted::start(&["--sync-floor=40ms"]), Library::new());
-    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id)");
+    let (mut cluster, library) = (Mounted::start_with_traps(), Library::new());
+    cluster.nodes[0].execute_ok("CREATE TABLE ledger (id, note)");
     let (mut done, mut absent) = (BTreeSet::new(), BTreeSet::new());
     let cases = victims
         .iter()
@@ -47,25 +43,26 @@ fn check_kills(victims: &[Victim], steps: &[Step]) {
             follower
         };
         let mut application = Stepped::start(&library, &cluster.marker(local));
-        let insert = format!("INSERT INTO ledger VALUES ({id})");
+        let insert = format!("INSERT INTO ledger VALUES ({id}, '{MARK}')");
         application.run("BEGIN");
-        let (before, mut is_acknowledged) = (last_index(&cluster, leader), false);
+        let mut is_acknowledged = false;
         for (step, sql) in [
             (Step::Reading, "SELECT count(*) FROM ledger"),
             (Step::Written, &insert),
             (Step::Proposed, "COMMIT"),
             (Step::Acknowledged, "SELECT count(*) FROM ledger"),
         ] {
-            application.send(sql);
             let result = match step {
                 Step::Proposed if step == fatal => {
-                    until("the commit is proposed", || {
-                        (last_index(&cluster, leader) > before).then_some(())
-                    });
+                    let hold = Hold::start(&cluster, leader, (leader + 2) % 3);
+                    application.send(sql);
+                    hold.wait(&cluster, || false);
                     kill(&mut cluster, &application, victim, (leader, local));
+                    hold.release(&mut cluster);
                     application.result()
                 }
                 _ => {
+                    application.send(sql);
                     let result = application.result();
                     if step == fatal {
                         kill(&mut cluster, &application, victim, (leader, local));
@@ -119,6 +116,7 @@ const VICTIMS: [Victim; 4] = [
 ];
 
 #[test]
+#[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
 fn commit_survives_a_kill_while_it_is_in_flight() {
     check_kills(&VICTIMS, &[Step::Proposed]);
 }

@@ -1,6 +1,7 @@
 //! A cluster in which every node mounts the database.
 
 use crate::cluster::Cluster;
+use crate::trap::Hold;
 use crate::waiting::until;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,18 @@ impl Mounted {
     /// Starts three nodes with the additional `flags`, and waits until all are ready.
     pub(super) fn start(flags: &[&str]) -> Self {
         let flags = [&["--mode=page"], flags].concat();
-        let mut cluster = Self(Cluster::with_flags(3, &flags));
+        Self::mount(Cluster::with_flags(3, &flags))
+    }
+
+    /// Starts three nodes on which a [`Hold`] is possible, and waits until all are ready.
+    pub(super) fn start_with_traps() -> Self {
+        let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+        Hold::install(&mut cluster);
+        Self::mount(cluster)
+    }
+
+    fn mount(cluster: Cluster) -> Self {
+        let mut cluster = Self(cluster);
         (0..3).for_each(|node| cluster.spawn(node));
         cluster.wait_until_ready();
         for node in 0..3 {
