@@ -31,6 +31,9 @@ pub struct Output {
     pub at: Option<LogIndex>,
     /// Execution time.
     pub took: Duration,
+    /// The value of [`sqlrep_sql::Rows::text_blobs`].
+    #[doc(hidden)]
+    pub text_blobs: Vec<(usize, usize)>,
 }
 
 /// A result column.
@@ -53,6 +56,7 @@ impl Column {
 
 impl Output {
     pub(crate) fn from_rows(rows: sqlrep_sql::Rows) -> Self {
+        let text_blobs = rows.text_blobs();
         let types = rows.types.into_iter().chain(std::iter::repeat(None));
         let column = |(name, declared): (String, Option<String>)| Column {
             name,
@@ -64,6 +68,7 @@ impl Output {
             columns: rows.columns.into_iter().zip(types).map(column).collect(),
             rows: rows.values,
             took: rows.took,
+            text_blobs,
             ..Self::default()
         }
     }

@@ -9,7 +9,7 @@
 
 use crate::classify_error::{self, Halt, reject};
 use crate::guard::Guard;
-use crate::{Functions, Outcome, Reply, SqlFailure, Written, tokens};
+use crate::{Functions, Outcome, Reply, SqlFailure, tokens};
 use rusqlite::ffi;
 use sqlrep_lexer::{quote, unquote};
 use sqlrep_vfs::Connection;
@@ -114,26 +114,6 @@ pub(crate) fn write_in_query_error() -> Halt {
 }
 
 impl Reply {
-    /// Tells a driver's connection that a function wrote within its last statement.
-    pub(crate) fn report_function_write(&mut self) {
-        self.outcomes.push(Outcome::Written(Written::default()));
-    }
-
-    /// Removes the report that a function wrote, and returns whether there was one. The reply must
-    /// belong to a session's call that ends with a SELECT, and its counters must have been taken.
-    #[doc(hidden)]
-    pub fn take_function_write(&mut self) -> bool {
-        let is_reported = matches!(
-            self.outcomes[..],
-            [
-                ..,
-                Outcome::Rows(_) | Outcome::Failed(_),
-                Outcome::Written(_)
-            ]
-        );
-        self.outcomes.pop_if(|_| is_reported).is_some()
-    }
-
     /// Whether a query failed because a function tried to write. The query had no effect on the
     /// database, and can be sent again as a write.
     #[doc(hidden)]

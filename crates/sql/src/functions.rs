@@ -16,6 +16,7 @@ use crate::guard::{OUTSIDE_FUNCTIONS, RESERVED};
 use crate::panics::panic_text;
 use crate::{SqlFailure, Value, classify_error};
 use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 use sqlrep_vfs::Library;
 use std::fmt;
@@ -28,7 +29,7 @@ const ARGUMENTS_MAX: u8 = 127;
 /// Maximum length of a function name in bytes (<https://sqlite.org/c3ref/create_function.html>).
 const NAME_BYTES_MAX: usize = 255;
 
-type Call = dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync;
+type Call = dyn Fn(&[ValueRef<'_>]) -> Result<Value, String> + Send + Sync;
 
 #[derive(Clone)]
 struct Function {
@@ -61,6 +62,20 @@ impl Functions {
         name: impl Into<String>,
         arguments: Option<u8>,
         call: impl Fn(&[Value]) -> Result<Value, String> + Send + Sync + 'static,
+    ) {
+        self.add_borrowing(name, arguments, move |values| {
+            call(&Vec::from_iter(values.iter().copied().map(Value::from)))
+        });
+    }
+
+    /// Like [`add`](Self::add), but passes the arguments as SQLite has them, including TEXT that
+    /// isn't valid UTF-8.
+    #[doc(hidden)]
+    pub fn add_borrowing(
+        &mut self,
+        name: impl Into<String>,
+        arguments: Option<u8>,
+        call: impl Fn(&[ValueRef<'_>]) -> Result<Value, String> + Send + Sync + 'static,
     ) {
         self.scalars.push(Function {
             name: name.into(),
@@ -190,9 +205,9 @@ impl Function {
     }
 
     fn invoke(&self, context: &Context<'_>) -> rusqlite::Result<Value> {
-        let argument = |index| sqlrep_vfs::read_value(|| context.get_raw(index)).map(Value::from);
+        let argument = |index| sqlrep_vfs::read_value(|| context.get_raw(index));
         let arguments = (0..context.len()).map(argument);
-        let arguments: Vec<Value> = arguments.collect::<rusqlite::Result<_>>()?;
+        let arguments: Vec<ValueRef<'_>> = arguments.collect::<rusqlite::Result<_>>()?;
         // After a panic, the function is responsible for the consistency of its own state.
         let result = catch_unwind(AssertUnwindSafe(|| (self.call)(&arguments)));
         result

@@ -587,7 +587,8 @@ impl Reader {
         let began = self.deadline.clock.now();
         let returns_rows = request.shape != Shape::Execute && statement.column_count() > 0;
         let ran = if returns_rows || request.shape == Shape::Query {
-            step::rows(statement, request.qualify_columns, budget).map(Outcome::Rows)
+            let text_bytes = arguments.requests_text_bytes();
+            step::rows(statement, request.qualify_columns, text_bytes, budget).map(Outcome::Rows)
         } else {
             step::run(statement).map(|()| Outcome::Written(Written::default()))
         };

@@ -1,6 +1,6 @@
 //! Requests, statements and parameters.
 
-use crate::control::codec;
+use crate::control::{codec, text_bytes};
 use crate::{Replay, Rules, SqlSettings, Value, outline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -31,7 +31,8 @@ impl Statement {
     /// also escapes the comments with the noncharacter U+FFFF that methods such as
     /// [`Request::with_timeout`] produce.
     #[must_use]
-    pub fn new(sql: impl Into<String>, parameters: Vec<Parameter>) -> Self {
+    pub fn new(sql: impl Into<String>, mut parameters: Vec<Parameter>) -> Self {
+        text_bytes::escape(&mut parameters);
         let sql = codec::escape(sql.into());
         Self { sql, parameters }
     }

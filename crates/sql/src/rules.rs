@@ -38,7 +38,7 @@ pub enum Rules {
     /// members all support this version can turn on the change feed.
     V7,
     /// REGEXP also accepts the syntax of Python and PCRE, and its Unicode classes take less memory.
-    /// An index is verified before it is rebuilt.
+    /// An index is verified before it is rebuilt. A statement can request the bytes of its TEXT.
     /// Once all members support this version, an idempotency key ignores its request's time limit.
     #[default]
     V8,

@@ -1,6 +1,7 @@
 //! Executes one compiled statement: binds its parameters, steps it and collects its rows.
 
 use crate::classify_error::{Halt, reject};
+use crate::control::text_bytes::{self, Encoder};
 use crate::result_memory::ResultReservation;
 use crate::{Parameter, Rows, Value};
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -19,11 +20,16 @@ pub(crate) struct Arguments<'a> {
 impl<'a> Arguments<'a> {
     pub(crate) fn new(all: &'a [Parameter]) -> Self {
         let is_named = |one: &Parameter| matches!(one, Parameter::Named(..));
+        let bindable = &all[..all.len() - usize::from(text_bytes::is_requested(all))];
         Self {
             all,
             positional: all.iter(),
-            has_names: all.iter().any(is_named),
+            has_names: bindable.iter().any(is_named),
         }
+    }
+
+    pub(crate) fn requests_text_bytes(&self) -> bool {
+        text_bytes::is_requested(self.all)
     }
 
     fn next_positional(&mut self) -> Option<&'a Value> {
@@ -142,17 +148,19 @@ pub(crate) fn run(statement: &mut Statement<'_>) -> Result<(), StepError> {
 pub(crate) fn rows(
     statement: &mut Statement<'_>,
     tables: bool,
+    text_bytes: bool,
     budget: &mut ResultBudget,
 ) -> Result<Rows, StepError> {
+    let mut encoder = Encoder::new(text_bytes);
     let mut table = None;
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next()? {
         let row_statement: &Statement<'_> = row.as_ref();
         let table = table.get_or_insert_with(|| columns(row_statement, tables));
-        take(row, table, budget)?;
+        take(row, table, &mut encoder, budget)?;
     }
     drop(rows);
-    Ok(table.unwrap_or_else(|| columns(statement, tables)))
+    Ok(encoder.finish(table.unwrap_or_else(|| columns(statement, tables))))
 }
 
 fn columns(statement: &Statement<'_>, tables: bool) -> Rows {
@@ -179,7 +187,12 @@ fn columns(statement: &Statement<'_>, tables: bool) -> Rows {
     }
 }
 
-fn take(row: &Row<'_>, table: &mut Rows, budget: &mut ResultBudget) -> Result<(), StepError> {
+fn take(
+    row: &Row<'_>,
+    table: &mut Rows,
+    encoder: &mut Encoder,
+    budget: &mut ResultBudget,
+) -> Result<(), StepError> {
     budget.rows = budget.rows.checked_sub(1).ok_or(Exceeded::Rows)?;
     let mut values = Vec::with_capacity(table.columns.len());
     for index in 0..table.columns.len() {
@@ -187,7 +200,7 @@ fn take(row: &Row<'_>, table: &mut Rows, budget: &mut ResultBudget) -> Result<()
             read_value(|| row.get_ref(index))?.expect("the index is below the column count");
         let bytes = size_of::<Value>() + heap_bytes(value);
         budget.take(bytes as u64)?;
-        values.push(value.into());
+        values.push(encoder.copy(value));
     }
     table.values.push(values);
     Ok(())

@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use sqlrep_connection::{Connector, Limits};
 use sqlrep_core::{IdempotencyKey, LogIndex};
 use sqlrep_env::{Entropy, Env};
-use sqlrep_service::{Admin, Role};
+use sqlrep_service::{Admin, Database, Role};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -42,13 +42,13 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub(crate) fn new(node: &sqlrep_node::Node, runtime: Handle) -> Self {
+    pub(crate) fn new(database: Arc<dyn Database>, admin: Arc<dyn Admin>, runtime: Handle) -> Self {
         let mut limits = Limits::default();
         // The node limits results while it can still roll the statement back.
         limits.rows_bytes_max = usize::MAX;
         Self {
-            connector: Connector::new(node.database(), node.admin(), limits),
-            admin: node.admin(),
+            connector: Connector::new(database, admin.clone(), limits),
+            admin,
             runtime,
             stage: watch::Sender::new(Ok(Stage::Started)),
             calls: RwLock::new(()),

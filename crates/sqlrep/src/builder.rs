@@ -4,7 +4,7 @@ use crate::Pending;
 use crate::error::{Error, Result};
 use crate::host::Host;
 use crate::node::Node;
-use crate::types::{ToSql, ValueRef, borrow, convert};
+use crate::types::{ToSql, ValueRef, convert};
 use sqlrep_access::{Acceptor, Connector, Identity, Trust};
 use sqlrep_core::NodeId;
 use sqlrep_node::{LinkTls, NodeOptions};
@@ -138,10 +138,11 @@ impl Builder {
         arguments: Option<u8>,
         call: impl Fn(&[ValueRef<'_>]) -> Result<T, Box<dyn std::error::Error>> + Send + Sync + 'static,
     ) -> Self {
-        self.options.functions.add(name, arguments, move |values| {
-            let values: Vec<_> = values.iter().map(borrow).collect();
-            convert(&call(&values).map_err(|error| error.to_string())?)
-        });
+        self.options
+            .functions
+            .add_borrowing(name, arguments, move |values| {
+                convert(&call(values).map_err(|error| error.to_string())?)
+            });
         self
     }
 

@@ -44,7 +44,7 @@ pub enum Error {
     /// The write was executed once, but its rows or its error were lost in a failover.
     #[error("the statement was executed, but its result was lost in a failover")]
     ResultLost,
-    /// The database became unavailable after a part of a batch was committed.
+    /// A failover or a shutdown ended a batch after a part of it was executed.
     #[error("only the first {completed} statements of the batch were executed: {cause}")]
     #[non_exhaustive]
     IncompleteBatch {

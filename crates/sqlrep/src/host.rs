@@ -85,7 +85,7 @@ impl Host {
 
     /// Accepts the application's calls until it requests a shutdown.
     pub(crate) async fn serve(&mut self, node: &Node, calls: &Handle, mut endpoints: Endpoints) {
-        let backend = Arc::new(Backend::new(node, calls.clone()));
+        let backend = Arc::new(Backend::new(node.database(), node.admin(), calls.clone()));
         self.lifecycle.send_modify(|now| *now = Ok(backend.clone()));
         endpoints.id = node.id().to_string();
         endpoints.raft = node.raft_address().to_owned();

@@ -11,6 +11,8 @@ use std::sync::Arc;
 pub struct Row {
     columns: Arc<[String]>,
     values: Vec<Value>,
+    /// The columns whose BLOB holds the bytes of a TEXT.
+    text_blobs: Vec<usize>,
 }
 
 impl Row {
@@ -21,7 +23,18 @@ impl Row {
     /// Fails if there is no such column, or if `T` can't hold the value. NULL needs an `Option`.
     pub fn get<T: FromSql>(&self, column: impl RowIndex) -> Result<T> {
         let index = column.locate(&self.columns)?;
-        let value = borrow(&self.values[index]);
+        let value = match &self.values[index] {
+            Value::Blob(bytes) if self.text_blobs.contains(&index) => ValueRef::Text(bytes),
+            // A node that returns the bytes leaves no U+FFFD in a TEXT.
+            Value::Text(text) if text.contains('\u{fffd}') => {
+                return Err(Error::Conversion(format!(
+                    "column {index} ({}) contains U+FFFD, which an earlier release may have \
+                     substituted for invalid UTF-8; upgrade all nodes, or CAST it AS BLOB",
+                    self.columns[index]
+                )));
+            }
+            value => borrow(value),
+        };
         T::column_result(value).map_err(|cause| {
             self.conversion_error(index, value, std::any::type_name::<T>(), &cause)
         })
@@ -81,10 +94,19 @@ fn no_such_column(column: &dyn std::fmt::Debug, columns: &[String]) -> Error {
 
 fn rows(output: Output) -> impl Iterator<Item = Row> {
     let columns: Arc<[String]> = output.columns.into_iter().map(|one| one.name).collect();
-    output.rows.into_iter().map(move |values| Row {
-        columns: columns.clone(),
-        values,
-    })
+    let mut text_blobs = output.text_blobs.into_iter().peekable();
+    output
+        .rows
+        .into_iter()
+        .enumerate()
+        .map(move |(index, values)| {
+            let own = std::iter::from_fn(|| text_blobs.next_if(|(row, _)| *row == index));
+            Row {
+                columns: columns.clone(),
+                values,
+                text_blobs: own.map(|(_, column)| column).collect(),
+            }
+        })
 }
 
 /// Converts a statement's output to the result of a method.

@@ -7,7 +7,7 @@ use crate::restrictions::{self, History, is_select};
 use sqlrep_connection::{Connection, ConnectionError, Options, Output, Rows, State};
 use sqlrep_core::{ReadLevel, WriteError};
 use sqlrep_lexer::{StatementKind, statements};
-use sqlrep_sql::{Statement, Value};
+use sqlrep_sql::Statement;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ pub(crate) enum Work {
 }
 
 impl Work {
-    pub(crate) fn query(sql: &str, params: ParamList) -> Result<Self> {
+    fn statement(sql: &str, params: ParamList) -> Result<Statement> {
         let sql = sqlrep_connection::single_statement(sql).map_err(|error| match error {
             ConnectionError::ManyStatements => {
                 Error::misuse("the SQL text has more than one statement; use execute_batch")
@@ -26,7 +26,11 @@ impl Work {
             error => Error::Misuse(error.to_string()),
         })?;
         restrictions::check_pragmas(sql)?;
-        params.bind(sql).map(Self::One)
+        params.bind(sql)
+    }
+
+    pub(crate) fn query(sql: &str, params: ParamList) -> Result<Self> {
+        Ok(Self::One(Self::statement(sql, params)?.with_text_bytes()))
     }
 
     pub(crate) fn execute(sql: &str, params: ParamList) -> Result<Self> {
@@ -35,7 +39,7 @@ impl Work {
                 "not executed: RETURNING requires query or query_row",
             ));
         }
-        Self::query(sql, params)
+        Self::statement(sql, params).map(Self::One)
     }
 
     pub(crate) fn batch(sql: &str) -> Result<Self> {
@@ -111,9 +115,7 @@ impl<'a> Session<'a> {
         match work {
             Work::One(statement) => {
                 self.history.admit(&statement.sql, self.is_autocommit())?;
-                let output = self.send(&statement).await?;
-                self.check_utf8(statement, &output).await?;
-                Ok(output)
+                self.send(&statement).await
             }
             Work::Batch(sql) => self.run_batch(&sql).await.map(|()| Output::default()),
         }
@@ -122,13 +124,18 @@ impl<'a> Session<'a> {
     async fn run_batch(&mut self, sql: &str) -> Result<()> {
         let mut completed = 0;
         let all: Vec<&str> = statements(sql).collect();
-        for (index, sql) in all.into_iter().enumerate() {
+        for (index, sql) in all.iter().copied().enumerate() {
             self.history.admit(sql, self.is_autocommit())?;
             match self.send(&Statement::text(sql)).await {
                 Ok(_) if self.is_autocommit() => completed = index + 1,
                 Ok(_) => {}
                 Err(error @ (Error::Unavailable(_) | Error::Stopped)) if completed > 0 => {
                     let cause = error.to_string();
+                    return Err(Error::IncompleteBatch { completed, cause });
+                }
+                // By itself, this error would say that the whole batch was executed.
+                Err(error @ Error::ResultLost) if index + 1 < all.len() => {
+                    let (completed, cause) = (index + 1, error.to_string());
                     return Err(Error::IncompleteBatch { completed, cause });
                 }
                 Err(error) => return Err(error),
@@ -214,44 +221,6 @@ impl<'a> Session<'a> {
             false => Err(restrictions::temp_object_error()),
         }
     }
-
-    /// Fails if a SELECT has returned invalid UTF-8. The node replaces that with U+FFFD, so only
-    /// reading the bytes distinguishes it from a stored U+FFFD.
-    async fn check_utf8(&mut self, mut statement: Statement, output: &Output) -> Result<()> {
-        let is_suspect =
-            |value: &Value| matches!(value, Value::Text(text) if text.contains('\u{fffd}'));
-        let columns = 0..output.columns.len();
-        let suspects: Vec<usize> = columns
-            .clone()
-            .filter(|index| output.rows.iter().any(|row| is_suspect(&row[*index])))
-            .collect();
-        if suspects.is_empty() || !is_select(&statement.sql) {
-            return Ok(());
-        }
-        let bytes = |index| format!("iif(typeof(c{index}) = 'text', CAST(c{index} AS BLOB), 0)");
-        let terminated = format!(
-            "{}{}",
-            statement.sql,
-            sqlrep_lexer::terminator(&statement.sql)
-        );
-        statement.sql = format!(
-            "WITH [utf-8 check]({}) AS ({}\n) SELECT {} FROM [utf-8 check]",
-            Vec::from_iter(columns.map(|index| format!("c{index}"))).join(","),
-            terminated.trim_end_matches([';', '\n']),
-            Vec::from_iter(suspects.iter().map(bytes)).join(","),
-        );
-        for row in self.send(&statement).await?.rows {
-            for (value, index) in row.iter().zip(&suspects) {
-                if matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err()) {
-                    let name = &output.columns[*index].name;
-                    return Err(Error::Conversion(format!(
-                        "column {index} ({name}) contains invalid UTF-8; CAST it AS BLOB"
-                    )));
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 /// The statement that begins a read-only transaction.
@@ -260,3 +229,6 @@ pub(crate) const BEGIN_READ: &str = "BEGIN READONLY";
 fn only_reads(sql: &str) -> bool {
     sql == BEGIN_READ || is_select(sql)
 }
+
+#[cfg(test)]
+mod tests;

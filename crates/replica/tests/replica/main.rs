@@ -5,5 +5,6 @@
 mod fixture;
 mod lifecycle;
 mod local_pages;
+mod messages;
 mod readers;
 mod snapshot;

@@ -6,6 +6,8 @@
 
 pub(crate) mod codec;
 mod counters;
+mod function_write;
+pub(crate) mod text_bytes;
 pub(crate) mod timeout;
 
 use crate::{Outcome, Reply, Request, Statement};

@@ -31,8 +31,8 @@ pub struct Draft {
     writer: Writer,
     transaction: OpenTransaction,
     record: Record,
-    /// Whether the replay may run under rules that ignore a connection's counters.
-    ignores_counters: bool,
+    /// The oldest rules under which the replay may run.
+    replay_rules: Rules,
 }
 
 /// The record of the transaction that is proposed at commit.
@@ -106,7 +106,7 @@ impl Draft {
             writer,
             transaction,
             record,
-            ignores_counters: false,
+            replay_rules: Rules::default(),
         })
     }
 
@@ -119,12 +119,12 @@ impl Draft {
         self
     }
 
-    /// Declares the oldest rules under which the transaction may be replayed. If those rules ignore
-    /// the counters that a request carries, the transaction ignores them too, because its replay
-    /// would otherwise have different results.
+    /// Declares the oldest rules under which the transaction may be replayed. The transaction
+    /// ignores the control data that those rules ignore, such as a connection's counters, because
+    /// its replay would otherwise have different results.
     #[must_use]
     pub fn replayed_under(mut self, rules: Rules) -> Self {
-        self.ignores_counters = rules < Rules::V6;
+        self.replay_rules = rules;
         self
     }
 
@@ -163,10 +163,18 @@ impl Draft {
             writer,
             transaction,
             record,
-            ignores_counters,
+            replay_rules,
         } = self;
-        let stripped = ignores_counters.then(|| Request {
-            statements: request.sql_statements().to_vec(),
+        let statements = match *replay_rules < Rules::V6 {
+            true => request.sql_statements(),
+            false => &request.statements,
+        };
+        let statements = statements
+            .iter()
+            .cloned()
+            .map(Statement::without_text_bytes);
+        let stripped = (*replay_rules < Rules::V8).then(|| Request {
+            statements: statements.collect(),
             qualify_columns: request.qualify_columns,
             ..Request::default()
         });

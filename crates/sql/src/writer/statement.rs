@@ -5,7 +5,7 @@ use super::{CounterSource, Counters, StatementCall, WriterState, written};
 use crate::classify_error::{Halt, reject};
 use crate::step::{self, Exceeded, StepError};
 use crate::vacuum::is_vacuum;
-use crate::{Outcome, Shape, SqlFailure};
+use crate::{Outcome, Rules, Shape, SqlFailure};
 use rusqlite::{ErrorCode, ffi};
 use sqlrep_vfs::Connection;
 
@@ -147,6 +147,7 @@ impl WriterState {
                 step::rows(
                     statement,
                     call.request.qualify_columns,
+                    call.arguments.requests_text_bytes() && state.rules >= Rules::V8,
                     &mut state.result_budget,
                 )
                 .map(Some)

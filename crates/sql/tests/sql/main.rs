@@ -24,6 +24,7 @@ mod rejections;
 mod sessions;
 mod shared;
 mod statistics;
+mod text_bytes;
 mod timeout;
 mod vectors;
 mod views;

@@ -81,7 +81,6 @@ b -- nothing
 q PRAGMA user_version
 q PRAGMA foreign_keys
 q PRAGMA table_info(p)
-q SELECT 1, CAST(x'61ff' AS TEXT)
 q ; SELECT char(65533) AS a, x'ff' AS a; -- a stored replacement character
 q WITH w AS (SELECT char(65533) AS a) SELECT * FROM w /* unclosed
 q SELECT * FROM p
@@ -257,4 +256,49 @@ async fn sql_that_needs_a_lasting_connection_is_rejected() {
             .is_constraint_violation()
     );
     assert_eq!(sum(&one.db).await, 0);
+}
+
+#[tokio::test]
+async fn invalid_text_fails_only_its_own_conversion() {
+    struct Bytes(Vec<u8>);
+    impl FromSql for Bytes {
+        fn column_result(value: ValueRef<'_>) -> sqlrep::types::FromSqlResult<Self> {
+            Ok(Self(value.as_bytes()?.to_vec()))
+        }
+    }
+    let values = "x'ff', CAST(x'61ff' AS TEXT), char(65533)";
+    let check = |rows: sqlrep::Result<Vec<Row>>| {
+        let rows = rows.unwrap();
+        assert_eq!(rows.len(), 2);
+        for row in rows {
+            assert_eq!(row.get(0), Ok(vec![255_u8]));
+            assert_fails!(row.get::<String>(1), Error::Conversion(_));
+            assert_fails!(row.get::<Vec<u8>>(1), Error::Conversion(_));
+            assert_eq!(row.get::<Bytes>(1).unwrap().0, b"a\xff");
+            assert_eq!(row.get(2), Ok("\u{fffd}".to_owned()));
+        }
+    };
+    for mode in MODES {
+        let one = single(|node| node.mode(mode)).await;
+        one.db
+            .execute("INSERT INTO t VALUES (1)", ())
+            .await
+            .unwrap();
+        let update = format!("UPDATE t SET n = n RETURNING {values}");
+        for sql in [update, format!("SELECT {values} FROM t")] {
+            check(one.db.query(&sql, ()).await);
+            check(
+                one.db
+                    .transaction(async |tx| tx.query(&sql, ()).await)
+                    .await,
+            );
+        }
+    }
+    let one = single(|node| node.function("raw", Some(1), |all| Ok(all[0].as_bytes()?.to_vec())));
+    let one = one.await;
+    let row = one
+        .db
+        .query_row("SELECT raw(CAST(x'ff' AS TEXT))", ())
+        .await;
+    assert_eq!(row.unwrap().get(0), Ok(vec![255_u8]));
 }
