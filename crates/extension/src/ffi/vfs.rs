@@ -1,13 +1,16 @@
 //! The VFS, which handles markers and their journals, and passes everything else to the VFS that
 //! was the default before it.
 //!
-//! SQLite calls each method with the registered [`Shim`], and with arguments that are valid as its
-//! documentation describes.
+//! SQLite calls each method with arguments that are valid as its documentation describes. The first
+//! one isn't always the registered [`Shim`]: a library such as PROJ copies the methods of the
+//! default VFS into its own. Each copy of SQLite therefore gets its own instances of the methods,
+//! which find their shim in a slot.
 
 use std::ffi::{CStr, OsStr, c_int};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr;
+use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
@@ -37,6 +40,17 @@ struct Inner {
     below: *mut Vfs,
 }
 
+/// The shims of the first copies of SQLite in the process.
+static SLOTS: [AtomicPtr<Vfs>; NO_SLOT] = [const { AtomicPtr::new(ptr::null_mut()) }; NO_SLOT];
+
+/// The slot of all further shims, whose methods rely on their first argument.
+const NO_SLOT: usize = 4;
+
+/// Returns the shim that a method of `SLOT` belongs to, given the method's first argument.
+fn shim<const SLOT: usize>(vfs: *mut Vfs) -> *mut Vfs {
+    (SLOTS.get(SLOT)).map_or(vfs, |slot| slot.load(Ordering::Acquire))
+}
+
 /// # Safety
 ///
 /// `vfs` must point to a [`Shim`].
@@ -57,9 +71,12 @@ macro_rules! field {
 /// Defines functions that call the method of the same name of the VFS below.
 macro_rules! forward {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty, $absent:expr;)*) => {$(
-        unsafe extern "C" fn $name(vfs: *mut Vfs, $($argument: $type),*) -> $result {
-            // SAFETY: SQLite passes the shim.
-            let below = unsafe { inner(vfs) }.below;
+        unsafe extern "C" fn $name<const SLOT: usize>(
+            vfs: *mut Vfs,
+            $($argument: $type),*
+        ) -> $result {
+            // SAFETY: The slot is filled before its methods are registered.
+            let below = unsafe { inner(shim::<SLOT>(vfs)) }.below;
             match field!(below, $name) {
                 // SAFETY: The arguments are SQLite's own.
                 Some(method) => unsafe { method(below, $($argument),*) },
@@ -98,7 +115,7 @@ pub(super) fn register(api: Api) -> Result<()> {
     }
     let vfs = if existing.is_null() {
         os::watch_forks();
-        Box::into_raw(Box::new(new_shim(api, below))).cast()
+        allocate_shim(api, below)
     } else if field!(existing, app_data) == below.cast() {
         // After `sqlite3_shutdown`, SQLite makes its own VFS the default again.
         existing
@@ -114,7 +131,24 @@ pub(super) fn register(api: Api) -> Result<()> {
     }
 }
 
-fn new_shim(api: Api, below: *mut Vfs) -> Shim {
+fn allocate_shim(api: Api, below: *mut Vfs) -> *mut Vfs {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let index = COUNT.fetch_add(1, Ordering::Relaxed);
+    let new = match index {
+        0 => new_shim::<0>,
+        1 => new_shim::<1>,
+        2 => new_shim::<2>,
+        3 => new_shim::<3>,
+        NO_SLOT.. => new_shim::<NO_SLOT>,
+    };
+    let vfs = Box::into_raw(Box::new(new(api, below))).cast();
+    if let Some(slot) = SLOTS.get(index) {
+        slot.store(vfs, Ordering::Release);
+    }
+    vfs
+}
+
+fn new_shim<const SLOT: usize>(api: Api, below: *mut Vfs) -> Shim {
     let version = field!(below, version).min(3);
     let has_int64_time = version >= 2 && field!(below, current_time_int64).is_some();
     let own_bytes = c_int::try_from(size_of::<OwnFile>()).unwrap_or(c_int::MAX);
@@ -125,22 +159,22 @@ fn new_shim(api: Api, below: *mut Vfs) -> Shim {
         next: ptr::null_mut(),
         name: NAME.as_ptr(),
         app_data: below.cast(),
-        open: Some(open_any),
-        delete: Some(delete_any),
-        access: Some(access_any),
-        full_pathname: Some(full_pathname),
-        dl_open: Some(dl_open),
-        dl_error: Some(dl_error),
-        dl_sym: Some(dl_sym),
-        dl_close: Some(dl_close),
-        randomness: Some(randomness),
-        sleep: Some(sleep_or_wait),
-        current_time: Some(current_time),
-        last_error: Some(last_error),
-        current_time_int64: has_int64_time.then_some(current_time_int64),
-        set_system_call: Some(set_system_call),
-        get_system_call: Some(get_system_call),
-        next_system_call: Some(next_system_call),
+        open: Some(open_any::<SLOT>),
+        delete: Some(delete_any::<SLOT>),
+        access: Some(access_any::<SLOT>),
+        full_pathname: Some(full_pathname::<SLOT>),
+        dl_open: Some(dl_open::<SLOT>),
+        dl_error: Some(dl_error::<SLOT>),
+        dl_sym: Some(dl_sym::<SLOT>),
+        dl_close: Some(dl_close::<SLOT>),
+        randomness: Some(randomness::<SLOT>),
+        sleep: Some(sleep_or_wait::<SLOT>),
+        current_time: Some(current_time::<SLOT>),
+        last_error: Some(last_error::<SLOT>),
+        current_time_int64: has_int64_time.then_some(current_time_int64::<SLOT>),
+        set_system_call: Some(set_system_call::<SLOT>),
+        get_system_call: Some(get_system_call::<SLOT>),
+        next_system_call: Some(next_system_call::<SLOT>),
     };
     let inner = Inner { api, below };
     Shim { base, inner }
@@ -164,16 +198,25 @@ unsafe fn is_own_journal(name: Text) -> bool {
     catching(false, || path.is_some_and(markers::is_journal))
 }
 
-unsafe extern "C" fn delete_any(vfs: *mut Vfs, name: Text, sync: c_int) -> c_int {
+unsafe extern "C" fn delete_any<const SLOT: usize>(
+    vfs: *mut Vfs,
+    name: Text,
+    sync: c_int,
+) -> c_int {
     // SAFETY: The name is a C string.
     if unsafe { is_own_journal(name) } {
         return types::OK;
     }
     // SAFETY: The arguments are SQLite's own.
-    unsafe { delete(vfs, name, sync) }
+    unsafe { delete::<SLOT>(vfs, name, sync) }
 }
 
-unsafe extern "C" fn access_any(vfs: *mut Vfs, name: Text, flags: c_int, out: *mut c_int) -> c_int {
+unsafe extern "C" fn access_any<const SLOT: usize>(
+    vfs: *mut Vfs,
+    name: Text,
+    flags: c_int,
+    out: *mut c_int,
+) -> c_int {
     // SAFETY: The name is a C string.
     if unsafe { is_own_journal(name) } {
         // SAFETY: As above.
@@ -183,16 +226,16 @@ unsafe extern "C" fn access_any(vfs: *mut Vfs, name: Text, flags: c_int, out: *m
         return types::OK;
     }
     // SAFETY: The arguments are SQLite's own.
-    unsafe { access(vfs, name, flags, out) }
+    unsafe { access::<SLOT>(vfs, name, flags, out) }
 }
 
-unsafe extern "C" fn sleep_or_wait(vfs: *mut Vfs, microseconds: c_int) -> c_int {
+unsafe extern "C" fn sleep_or_wait<const SLOT: usize>(vfs: *mut Vfs, microseconds: c_int) -> c_int {
     let duration = Duration::from_micros(u64::try_from(microseconds).unwrap_or(0));
     if catching(false, || crate::sleep::intercept(duration)) {
         return microseconds;
     }
     // SAFETY: The arguments are SQLite's own.
-    unsafe { sleep(vfs, microseconds) }
+    unsafe { sleep::<SLOT>(vfs, microseconds) }
 }
 
 /// The arguments of a call of `xOpen` for a named file, which are valid during that call.
@@ -206,7 +249,7 @@ struct Opening<'a> {
     actual_flags: *mut c_int,
 }
 
-unsafe extern "C" fn open_any(
+unsafe extern "C" fn open_any<const SLOT: usize>(
     vfs: *mut Vfs,
     name: Text,
     file: *mut File,
@@ -216,9 +259,10 @@ unsafe extern "C" fn open_any(
     // SAFETY: The name is null or a C string.
     let Some(path) = (unsafe { path_of(name) }) else {
         // SAFETY: The arguments are SQLite's own.
-        return unsafe { open(vfs, name, file, flags, actual_flags) };
+        return unsafe { open::<SLOT>(vfs, name, file, flags, actual_flags) };
     };
-    // SAFETY: SQLite passes the shim.
+    let vfs = shim::<SLOT>(vfs);
+    // SAFETY: The slot is filled before its methods are registered.
     let api = &unsafe { inner(vfs) }.api;
     let opening = Opening {
         vfs,
@@ -315,7 +359,7 @@ impl Opening<'_> {
 
     fn open_below(&self, flags: c_int) -> c_int {
         // SAFETY: The arguments are SQLite's own, and the file isn't open.
-        unsafe { open(self.vfs, self.name, self.file, flags, self.actual_flags) }
+        unsafe { open::<NO_SLOT>(self.vfs, self.name, self.file, flags, self.actual_flags) }
     }
 
     fn methods(&self) -> Option<&types::IoMethods> {

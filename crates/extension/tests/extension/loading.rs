@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use sqlrep_pages_wire::Level;
 
-use crate::application::Library;
+use crate::application::{Application, Library};
 use crate::stand_in::Node;
 
 /// Returns the command's output, followed by its error output.
@@ -99,4 +99,18 @@ fn failure_of_an_attached_file_after_the_commit_damages_nothing() {
     let mut python = library.preloaded("python3");
     python.args(["-c", include_str!("full_attachment.py")]);
     assert_eq!(output(python.arg(marker)), "[('ok',)] [(4,)]\n");
+}
+
+#[test]
+fn another_vfs_can_borrow_the_methods_of_the_default() {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("app.db", |_| {});
+    let paths = [marker.with_file_name("local.db"), marker];
+    let mut python = library.preloaded("python3");
+    python.args(["-c", include_str!("derived_vfs.py")]);
+    let output = python.args(&paths).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    for path in paths {
+        assert_eq!(Application::Bundled.open(path).run("SELECT v FROM t"), "1");
+    }
 }
