@@ -27,6 +27,8 @@ pub(crate) struct Process {
     pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
     /// The warnings that have been printed.
     pub warnings: BTreeSet<String>,
+    /// The addresses of the files whose first write is awaited, each with that of its watch.
+    pub watches: BTreeMap<usize, usize>,
     /// The open sockets.
     pub sockets: Vec<RawFd>,
     /// Each path that was opened as a marker, and its number of open connections.
@@ -39,6 +41,7 @@ static PROCESS: Mutex<Process> = Mutex::new(Process {
     databases: Vec::new(),
     directories: BTreeMap::new(),
     warnings: BTreeSet::new(),
+    watches: BTreeMap::new(),
     sockets: Vec::new(),
     markers: Vec::new(),
 });

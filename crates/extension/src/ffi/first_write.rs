@@ -1,13 +1,14 @@
 //! Prints a warning at the first write to a file of the VFS below.
 //!
-//! Until then, the file has a copy of its table of methods in which two entries are replaced.
+//! Until then, the file has a copy of its table of methods in which two entries are replaced. A VFS
+//! above, such as PROJ's, may copy that table again, so the table doesn't identify the watch.
 
 use std::ffi::c_int;
 use std::ptr;
 
 use super::catching;
-use super::types::{File, IoMethods, Pointer};
-use crate::warnings;
+use super::types::{self, File, IoMethods, Pointer};
+use crate::{process, warnings};
 
 #[repr(C)]
 struct Watch {
@@ -22,6 +23,7 @@ struct Watch {
 ///
 /// `file` must be open, and not in use.
 pub(super) unsafe fn watch(file: *mut File, warning: String) {
+    let address = file.addr();
     // SAFETY: Guaranteed by the caller.
     let file = unsafe { &mut *file };
     let original = file.methods;
@@ -47,35 +49,60 @@ pub(super) unsafe fn watch(file: *mut File, warning: String) {
         original,
         warning,
     };
-    file.methods = Box::into_raw(Box::new(watch)).cast();
+    let watch = Box::into_raw(Box::new(watch));
+    file.methods = watch.cast();
+    (process::lock().watches).insert(address, watch.expose_provenance());
 }
 
-/// Gives the file its own methods again, and returns them with the warning.
+/// Returns the watch of a file, which stays valid until [`end`].
+fn watch_of(file: *mut File) -> Option<*mut Watch> {
+    let address = catching(None, || process::lock().watches.get(&file.addr()).copied());
+    address.map(ptr::with_exposed_provenance_mut)
+}
+
+/// Gives the file its own methods again.
 ///
 /// # Safety
 ///
-/// `file` must be watched.
-unsafe fn restore(file: *mut File) -> (IoMethods, String) {
-    // SAFETY: Guaranteed by the caller.
-    let file = unsafe { &mut *file };
+/// `watch` must be the watch of `file`, and no copy of its table may be used afterwards.
+unsafe fn end(file: *mut File, watch: *mut Watch) {
+    catching(None, || process::lock().watches.remove(&file.addr()));
     // SAFETY: `watch` has allocated the table, and SQLite looks it up again for each call.
-    let watch = unsafe { Box::from_raw(file.methods.cast::<Watch>().cast_mut()) };
-    file.methods = watch.original;
-    // SAFETY: The table is valid while the file is open.
-    (unsafe { watch.original.read() }, watch.warning)
+    let methods = unsafe { Box::from_raw(watch) }.original;
+    // SAFETY: Guaranteed by the caller.
+    unsafe { file.write(File { methods }) };
 }
 
 unsafe extern "C" fn close(file: *mut File) -> c_int {
-    // SAFETY: Only a watched file has this method.
-    let (methods, _) = unsafe { restore(file) };
+    let Some(watch) = watch_of(file) else {
+        return types::IOERR;
+    };
+    // SAFETY: The watch is valid.
+    let original = unsafe { (*watch).original };
+    // SAFETY: The table is valid while the file is open.
+    let close = unsafe { (*original).close };
+    // SAFETY: This is the last call on the file.
+    unsafe { end(file, watch) };
     // SAFETY: The argument is SQLite's own.
-    unsafe { (methods.close)(file) }
+    unsafe { close(file) }
 }
 
 unsafe extern "C" fn write(file: *mut File, bytes: *const u8, length: c_int, offset: i64) -> c_int {
-    // SAFETY: Only a watched file has this method.
-    let (methods, warning) = unsafe { restore(file) };
-    catching(false, || warnings::print_once(&warning));
+    let Some(watch) = watch_of(file) else {
+        return types::IOERR_WRITE;
+    };
+    // SAFETY: The watch is valid.
+    let Watch {
+        original, warning, ..
+    } = unsafe { &*watch };
+    catching(false, || warnings::print_once(warning));
+    // SAFETY: The table is valid while the file is open.
+    let write = unsafe { (**original).write };
+    // SAFETY: The file is open.
+    if unsafe { (*file).methods } == watch.cast_const().cast() {
+        // SAFETY: The file has the watch's own table, not a copy.
+        unsafe { end(file, watch) };
+    }
     // SAFETY: The arguments are SQLite's own.
-    unsafe { (methods.write)(file, bytes, length, offset) }
+    unsafe { write(file, bytes, length, offset) }
 }

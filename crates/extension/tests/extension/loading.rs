@@ -88,7 +88,7 @@ fn library_can_be_loaded_as_an_extension() {
     node.wait_until(|shared| shared.claims() == 1);
     node.shared().restart();
     assert!(python.wait().unwrap().success());
-    let connection = crate::application::Application::Bundled.open(marker);
+    let connection = Application::Bundled.open(marker);
     assert_eq!(connection.run("SELECT * FROM t"), "7");
 }
 
@@ -108,8 +108,11 @@ fn another_vfs_can_borrow_the_methods_of_the_default() {
     let paths = [marker.with_file_name("local.db"), marker];
     let mut python = library.preloaded("python3");
     python.args(["-c", include_str!("derived_vfs.py")]);
+    python.env("SQLREP_LIBRARY_LOG", "1");
     let output = python.args(&paths).output().unwrap();
     assert!(output.status.success(), "{output:?}");
+    let warnings = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(warnings.lines().count(), 1, "{warnings}");
     for path in paths {
         assert_eq!(Application::Bundled.open(path).run("SELECT v FROM t"), "1");
     }
