@@ -341,7 +341,7 @@ pub(crate) async fn compact_overdue(
 }
 
 /// Compacts one level, and logs and returns the error if that fails.
-async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) -> Option<BackupError> {
+pub(crate) async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) -> Option<BackupError> {
     let error = compact(store, level).await.err()?;
     tracing::warn!(level = level.0, %error, "failed to compact backup files");
     Some(error)

@@ -11,7 +11,7 @@ use super::retry::Backoff;
 use super::validation::Validator;
 use super::watcher::ChangeWatcher;
 use super::{Run, wait_for_shutdown};
-use crate::compactor::{Compactor, compact_overdue, is_snapshot_overdue};
+use crate::compactor::{Compactor, compact_or_warn, compact_overdue, is_snapshot_overdue};
 use crate::error::BackupError;
 use crate::levels::expire;
 use crate::monitor::Damage;
@@ -383,6 +383,11 @@ impl<'a> Replicator<'a> {
         // A single run may need the whole database every time. As changes, all those copies would
         // be compacted into every level and read by a restore.
         if !self.run.settings.once && last.is_some_and(|last| last.page_size == whole.page_size) {
+            // The database may be an outdated copy. The state that it replaces outlives level 0
+            // only as the end of a level 1 file.
+            if !self.run.settings.levels.merge.is_empty() {
+                compact_or_warn(&self.run.store, Level(1)).await;
+            }
             // This keeps level 0 free of gaps, which Litestream needs in order to follow or compact
             // the backup.
             self.put(Level::CHANGES, all, from).await?;
