@@ -37,6 +37,8 @@ pub(crate) enum UploadError {
     },
     #[error("the --auto-backup destination may have newer data than this node")]
     Superseded,
+    #[error("this node wasn't the leader, so the newest upload may lack its last changes")]
+    NotLeader,
     #[error("the --auto-backup destination timed out after {0:?}")]
     Timeout(Duration),
     #[error(transparent)]
@@ -99,10 +101,13 @@ impl AutoBackup {
             return Ok(());
         }
         if self.timestamp {
-            if uploaded.is_none() && last.was_leader {
-                self.upload(node, async { Ok(()) }).await?;
-            }
-            return Ok(());
+            return match (uploaded, last.was_leader) {
+                (Some(_), _) => Ok(()),
+                (None, true) => self.upload(node, async { Ok(()) }).await.map(drop),
+                // No marker tells what was uploaded, and a follower's upload could give outdated
+                // data the newest name.
+                (None, false) => Err(UploadError::NotLeader),
+            };
         }
         let marker = match self.claim(node).await {
             Ok(Claim::Owned(marker)) => marker,
@@ -375,6 +380,22 @@ mod tests {
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_last_node_that_cannot_make_a_timestamped_upload_fails() {
+        let directory = TempDir::new().unwrap();
+        let mut backup = auto_backup(directory.path());
+        backup.timestamp = true;
+        let mut node = start(&directory.path().join("node")).await;
+        execute(&node, SCHEMA).await;
+        node.finish_backup().await.unwrap();
+        let mut last = node.last_node().unwrap();
+        backup.finish(&node, last).await.unwrap();
+        last.was_leader = false;
+        let error = backup.finish(&node, last).await.unwrap_err();
+        assert!(error.to_string().contains("wasn't the leader"), "{error}");
+        Box::pin(node.stop()).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
