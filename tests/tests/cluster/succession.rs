@@ -385,6 +385,22 @@ fn an_unmarked_copy_names_the_state_that_it_replaces() {
 }
 
 #[test]
+fn an_unmarked_database_needs_a_takeover_to_replace_the_backup_of_a_cluster() {
+    let (site, mut owner) = Site::with_owner(Method::Continuous);
+    owner.stop(0);
+    let (backup, other) = (site.backup(), site.directory.path().join("other.db"));
+    insert(&other, 9);
+    let rejected = sqlrep(&["replicate", "-once", text(&other), text(&backup)], "");
+    assert_eq!(rejected.code, Some(1), "{}", rejected.err);
+    assert_eq!(site.rows().unwrap(), "1");
+
+    let flag = takeover_flag(&rejected.err);
+    let command = ["replicate", "-once", &flag, text(&other), text(&backup)];
+    assert_eq!(sqlrep(&command, "").code, Some(0));
+    assert_eq!(site.rows().unwrap(), "9");
+}
+
+#[test]
 fn a_plain_copy_of_a_restored_file_is_a_successor() {
     let (site, mut owner) = Site::with_owner(Method::Standalone);
     let copy = |name: &str| {

@@ -4,7 +4,7 @@
 //! The owner is the writer whose id is in the newest file. It may store anything, including an
 //! older copy of its database. A database that has neither a writer id nor a recorded restore may
 //! be that of an owner that has lost its directory. It counts as the owner's, unless it is a copy
-//! of a state in the backup or finds the owner running.
+//! of a state in the backup, finds the owner running, or the owner is a cluster.
 
 use super::capture::{self, Capture};
 use super::files::Version;
@@ -255,7 +255,8 @@ impl Run {
                 // Litestream or an earlier release may have replicated this same database.
                 None if owner_id(last).is_none() => {}
                 None if is_resumed => writer = checksum::writer(last),
-                None if writer.is_none() => {
+                // A standalone database can't be the owner of a cluster's backup.
+                None if writer.is_none() && checksum::writer(last).is_some() => {
                     tracing::warn!(
                         path = %self.path.display(),
                         "a database of unknown origin becomes the newest state of the backup; \
