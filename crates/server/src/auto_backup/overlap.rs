@@ -61,8 +61,8 @@ impl Overlap {
     }
 }
 
-/// Returns whether two databases, which may be compressed, have the same schema and rows. This call
-/// blocks.
+/// Returns whether two databases, which may be compressed, have the same [`metadata`] and rows.
+/// This call blocks.
 pub(super) fn have_same_contents(
     left: &Path,
     right: &Path,
@@ -70,18 +70,23 @@ pub(super) fn have_same_contents(
     let plain = (decompress(left)?, decompress(right)?);
     let left = plain.0.as_ref().map_or(left, NamedTempFile::path);
     let right = plain.1.as_ref().map_or(right, NamedTempFile::path);
-    Ok(definitions(left)? == definitions(right)?
+    Ok(metadata(left)? == metadata(right)?
         && Overlap::measure(left, right)?.is_complete()
         && Overlap::measure(right, left)?.is_complete())
 }
 
-/// Returns the indexes, views and triggers. Tables are compared by their columns.
-fn definitions(database: &Path) -> rusqlite::Result<Vec<Vec<u8>>> {
+/// Describes what an application stores outside its rows: the schema, the numbers in the header and
+/// the AUTOINCREMENT counters. A migration may change only these.
+fn metadata(database: &Path) -> rusqlite::Result<Vec<Vec<u8>>> {
     let sqlite = open(database)?;
-    let mut select = sqlite.prepare(
-        "SELECT CAST(sql AS BLOB) FROM sqlite_schema \
-         WHERE type != 'table' AND sql IS NOT NULL ORDER BY 1",
-    )?;
+    let mut sql = "SELECT CAST(sql AS BLOB) FROM sqlite_schema WHERE name NOT GLOB 'sqlite_*'
+        UNION ALL SELECT CAST(user_version || ' ' || application_id AS BLOB)
+        FROM pragma_user_version, pragma_application_id"
+        .to_owned();
+    if sqlite.table_exists(None, "sqlite_sequence")? {
+        sql += " UNION ALL SELECT CAST(quote(name) || quote(seq) AS BLOB) FROM sqlite_sequence";
+    }
+    let mut select = sqlite.prepare(&format!("{sql} ORDER BY 1"))?;
     select.query_map([], |row| row.get(0))?.collect()
 }
 
@@ -175,6 +180,29 @@ mod tests {
             let overlap = Overlap::measure(upload.path(), cluster.path()).unwrap();
             assert_eq!(overlap.is_complete(), is_complete);
         }
+    }
+
+    #[test]
+    fn a_change_outside_the_rows_makes_the_contents_differ() {
+        let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v);
+            INSERT INTO t (v) VALUES (1); CREATE TABLE u (v);";
+        let original = database(schema);
+        let changes = [
+            ("ANALYZE; VACUUM", true),
+            ("PRAGMA user_version = 2", false),
+            ("PRAGMA application_id = 2", false),
+            (
+                "INSERT INTO t (v) VALUES (2); DELETE FROM t WHERE v = 2",
+                false,
+            ),
+            ("DROP TABLE u; CREATE TABLE u (v UNIQUE)", false),
+        ];
+        let found = changes.map(|(change, _)| {
+            let changed = database(&format!("{schema}{change}"));
+            let is_same = have_same_contents(original.path(), changed.path());
+            (change, is_same.unwrap())
+        });
+        assert_eq!(found, changes);
     }
 
     #[test]
