@@ -54,7 +54,6 @@ jobs:
       options: --init ${{ matrix.suites == 'pods' && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
-      CARGO_PROFILE_DEV_DEBUG: "false"
     steps:
       - uses: actions/checkout@v5
         with:
