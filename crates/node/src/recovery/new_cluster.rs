@@ -64,7 +64,8 @@ impl StoppedDirectory {
     pub(super) fn recover(&self) -> Result<Survivor, NodeError> {
         let (disk, identity) = (&self.disk, &self.identity);
         if identity.cluster.0 == 0 {
-            let what = "this node does not belong to a cluster yet; start it normally to form a new cluster";
+            let what = "this node does not belong to a cluster yet; start it normally to form \
+                        a new cluster";
             return Err(NodeError::refused(what));
         }
         let node = identity.node;
