@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{env, fs};
@@ -10,6 +11,7 @@ use std::{env, fs};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use crate::error::{Error, Result};
+use crate::ffi::os;
 use crate::process;
 
 /// The variable that lists the paths that must be markers.
@@ -64,14 +66,31 @@ pub(crate) fn requirement(path: &Path) -> Option<Error> {
     )))
 }
 
+/// Returns the contents of a marker in a way that the node doesn't report as a copy. After `None`,
+/// the caller must read the file in the ordinary way.
+///
+/// Closing a descriptor drops all of the process's POSIX locks on the file, so `path` must not be
+/// expected to be an ordinary database.
+pub(crate) fn read_unnoticed(path: &Path) -> Option<Vec<u8>> {
+    let is_small = |file: &fs::Metadata| file.is_file() && file.len() < os::PIPE_BYTES as u64;
+    (fs::metadata(path).ok()).filter(|file| cfg!(target_os = "linux") && is_small(file))?;
+    let mut options = fs::File::options();
+    options.read(true).custom_flags(os::OWN_OPEN_FLAGS);
+    let contents = options.open(path).and_then(|file| os::read_mapped(&file));
+    contents.ok().filter(|contents| Marker::is_marker(contents))
+}
+
 /// Reads the marker's cluster ID again, and returns whether it has changed. An application may open
 /// the marker before a restored or recovered cluster has written its own ID.
 pub(crate) fn refresh_cluster(marker: &mut Marker) -> bool {
-    let mut contents = Vec::new();
-    let file = fs::File::open(&marker.path).map(|file| file.take(MARKER_BYTES_MAX as u64));
-    let read = file.and_then(|mut file| file.read_to_end(&mut contents));
-    match read.map(|_| Marker::parse(&contents)) {
-        Ok(Ok(new)) if !new.cluster.is_empty() && new.cluster != marker.cluster => {
+    let contents = read_unnoticed(&marker.path).or_else(|| {
+        let mut contents = Vec::new();
+        let file = fs::File::open(&marker.path).ok()?;
+        let read = (file.take(MARKER_BYTES_MAX as u64)).read_to_end(&mut contents);
+        read.ok().map(|_| contents)
+    });
+    match contents.map(|contents| Marker::parse(&contents)) {
+        Some(Ok(new)) if !new.cluster.is_empty() && new.cluster != marker.cluster => {
             marker.cluster = new.cluster;
             true
         }

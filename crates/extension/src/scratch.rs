@@ -88,7 +88,7 @@ impl Scratch {
 }
 
 /// Creates an unnamed file in the first usable one of SQLite's own temporary directories.
-fn create_file() -> io::Result<File> {
+pub(crate) fn create_file() -> io::Result<File> {
     let name = format!("sqlrep-{:032x}", u128::from_le_bytes(os::random()?));
     let configured = ["SQLITE_TMPDIR", "TMPDIR"].into_iter();
     let configured = configured.filter_map(env::var_os).map(PathBuf::from);

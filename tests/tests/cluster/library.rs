@@ -59,42 +59,6 @@ fn run_preloads_the_library_and_passes_on_arguments_and_status() {
 }
 
 #[test]
-fn run_warns_about_a_program_that_ignores_preloading() {
-    let home = tempfile::tempdir().unwrap();
-    let (home, directory) = (home.path(), home.path().join("bin"));
-    fs::create_dir(&directory).unwrap();
-    fs::write(home.join("main.c"), "int main(void) { return 42; }").unwrap();
-    for (name, flag) in [("static", "-static"), ("dynamic", "-O0")] {
-        let mut compiler = std::process::Command::new("cc");
-        compiler.args([flag, "../main.c", "-o", name]);
-        assert!(compiler.current_dir(&directory).status().unwrap().success());
-        let script = directory.join(format!("{name}-script"));
-        let interpreter = directory.join(name);
-        fs::write(&script, format!("#! {} -x\n", interpreter.display())).unwrap();
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    }
-    // The search for a program skips a file that isn't executable.
-    fs::write(home.join("static"), "").unwrap();
-    for (name, log, warns) in [
-        ("bin/static", "1", true),
-        ("static", "1", true),
-        ("static-script", "1", true),
-        ("static", "0", false),
-        ("dynamic", "1", false),
-        ("dynamic-script", "1", false),
-    ] {
-        let mut command = program();
-        command.args(["run", name]).current_dir(home);
-        command.env("PATH", std::env::join_paths([home, &directory]).unwrap());
-        command.env("XDG_CACHE_HOME", home);
-        command.env("SQLREP_LIBRARY_LOG", log);
-        let run = run(command, "");
-        let outcome = (run.code, run.err.contains("`sqlrep backup`"));
-        assert_eq!(outcome, (Some(42), warns), "{name}: {run:?}");
-    }
-}
-
-#[test]
 fn run_keeps_libuv_from_bypassing_the_library_unless_told_otherwise() {
     let home = tempfile::tempdir().unwrap();
     for (given, expected) in [(None, "0\n"), (Some("1"), "1\n")] {

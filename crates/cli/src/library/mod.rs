@@ -1,7 +1,5 @@
 //! `sqlrep library` and `sqlrep run`, which provide the SQLite extension that the binary embeds.
 
-mod linkage;
-
 use crate::exit::Exit;
 use crate::terminal;
 use clap::Args;
@@ -75,10 +73,7 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
     require.push(library.with_file_name(NODE_HOOK_NAME));
     let program = &arguments.command[0];
     let log = env::var_os("SQLREP_LIBRARY_LOG").unwrap_or_else(|| "1".into());
-    if log == "1" {
-        warn_if_static(program);
-    }
-    // Some versions of libuv open files through io_uring by default, where no copy is noticed.
+    // Some versions of libuv open files through io_uring by default, which bypasses the library.
     let io_uring = env::var_os("UV_USE_IO_URING").unwrap_or_else(|| "0".into());
     let error = process::Command::new(program)
         .args(&arguments.command[1..])
@@ -90,21 +85,6 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
         .exec();
     terminal::error(format!("failed to run {}: {error}", program.display()));
     Exit::Failed
-}
-
-/// Warns about a program in which the library can't notice a copy of a marker.
-fn warn_if_static(program: &OsStr) {
-    let finding = match linkage::static_executable(program) {
-        Ok(None) => return,
-        // sqlrep knows what a marker is.
-        Ok(Some(path)) if path.ends_with("sqlrep") => return,
-        Ok(Some(path)) => format!("{} is statically linked", path.display()),
-        Err(error) => format!("{} may be statically linked ({error})", program.display()),
-    };
-    terminal::note(&format!(
-        "warning: {finding}; such a program bypasses the preloaded library, so its file copies \
-         can't be detected. A copy of a mount's file contains no data; use `sqlrep backup`\n"
-    ));
 }
 
 fn check_embedded() -> io::Result<()> {

@@ -6,14 +6,13 @@
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
 //! allocates nor locks. Cancellation of a thread unwinds through it, so it has no destructors.
 //!
-//! The kernel offers no substitute. inotify doesn't say who read a file, and the library and the
-//! node read the marker too. fanotify needs privileges, and a seccomp filter disables setuid.
+//! The node notices the copies that bypass the wrappers, but can't tell which program made them.
 
 use std::ffi::{CStr, c_int, c_uint};
 use std::fs::File;
-use std::io::{IoSlice, Write};
+use std::io::{self, IoSlice, Write};
 use std::mem::ManuallyDrop;
-use std::os::fd::FromRawFd;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::FileExt;
 use std::ptr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,9 +22,11 @@ use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use super::types::{Pointer, Text};
 use super::{IS_IN_EXTENSION, catching, os, preload};
-use crate::warnings;
+use crate::{scratch, warnings};
 
 const STANDARD_ERROR: c_int = 2;
+const O_ACCMODE: c_int = 0o3;
+const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
 
 const WARNING: &str = ": the program opened this marker as an ordinary file, but a copy of a \
@@ -40,16 +41,33 @@ static IS_SHELL: AtomicBool = AtomicBool::new(false);
 unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
     fn fileno(stream: Pointer) -> c_int;
+    fn dup2(old: c_int, new: c_int) -> c_int;
+}
+
+/// A read of a file in /proc or /sys can have effects. Their sizes are multiples of a page.
+fn has_marker_size(file: &File) -> bool {
+    let fits = |bytes: u64| bytes < MARKER_BYTES_MAX as u64 && !bytes.is_multiple_of(4096);
+    (file.metadata()).is_ok_and(|metadata| metadata.is_file() && fits(metadata.len()))
 }
 
 fn is_marker(file: &File) -> bool {
-    // A read of a file in /proc or /sys can have effects. Their sizes are multiples of a page.
-    let has_marker_size =
-        |bytes: u64| bytes < MARKER_BYTES_MAX as u64 && !bytes.is_multiple_of(4096);
     let mut start = [0; 32];
-    (file.metadata()).is_ok_and(|metadata| metadata.is_file() && has_marker_size(metadata.len()))
-        && file.read_at(&mut start, 0).is_ok()
-        && Marker::is_marker(&start)
+    file.read_at(&mut start, 0).is_ok() && Marker::is_marker(&start)
+}
+
+/// Makes the descriptor of a marker refer to a private copy, whose reads the node doesn't report.
+fn redirect_to_copy(file: &File) -> io::Result<()> {
+    let contents = os::read_mapped(file)?;
+    if !Marker::is_marker(&contents) || contents.len() == os::PIPE_BYTES {
+        return Ok(());
+    }
+    let copy = scratch::create_file()?;
+    copy.write_all_at(&contents, 0)?;
+    // SAFETY: Both descriptors are open, and the program has yet to receive the second one.
+    match unsafe { dup2(copy.as_raw_fd(), file.as_raw_fd()) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
 }
 
 fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
@@ -61,14 +79,19 @@ fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
 ///
 /// `path` must be a C string if the descriptor isn't negative.
 unsafe fn check(descriptor: c_int, path: Text) {
-    if descriptor < 0 || !IS_ENABLED.load(Relaxed) {
+    let (is_enabled, is_shell) = (IS_ENABLED.load(Relaxed), IS_SHELL.load(Relaxed));
+    if descriptor < 0 || !(is_enabled || is_shell) {
         return;
     }
     // SAFETY: The pointer is valid in this thread.
     let errno = unsafe { __errno_location().read() };
+    let file = borrow(descriptor);
+    let may_be_marker = has_marker_size(&file);
     // The shell copies a file only in SQL functions such as `readfile()`, and may allocate there.
-    let is_type_check = || IS_SHELL.load(Relaxed) && preload::is_outside_system_sqlite();
-    if is_marker(&borrow(descriptor)) && !IS_IN_EXTENSION.get() && !is_type_check() {
+    if may_be_marker && is_shell && preload::is_outside_system_sqlite() {
+        // After a failure, the shell reads the marker itself, and the node logs a warning.
+        drop(redirect_to_copy(&file));
+    } else if may_be_marker && is_enabled && is_marker(&file) && !IS_IN_EXTENSION.get() {
         // SAFETY: Guaranteed by the caller.
         let path = unsafe { CStr::from_ptr(path) }.to_bytes();
         let parts = [b"libsqlrep: warning: ", path, WARNING.as_bytes()].map(IoSlice::new);
@@ -79,10 +102,13 @@ unsafe fn check(descriptor: c_int, path: Text) {
     unsafe { __errno_location().write(errno) };
 }
 
-/// Returns the descriptor to check. No program creates the source of a copy, but many programs
-/// ensure in that way that their database exists.
-fn unless_creating(descriptor: c_int, flags: c_int) -> c_int {
-    if flags & O_CREAT == 0 { descriptor } else { -1 }
+/// Returns the descriptor to check. Many programs ensure with `O_CREAT` that their database exists,
+/// even in the mode `a+`, so only the node can tell whether such a descriptor is read.
+fn unless_exempt(descriptor: c_int, flags: c_int) -> c_int {
+    match flags & O_CREAT != 0 || flags & (O_ACCMODE | O_APPEND) == os::OWN_OPEN_FLAGS {
+        true => -1,
+        false => descriptor,
+    }
 }
 
 fn descriptor_of(stream: Pointer) -> c_int {
@@ -131,12 +157,12 @@ macro_rules! wrappers {
 wrappers!(open, #[cfg(target_env = "gnu")] open64: {
     (path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int, ...) -> c_int,
-    path, |result| unless_creating(result, flags)
+    path, |result| unless_exempt(result, flags)
 });
 wrappers!(openat, #[cfg(target_env = "gnu")] openat64: {
     (directory: c_int, path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int, ...) -> c_int,
-    path, |result| unless_creating(result, flags)
+    path, |result| unless_exempt(result, flags)
 });
 wrappers!(fopen, #[cfg(target_env = "gnu")] fopen64: {
     (path: Text, mode: Text) -> Pointer,
@@ -166,13 +192,6 @@ extern "C" fn enable() {
         IS_SHELL.store(program.ends_with("sqlite3"), Relaxed);
         if is_enabled {
             preload::load_libzip_before_php();
-        }
-        if is_enabled && preload::is_go_program() {
-            warnings::print(&format!(
-                "warning: {} is a Go program, whose file copies can't be detected; a copy of a \
-                 mount's file contains no data, so use `sqlrep backup` or SQLite's backup API",
-                program.display()
-            ));
         }
     });
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::{c_int, c_short, c_void};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Once;
 use std::sync::atomic::AtomicU64;
@@ -29,13 +29,23 @@ type FileOffset = std::ffi::c_long;
 type FileOffset = i64;
 
 const POLLIN: c_short = 1;
+const PROT_READ: c_int = 1;
 const PROT_READ_WRITE: c_int = 3;
 const MAP_SHARED: c_int = 1;
+const MAP_PRIVATE: c_int = 2;
+
+/// Linux's `O_RDONLY | O_APPEND`. Programs have no use for this combination, so it identifies the
+/// library's own calls to its wrappers of the open functions.
+pub(crate) const OWN_OPEN_FLAGS: c_int = 0o2000;
+
+/// The number of bytes that every pipe has room for on Linux.
+pub(crate) const PIPE_BYTES: usize = 4096;
 
 unsafe extern "C" {
     fn poll(descriptors: *mut PollFd, count: PollCount, timeout_ms: c_int) -> c_int;
     fn getentropy(buffer: *mut u8, length: usize) -> c_int;
     fn close(descriptor: c_int) -> c_int;
+    fn write(descriptor: c_int, buffer: *const c_void, length: usize) -> isize;
     fn mmap(
         address: *mut c_void,
         length: usize,
@@ -82,6 +92,29 @@ pub(crate) fn random() -> io::Result<[u8; 16]> {
         0 => Ok(bytes),
         _ => Err(io::Error::last_os_error()),
     }
+}
+
+/// Returns up to [`PIPE_BYTES`] of a file, without causing an inotify event.
+///
+/// The kernel copies the mapped bytes into a pipe. If the file is truncated meanwhile, that call
+/// fails, whereas an access by the process would raise `SIGBUS`.
+pub(crate) fn read_mapped(file: &File) -> io::Result<Vec<u8>> {
+    let bytes = usize::try_from(file.metadata()?.len()).map_or(PIPE_BYTES, |n| n.min(PIPE_BYTES));
+    let (mut reader, writer) = io::pipe()?;
+    let (anywhere, descriptor) = (std::ptr::null_mut(), file.as_raw_fd());
+    // SAFETY: The kernel chooses an unused range of addresses.
+    let address = unsafe { mmap(anywhere, bytes, PROT_READ, MAP_PRIVATE, descriptor, 0) };
+    if address.addr() == usize::MAX {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: The range is mapped.
+    let written = unsafe { write(writer.as_raw_fd(), address, bytes) };
+    let written = usize::try_from(written).map_err(|_| io::Error::last_os_error());
+    // SAFETY: The range was mapped above, and there is no reference to it.
+    unsafe { munmap(address, bytes) };
+    let mut contents = vec![0; written?];
+    reader.read_exact(&mut contents)?;
+    Ok(contents)
 }
 
 /// Installs the handlers for `fork()`, once.

@@ -140,11 +140,6 @@ pub(super) fn is_outside_system_sqlite() -> bool {
     })
 }
 
-/// Returns whether the program contains Go's runtime, which makes its own system calls.
-pub(super) fn is_go_program() -> bool {
-    has_symbol(c"_cgo_topofstack")
-}
-
 /// Makes PHP's `ZipArchive` call the wrappers of the open functions.
 ///
 /// PHP loads its modules with `RTLD_DEEPBIND`, so the libraries that they bring in bypass a

@@ -303,6 +303,11 @@ impl Opening<'_> {
 
     fn open_database(&self) -> Result<c_int> {
         let requirement = markers::requirement(self.path);
+        if requirement.is_some()
+            && let Some(contents) = markers::read_unnoticed(self.path)
+        {
+            return self.open_marker(&contents);
+        }
         let code = self.open_below(match requirement {
             Some(_) => self.flags & !types::OPEN_CREATE,
             None => self.flags,
@@ -315,7 +320,11 @@ impl Opening<'_> {
         let Some(contents) = contents else {
             return requirement.map_or(Ok(code), Err);
         };
-        let marker = markers::parse(self.path, &contents)?;
+        self.open_marker(&contents)
+    }
+
+    fn open_marker(&self, contents: &[u8]) -> Result<c_int> {
+        let marker = markers::parse(self.path, contents)?;
         // SAFETY: The name is that of a main database.
         let has_parameter = |parameter| unsafe { self.api.has_parameter(self.name, parameter) };
         if has_parameter(c"nolock") {

@@ -37,11 +37,6 @@ fn copy_of_a_marker_names_the_backup_command() {
         ("bash", "tar cf copy.tar app.db"),
         ("bash", "ln -s app.db link; cat < link"),
         ("bash", "sha256sum app.db"),
-        // Every Go program that links C code exports this symbol.
-        (
-            "bash",
-            "cc -rdynamic -o go -x c - <<< 'int _cgo_topofstack; int main() {}' && ./go",
-        ),
     ] {
         let lines = warnings(program, script);
         assert_eq!(lines.len(), 1, "{script}: {lines:?}");
@@ -65,6 +60,44 @@ fn ordinary_use_prints_nothing() {
                   local.close()\n\
                   os.rename('other/read.db', 'read.db')\n\
                   sqlite3.connect('read.db').execute('SELECT * FROM t')";
+    assert_eq!(warnings("python3", script), [""; 0]);
+}
+
+/// The node reports each inotify event `IN_ACCESS` of its marker as a copy.
+#[cfg(target_os = "linux")]
+#[test]
+fn only_a_copy_causes_the_event_that_the_node_watches_for() {
+    let script = r##"
+import ctypes, os, select, sqlite3, subprocess
+open('.app.db-sqlrep', 'w').close()
+libc = ctypes.CDLL(None)
+events = libc.inotify_init()
+assert libc.inotify_add_watch(events, b'app.db', 1) > 0
+was_read = lambda: bool(select.select([events], [], [], 0)[0])
+
+sqlite3.connect('app.db').execute('CREATE TABLE t(v)')
+sqlite3.connect('file:app.db?mode=ro', uri=True).execute('SELECT * FROM t')
+sqlite3.connect(':memory:').execute("ATTACH 'app.db' AS r")
+open('app.db', 'a+').close()
+assert not was_read()
+
+# SQLite's shell reads the file before it opens the database.
+source = b"""#include <stdio.h>
+const char *sqlite3_libversion(void);
+int main(void) {
+    char line[99];
+    sqlite3_libversion();
+    return fputs(fgets(line, sizeof line, fopen("app.db", "rb")), stdout) < 0;
+}"""
+subprocess.run('cc -o sqlite3 -x c - -l:libsqlite3.so.0'.split(), input=source, check=True)
+for log in '0', '1':
+    environment = dict(os.environ, SQLREP_LIBRARY_LOG=log)
+    assert subprocess.check_output('./sqlite3', env=environment) == b'sqlrep marker 1\n'
+assert not was_read()
+
+os.pread(os.open('app.db', os.O_RDWR | os.O_CREAT), 100, 0)
+assert was_read()
+"##;
     assert_eq!(warnings("python3", script), [""; 0]);
 }
 

@@ -50,6 +50,10 @@ fn in_the_way(path: &Path, kind: &str) -> io::Error {
     io::Error::other(format!("{path} exists and is not {kind}; move it away"))
 }
 
+fn lost(file: &Path, what: &str) -> io::Result<()> {
+    Err(io::Error::other(format!("{} {what}", file.display())))
+}
+
 /// Returns the contents of the marker at `path`, if there is one. Fails for any other file.
 fn read_marker(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match read_start(path)? {
@@ -116,13 +120,13 @@ impl MountFiles {
         self.cluster
     }
 
-    /// Fails if a file has been deleted, or if the marker no longer leads to this node.
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(super) fn marker_path(&self) -> &Path {
+        &self.marker.path
+    }
+
+    /// Fails if the file at the marker's path no longer leads to this node.
+    pub(super) fn check_contents(&self) -> io::Result<()> {
         let path = &self.marker.path;
-        let lost = |file: &Path, what: &str| {
-            let file = file.display();
-            Err(io::Error::other(format!("{file} {what}")))
-        };
         let is_ours = |found: Marker| {
             (&found.path, &found.socket) == (path, &self.marker.socket)
                 && (found.cluster.is_empty() || found.cluster == self.marker.cluster)
@@ -134,6 +138,12 @@ impl MountFiles {
                         aren't replicated; move it away and restart the node";
             return lost(path, what);
         }
+        Ok(())
+    }
+
+    /// Fails if a file has been deleted.
+    pub(super) fn check_existence(&self) -> io::Result<()> {
+        let path = &self.marker.path;
         for file in [path, &self.marker.socket, &Marker::guard_path(path)] {
             if file_type(file)?.is_none() {
                 return lost(file, "is missing; restart the node to create it again");

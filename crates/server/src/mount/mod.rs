@@ -19,6 +19,8 @@ mod listener;
 mod move_in;
 mod origin;
 #[cfg(unix)]
+mod reads;
+#[cfg(unix)]
 mod watcher;
 
 pub(crate) use admission::{admit_seed, marked_cluster};

@@ -1,4 +1,5 @@
-//! Keeps the cluster ID in the markers current, and reports mounts that applications can't use.
+//! Keeps the cluster ID in the markers current, and reports copies of a marker and mounts that
+//! applications can't use.
 //!
 //! A lost marker isn't written again while the node runs. A program that has deleted its database
 //! expects an empty one, and an operator may be moving the database out.
@@ -6,6 +7,7 @@
 use super::Mount;
 use super::admission::rejection;
 use super::files::MountFiles;
+use super::reads::ReadWatch;
 use crate::ServerError;
 use sqlrep_core::ClusterId;
 use sqlrep_node::{Ancestry, Node};
@@ -14,13 +16,17 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Interval between checks of the mounts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval at which a node is polled while applications wait for its cluster or its data.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Minimum interval between warnings about copies of one marker. The library of an earlier release
+/// reads the marker for each connection.
+const COPY_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The marker of a mount that is being served.
 pub(super) struct WatchedMarker {
@@ -30,6 +36,9 @@ pub(super) struct WatchedMarker {
     obstacle: watch::Sender<Option<String>>,
     /// The problem that was last logged.
     problem: Option<String>,
+    reads: ReadWatch,
+    /// When a copy was last logged.
+    warned: Option<Instant>,
 }
 
 impl WatchedMarker {
@@ -53,6 +62,8 @@ impl WatchedMarker {
             files,
             obstacle: watch::Sender::new(obstacle),
             problem: None,
+            reads: ReadWatch::default(),
+            warned: None,
         })
     }
 
@@ -78,14 +89,35 @@ impl WatchedMarker {
     async fn check(&mut self, cluster: Option<ClusterId>) -> io::Result<()> {
         if cluster.is_some() {
             if cluster != self.files.cluster() {
+                self.reads.reset();
                 let mut files = self.files.clone();
                 let write = move || files.write_marker(cluster).map(|()| files);
                 self.files = tokio::task::spawn_blocking(write).await??;
             }
             self.obstacle.send_replace(None);
         }
-        let files = self.files.clone();
-        tokio::task::spawn_blocking(move || files.check()).await?
+        let (files, mut reads) = (self.files.clone(), std::mem::take(&mut self.reads));
+        let check = move || {
+            let was_read = reads.poll(files.marker_path(), || files.check_contents());
+            (reads, was_read, files.check_existence())
+        };
+        let (reads, was_read, existence) = tokio::task::spawn_blocking(check).await?;
+        self.reads = reads;
+        if was_read? {
+            self.log_copy();
+        }
+        existence
+    }
+
+    fn log_copy(&mut self) {
+        if (self.warned).is_none_or(|warned| warned.elapsed() >= COPY_WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            tracing::warn!(
+                path = %self.mount.path.display(),
+                "a program read a mount's marker as an ordinary file, but a copy of a marker \
+                 contains no data; use `sqlrep backup` or SQLite's backup API to copy the database"
+            );
+        }
     }
 
     fn log_change(&mut self, problem: Option<String>) {

@@ -4,6 +4,7 @@
 #[path = "../../../../crates/extension/tests/extension/application.rs"]
 mod application;
 mod compatibility;
+mod copies;
 mod failures;
 mod history;
 mod limits;
