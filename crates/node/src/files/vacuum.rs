@@ -88,7 +88,7 @@ fn needs_compaction(reply: &Reply) -> bool {
         return false;
     };
     error.code == ffi::SQLITE_FULL
-        || error.message.contains("(steps_max)")
+        || error.exceeds_steps()
         || NEEDS_APPLICATION
             .iter()
             .any(|start| error.message.starts_with(start))

@@ -7,6 +7,7 @@
 pub(crate) mod codec;
 mod counters;
 mod function_write;
+pub(crate) mod steps;
 pub(crate) mod text_bytes;
 pub(crate) mod timeout;
 

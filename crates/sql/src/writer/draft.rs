@@ -14,6 +14,7 @@
 use super::replay::TextResult;
 use super::{Counters, ExecutionContext, OpenTransaction, TransactionReply, Writer};
 use crate::budget::Stop;
+use crate::control::text_bytes;
 use crate::pragma::Role;
 use crate::replay::{Digest, Replay};
 use crate::{
@@ -169,12 +170,12 @@ impl Draft {
             true => request.sql_statements(),
             false => &request.statements,
         };
-        let statements = statements
-            .iter()
-            .cloned()
-            .map(Statement::without_text_bytes);
-        let stripped = (*replay_rules < Rules::V8).then(|| Request {
-            statements: statements.collect(),
+        let wants_bytes = |statement: &Statement| text_bytes::is_requested(&statement.parameters);
+        let must_strip = *replay_rules < Rules::V6
+            || *replay_rules < Rules::V8 && statements.iter().any(wants_bytes);
+        let statements = statements.iter().cloned();
+        let stripped = must_strip.then(|| Request {
+            statements: statements.map(Statement::without_text_bytes).collect(),
             qualify_columns: request.qualify_columns,
             ..Request::default()
         });

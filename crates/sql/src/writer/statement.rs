@@ -209,13 +209,8 @@ impl WriterState {
         if self.budget.has_timed_out() {
             return reject(ffi::SQLITE_INTERRUPT, crate::control::timeout::MESSAGE);
         }
-        let max = self.settings.steps_max;
-        reject(
-            ffi::SQLITE_INTERRUPT,
-            format!(
-                "the request takes more than {max} steps of SQLite's virtual machine (steps_max); split it, or add an index"
-            ),
-        )
+        let message = crate::control::steps::message(self.settings.steps_max);
+        reject(ffi::SQLITE_INTERRUPT, message)
     }
 
     /// Returns the error for a result that exceeds the reply limit. The `effect` module matches the
