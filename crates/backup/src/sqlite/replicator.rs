@@ -382,12 +382,8 @@ impl<'a> Replicator<'a> {
             .filter(|_| self.writer.damage().is_none());
         // A single run may need the whole database every time. As changes, all those copies would
         // be compacted into every level and read by a restore.
-        if !self.run.settings.once && last.is_some_and(|last| last.page_size == whole.page_size) {
-            // The database may be an outdated copy. The state that it replaces outlives level 0
-            // only as the end of a level 1 file.
-            if !self.run.settings.levels.merge.is_empty() {
-                compact_or_warn(&self.run.store, Level(1)).await;
-            }
+        let fits = last.is_some_and(|last| last.page_size == whole.page_size);
+        if !self.run.settings.once && fits && self.preserve_newest_state().await {
             // This keeps level 0 free of gaps, which Litestream needs in order to follow or compact
             // the backup.
             self.put(Level::CHANGES, all, from).await?;
@@ -403,6 +399,14 @@ impl<'a> Replicator<'a> {
         // Any damage that was found in the earlier files no longer matters.
         self.validator = Validator::start(self.run);
         Ok(true)
+    }
+
+    /// Makes the newest state the end of a level 1 file, so that it outlives level 0 even if an
+    /// outdated copy replaces the database. If this fails, the caller must upload a snapshot, whose
+    /// gap in level 0 ends a later merge at the same state.
+    async fn preserve_newest_state(&mut self) -> bool {
+        let is_compacted = !self.run.settings.levels.merge.is_empty();
+        !is_compacted || compact_or_warn(&self.run.store, Level(1)).await.is_none()
     }
 
     /// Uploads the next transaction as a change or a snapshot, and retries with the same pages

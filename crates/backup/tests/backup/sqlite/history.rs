@@ -298,18 +298,28 @@ async fn a_newer_transaction_of_another_writer_is_an_error() {
 
 #[tokio::test]
 async fn compaction_keeps_the_last_state_of_a_replaced_database() {
-    let mut fixture = Fixture::without_checkpoints();
-    let insert = async |fixture: &mut Fixture| fixture.insert("u", 1);
-    fixture.replicate_during(insert).await.unwrap();
-    let replaced = fixture.newest().await.max;
-    // Closing the last connection deletes the WAL, so the next run uploads the whole database.
-    fixture.insert("u", 1);
-    fixture.disconnect();
-    fixture.connect();
-    fixture.replicate_during(insert).await.unwrap();
-    let store = &fixture.store;
-    sqlrep_backup::compact(store, Level(1)).await.unwrap();
-    let merged = store.list(Level(1)).await.unwrap();
-    let is_kept = merged.iter().any(|file| file.id.max == replaced);
-    assert!(is_kept, "{replaced}: {merged:?}");
+    for (once, can_compact) in [(false, true), (false, false), (true, false)] {
+        let mut fixture = Fixture::without_checkpoints();
+        let store = fixture.store.clone();
+        fixture.store = faulty(&store, move |call| {
+            let is_merge = matches!(call, Call::Put(file) if file.level == Level(1));
+            (is_merge && !can_compact).then_some(Fault::Outage)
+        });
+        let insert = async |fixture: &mut Fixture| fixture.insert("u", 1);
+        fixture.replicate_during(insert).await.unwrap();
+        let replaced = fixture.newest().await.max;
+        // Closing the last connection deletes the WAL, so the next run uploads the whole database.
+        fixture.insert("u", 1);
+        fixture.disconnect();
+        fixture.connect();
+        match once {
+            true => fixture.replicate_once().await,
+            false => fixture.replicate_during(insert).await.unwrap(),
+        }
+        sqlrep_backup::compact(&store, Level(1)).await.unwrap();
+        let merged = store.list(Level(1)).await.unwrap();
+        let is_kept = merged.iter().any(|file| file.id.max == replaced);
+        assert!(is_kept, "{once} {can_compact} {replaced}: {merged:?}");
+        fixture.assert_restores().await;
+    }
 }
