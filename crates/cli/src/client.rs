@@ -5,7 +5,7 @@
 //! choose. Proxy settings in the environment are ignored, because nodes are expected to be on a
 //! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
 
-use crate::https::Https;
+use crate::https::{HandshakeFailed, Https};
 use serde::Deserialize;
 use serde_json::Value;
 use sqlrep_access::{Connector as TlsConnector, Credentials};
@@ -73,6 +73,9 @@ pub(crate) enum ClientError {
         target: String,
         source: Box<ureq::Error>,
     },
+    /// The TLS handshake failed, so the request was not sent.
+    #[error("the TLS handshake with {target} failed: {cause}; check --addr and --ca-cert")]
+    Handshake { target: String, cause: String },
     /// The write may or may not have been applied.
     #[error(
         "the outcome of the request is unknown: {0}; check whether it was applied before you \
@@ -212,9 +215,16 @@ impl Client {
     }
 
     fn unreachable(&self, source: ureq::Error) -> ClientError {
-        ClientError::Unreachable {
-            target: self.target.to_string(),
-            source: Box::new(source),
+        let target = self.target.to_string();
+        match source {
+            ureq::Error::Other(cause) if cause.is::<HandshakeFailed>() => {
+                let cause = cause.to_string();
+                ClientError::Handshake { target, cause }
+            }
+            source => {
+                let source = Box::new(source);
+                ClientError::Unreachable { target, source }
+            }
         }
     }
 
@@ -379,6 +389,7 @@ fn certainly_unsent(error: &ureq::Error) -> bool {
             matches!(step, ureq::Timeout::Resolve | ureq::Timeout::Connect)
         }
         ureq::Error::Io(error) => error.kind() == std::io::ErrorKind::ConnectionRefused,
+        ureq::Error::Other(cause) => cause.is::<HandshakeFailed>(),
         _ => false,
     }
 }
@@ -485,6 +496,27 @@ mod tests {
             matches!(error, Err(ClientError::Unreachable { .. })),
             "{error:?}"
         );
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the client uses real sockets")]
+    fn a_failed_handshake_is_not_an_unknown_outcome() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = format!("https://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || drop(listener.accept().unwrap()));
+        let trust = sqlrep_access::Trust {
+            any: true,
+            ..Default::default()
+        };
+        let auth = ClientAuth {
+            certificates: Some(Arc::new(TlsConnector::new(trust, None).unwrap())),
+            credentials: None,
+        };
+        let client = Client::with_auth(target.parse().unwrap(), auth);
+        let error = client.request(&serde_json::json!(["SELECT 1"]), "weak");
+        let error = error.unwrap_err().to_string();
+        assert!(error.starts_with("the TLS handshake with"), "{error}");
+        server.join().unwrap();
     }
 
     proptest! {

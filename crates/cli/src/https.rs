@@ -10,6 +10,15 @@ use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport, TransportAdapter,
 };
 
+/// The cause of a failed handshake. Its type tells the client that no request was sent.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct HandshakeFailed(String);
+
+fn handshake_failed(cause: impl fmt::Display) -> Error {
+    Error::Other(Box::new(HandshakeFailed(cause.to_string())))
+}
+
 /// Performs the TLS handshake on an established connection.
 pub(crate) struct Https(pub(crate) Arc<Certificates>);
 
@@ -34,12 +43,12 @@ impl<In: Transport> Connector<In> for Https {
         };
         let host = details.uri.host().unwrap_or_default();
         let name = rustls::pki_types::ServerName::try_from(host.trim_matches(['[', ']']))
-            .map_err(|_| Error::Tls("the host is not a valid TLS server name"))?;
+            .map_err(|_| handshake_failed("the host is not a valid TLS server name"))?;
         let client = rustls::ClientConnection::new(self.0.config(), name.to_owned());
-        let mut conn = client.map_err(|error| Error::Io(std::io::Error::other(error)))?;
+        let mut conn = client.map_err(handshake_failed)?;
         let mut sock = TransportAdapter::new(transport.boxed(), details.current_time.clone());
         sock.set_timeout(details.timeout);
-        conn.complete_io(&mut sock)?;
+        conn.complete_io(&mut sock).map_err(handshake_failed)?;
         let config = details.config;
         Ok(Some(Encrypted {
             buffers: LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size()),
