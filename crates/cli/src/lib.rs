@@ -57,6 +57,8 @@ mod usage;
 mod version;
 
 pub use exit::Exit;
+#[doc(hidden)]
+pub use node::set_page_release;
 
 use arguments::{Command, Program};
 use clap::CommandFactory;

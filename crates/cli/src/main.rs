@@ -8,5 +8,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
     sqlrep_service::release::set_commit(env!("SOURCE_COMMIT"));
+    #[cfg(target_os = "linux")]
+    sqlrep_cli::set_page_release(sqlrep_vfs::release_freed_pages);
     sqlrep_cli::run(std::env::args_os())
 }

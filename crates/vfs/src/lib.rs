@@ -90,6 +90,8 @@ mod error;
 mod fatal;
 mod file;
 mod images;
+#[cfg(target_os = "linux")]
+mod jemalloc;
 mod layer;
 mod loadable;
 #[cfg_attr(
@@ -127,6 +129,9 @@ pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use jemalloc::release_freed_pages;
 pub use loadable::Library;
 pub use local_time::{LocalTime, LocalTimeScope};
 pub use math::add_math_functions;

@@ -129,6 +129,22 @@ fn consumers_of_a_large_event_need_little_memory() {
     assert!(added < 40 * MIB, "{} MiB", added / MIB);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn freed_buffers_of_large_events_do_not_add_up() {
+    let mut cluster = Cluster::with_flags(1, &["--memory=128MiB", "--change-feed"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    node.execute_ok("CREATE TABLE t (x)");
+    let idle = most_resident_of(node.pid()).unwrap();
+    for rows in [95, 95, 250] {
+        node.execute_ok(&insert_rows(rows, "randomblob(100000)"));
+    }
+    // The unoptimized binary is too large for a test of the total.
+    let added = most_resident_of(node.pid()).unwrap() - idle;
+    assert!(added < 80 * MIB, "{} MiB", added / MIB);
+}
+
 fn events_that_exceed_the_memory_of_a_write_are_a_gap() {
     let flags = ["--change-feed", "--setting=write_memory_bytes_max=8MiB"];
     let mut cluster = Cluster::with_flags(1, &flags);

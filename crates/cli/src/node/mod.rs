@@ -9,6 +9,7 @@
 //!
 //! A flag takes precedence over the environment, and the environment over the file.
 
+mod allocator;
 mod arguments;
 mod backup;
 mod change_feed;
@@ -26,6 +27,7 @@ mod sources;
 mod telemetry;
 mod values;
 
+pub use allocator::set_page_release;
 pub(crate) use run::{run, run_as_rqlited};
 pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;

@@ -2,7 +2,7 @@
 
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
-use super::{choose_data, ready};
+use super::{allocator, choose_data, ready};
 use crate::exit::Exit;
 use crate::{logging, terminal};
 use sqlrep_access::AccessError;
@@ -124,6 +124,9 @@ fn run_with(
     };
     for warning in &settings.warnings {
         terminal::note(&format!("warning: {warning}\n"));
+    }
+    if settings.has_memory_limit {
+        allocator::release_freed_pages();
     }
     match serve(settings) {
         Ok(()) => Exit::Ok,

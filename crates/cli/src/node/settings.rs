@@ -29,6 +29,7 @@ pub(super) struct NodeSettings {
     /// loads from files.
     pub(super) server: ServerOptions,
     pub(super) security: Security,
+    pub(super) has_memory_limit: bool,
     pub(super) log_format: LogFormat,
     pub(super) log_level: String,
     /// The file descriptor on which readiness is reported.
@@ -73,6 +74,7 @@ impl NodeSettings {
             server,
             warnings,
             security,
+            has_memory_limit: arguments.memory.is_some(),
             log_format: arguments.log_format.unwrap_or_default(),
             log_level,
             ready_fd: arguments.ready_fd,
