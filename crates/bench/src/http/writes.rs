@@ -172,7 +172,7 @@ type Own<'a> = &'a dyn Fn(&str, &'static str, &dyn Fn(&Round) -> f64) -> Row;
 
 /// Returns the row for the latency of one client, relative to the raw probe or to the sync floor.
 fn latency(floor: Option<Duration>, own: Own<'_>) -> Row {
-    match floor {
+    match floor.filter(|floor| !floor.is_zero()) {
         None => own("1 client: p50 / (2 raw p50 + 0.6 ms)", "x", &|round| {
             round.one.slice.p50_us() / (2.0 * round.raw.p50_us() + LATENCY_EXTRA_US)
         })
@@ -211,4 +211,16 @@ fn cpu(rounds: &Rounds<Round>) -> impl Iterator<Item = Row> {
     });
     let nodes = nodes.map(|row| row.target(Target::AtMost(120.0)));
     nodes.into_iter().chain(load)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latency_is_not_divided_by_a_floor_of_zero() {
+        let name = |floor| latency(floor, &|name, unit, _| Row::of(name, "", unit, &[1.0])).name;
+        assert_eq!(name(Some(Duration::ZERO)), name(None));
+        assert_ne!(name(Some(FLOOR_LATENCY)), name(None));
+    }
 }
