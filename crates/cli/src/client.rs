@@ -5,26 +5,21 @@
 //! choose. Proxy settings in the environment are ignored, because nodes are expected to be on a
 //! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
 
-use crate::https::{HandshakeFailed, Https};
+use crate::blocking_http::{Body, Connections, TimeLimit};
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::http::request::Builder;
+use hyper::{HeaderMap, Request, Response, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
+use sqlrep_access::http::RequestError;
 use sqlrep_access::{Connector as TlsConnector, Credentials};
 use std::fmt;
 use std::io::Read;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use ureq::http::header::AUTHORIZATION;
-use ureq::http::{HeaderMap, HeaderValue, Response, StatusCode};
-use ureq::middleware::{Middleware, MiddlewareNext};
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{Connector, TcpConnector};
-use ureq::{Agent, SendBody};
 
 const HTTPS: &str = "https://";
-
-/// Timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for a request. It is longer than the node's own default timeout of 30 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,14 +63,11 @@ impl Target {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
     /// The request or its response was not delivered.
-    #[error("failed to reach {target}: {source}; check --addr and that the node is running")]
-    Unreachable {
-        target: String,
-        source: Box<ureq::Error>,
-    },
-    /// The TLS handshake failed, so the request was not sent.
-    #[error("the TLS handshake with {target} failed: {cause}; check --addr and --ca-cert")]
-    Handshake { target: String, cause: String },
+    #[error(
+        "failed to reach {target}: {cause}; check --addr{} and that the node is running",
+        if target.is_encrypted() { ", --ca-cert" } else { "" }
+    )]
+    Unreachable { target: Target, cause: String },
     /// The write may or may not have been applied.
     #[error(
         "the outcome of the request is unknown: {0}; check whether it was applied before you \
@@ -125,22 +117,6 @@ pub(crate) struct RawResponse {
     pub(crate) has_level: bool,
 }
 
-/// Middleware that adds the `Authorization` header to every request.
-struct AddAuthorization(String);
-
-impl Middleware for AddAuthorization {
-    fn handle(
-        &self,
-        mut request: ureq::http::Request<SendBody<'_>>,
-        next: MiddlewareNext<'_>,
-    ) -> Result<Response<ureq::Body>, ureq::Error> {
-        let mut header = HeaderValue::from_str(&self.0).map_err(ureq::http::Error::from)?;
-        header.set_sensitive(true);
-        request.headers_mut().insert(AUTHORIZATION, header);
-        next.handle(request)
-    }
-}
-
 /// The TLS configuration and credentials of a client.
 #[derive(Clone, Default)]
 pub(crate) struct ClientAuth {
@@ -149,64 +125,47 @@ pub(crate) struct ClientAuth {
     pub(crate) credentials: Option<Credentials>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Client {
-    agent: Agent,
+    connections: Connections,
     target: Target,
-    auth: ClientAuth,
+    credentials: Option<Credentials>,
+    limit: TimeLimit,
 }
 
 impl Client {
     pub(crate) fn with_auth(target: Target, auth: ClientAuth) -> Self {
-        Self::with_timeouts(target, auth, Some(REQUEST_TIMEOUT), None)
+        Self {
+            connections: Connections::new(auth.certificates),
+            target,
+            credentials: auth.credentials,
+            limit: TimeLimit::Total(REQUEST_TIMEOUT),
+        }
     }
 
     /// Returns a client for the same node without a request timeout, for SQL and file transfers.
     pub(crate) fn unlimited(&self) -> Self {
-        Self::with_timeouts(self.target.clone(), self.auth.clone(), None, None)
+        self.with_limit(TimeLimit::None)
     }
 
     /// Returns a client for the same node with the default request timeout.
     pub(crate) fn limited(&self) -> Self {
-        Self::with_auth(self.target.clone(), self.auth.clone())
+        self.with_limit(TimeLimit::Total(REQUEST_TIMEOUT))
     }
 
     /// Returns a client for `target` with the same credentials, whose requests fail only if the
     /// node sends nothing for `silence_max`.
     pub(crate) fn streaming(&self, target: Target, silence_max: Duration) -> Self {
-        Self::with_timeouts(target, self.auth.clone(), None, Some(silence_max))
+        Self {
+            target,
+            ..self.with_limit(TimeLimit::Silence(silence_max))
+        }
     }
 
-    fn with_timeouts(
-        target: Target,
-        auth: ClientAuth,
-        timeout: Option<Duration>,
-        silence_max: Option<Duration>,
-    ) -> Self {
-        let config = Agent::config_builder()
-            .proxy(None)
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .http_status_as_error(false)
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_per_read(silence_max)
-            .timeout_global(timeout);
-        let config = match &auth.credentials {
-            None => config.build(),
-            Some(credentials) => config
-                .middleware(AddAuthorization(credentials.header()))
-                .build(),
-        };
-        let agent = match &auth.certificates {
-            None => config.new_agent(),
-            Some(certificates) => {
-                let sockets = TcpConnector::default().chain(Https(certificates.clone()));
-                Agent::with_parts(config, sockets, DefaultResolver::default())
-            }
-        };
+    fn with_limit(&self, limit: TimeLimit) -> Self {
         Self {
-            agent,
-            target,
-            auth,
+            limit,
+            ..self.clone()
         }
     }
 
@@ -214,18 +173,34 @@ impl Client {
         &self.target
     }
 
-    fn unreachable(&self, source: ureq::Error) -> ClientError {
-        let target = self.target.to_string();
-        match source {
-            ureq::Error::Other(cause) if cause.is::<HandshakeFailed>() => {
-                let cause = cause.to_string();
-                ClientError::Handshake { target, cause }
-            }
-            source => {
-                let source = Box::new(source);
-                ClientError::Unreachable { target, source }
-            }
+    fn unreachable(&self, cause: impl ToString) -> ClientError {
+        let (target, cause) = (self.target.clone(), cause.to_string());
+        ClientError::Unreachable { target, cause }
+    }
+
+    /// Converts the error of a request that may change something.
+    fn failed_write(&self, error: RequestError) -> ClientError {
+        match error {
+            RequestError::Interrupted(cause) => ClientError::Unknown(cause),
+            RequestError::Connect(_) | RequestError::Proxy(_) => self.unreachable(error),
         }
+    }
+
+    fn prepare<B>(&self, head: Builder, path: &str, body: B) -> Result<Request<B>, ClientError> {
+        let mut head = head.uri(format!("{}{path}", self.target));
+        if let Some(credentials) = &self.credentials {
+            let header = HeaderValue::try_from(credentials.header());
+            let mut header = header.map_err(|error| self.unreachable(error))?;
+            header.set_sensitive(true);
+            head = head.header(AUTHORIZATION, header);
+        }
+        head.body(body).map_err(|error| self.unreachable(error))
+    }
+
+    fn start_get(&self, path: &str) -> Result<Response<Body>, ClientError> {
+        let request = self.prepare(Request::builder(), path, String::new())?;
+        let sent = self.connections.send(request, self.limit);
+        sent.map_err(|error| self.unreachable(error))
     }
 
     /// Runs statements at a read consistency level. Each statement is a SQL string, or an array of
@@ -261,20 +236,15 @@ impl Client {
         key: Option<&str>,
         body: &str,
     ) -> Result<RawResponse, ClientError> {
-        let mut request = ureq::http::Request::builder()
+        let mut head = Request::builder()
             .method(method)
-            .uri(format!("{}{path}", self.target))
             .header("content-type", "application/json");
         if let Some(key) = key {
-            request = request.header("idempotency-key", key);
+            head = head.header("idempotency-key", key);
         }
-        let request = request.body(body);
-        let request = request.map_err(|error| ClientError::Malformed(error.to_string()))?;
-        let response = match self.agent.run(request) {
-            Ok(response) => response,
-            Err(error) if certainly_unsent(&error) => return Err(self.unreachable(error)),
-            Err(error) => return Err(ClientError::Unknown(error.to_string())),
-        };
+        let request = self.prepare(head, path, body.to_owned())?;
+        let sent = self.connections.send(request, self.limit);
+        let response = sent.map_err(|error| self.failed_write(error))?;
         let unknown = response.headers().contains_key("x-sqlrep-outcome");
         let has_level = response.headers().contains_key("x-sqlrep-level");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
@@ -292,16 +262,14 @@ impl Client {
         &self,
         path: &str,
     ) -> Result<(HeaderMap, impl Read + use<>), ClientError> {
-        let sent = self.agent.get(format!("{}{path}", self.target)).call();
-        let response = sent.map_err(|error| self.unreachable(error))?;
+        let response = self.start_get(path)?;
         if !response.status().is_success() {
             let (status, text) = read(response).map_err(ClientError::Malformed)?;
             let rejected = check_status(status, &text).err();
             return Err(rejected.unwrap_or(ClientError::Malformed(text)));
         }
-        let headers = response.headers().clone();
-        let body = response.into_body().into_with_config();
-        Ok((headers, body.limit(u64::MAX).reader()))
+        let (head, body) = response.into_parts();
+        Ok((head.headers, body))
     }
 
     /// Starts a GET request whose response may never end. Returns a reader of the body, or the
@@ -311,11 +279,11 @@ impl Client {
         path: &str,
         query: Vec<(&str, &String)>,
     ) -> Result<Result<impl Read + use<>, (StatusCode, String)>, ClientError> {
-        let request = self.agent.get(format!("{}{path}", self.target));
-        let sent = request.query_pairs(query).call();
-        let response = sent.map_err(|error| self.unreachable(error))?;
+        let mut encoded = url::form_urlencoded::Serializer::new(String::new());
+        let query = encoded.extend_pairs(query).finish();
+        let response = self.start_get(&format!("{path}?{query}"))?;
         Ok(match response.status().is_success() {
-            true => Ok(response.into_body().into_reader()),
+            true => Ok(response.into_body()),
             false => Err(read(response).map_err(ClientError::Malformed)?),
         })
     }
@@ -324,15 +292,11 @@ impl Client {
     pub(crate) fn upload(
         &self,
         path: &str,
-        mut file: impl Read,
+        file: &mut dyn Read,
     ) -> Result<Vec<String>, ClientError> {
-        let request = self.agent.post(format!("{}{path}", self.target));
-        let sent = request.send(SendBody::from_reader(&mut file));
-        let response = match sent {
-            Ok(response) => response,
-            Err(error) if certainly_unsent(&error) => return Err(self.unreachable(error)),
-            Err(error) => return Err(ClientError::Unknown(error.to_string())),
-        };
+        let request = self.prepare(Request::builder().method("POST"), path, file)?;
+        let sent = self.connections.upload(request);
+        let response = sent.map_err(|error| self.failed_write(error))?;
         let unknown = response.headers().get("x-sqlrep-outcome");
         let unknown = unknown.is_some_and(|outcome| outcome == "unknown");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
@@ -375,27 +339,12 @@ impl Client {
     }
 
     fn get(&self, path: &str) -> Result<(StatusCode, String), ClientError> {
-        let sent = self.agent.get(format!("{}{path}", self.target)).call();
-        let response = sent.map_err(|error| self.unreachable(error))?;
-        read(response).map_err(ClientError::Malformed)
-    }
-}
-
-/// Returns whether it is certain that no part of the request reached a node.
-fn certainly_unsent(error: &ureq::Error) -> bool {
-    match error {
-        ureq::Error::HostNotFound | ureq::Error::ConnectionFailed | ureq::Error::BadUri(_) => true,
-        ureq::Error::Timeout(step) => {
-            matches!(step, ureq::Timeout::Resolve | ureq::Timeout::Connect)
-        }
-        ureq::Error::Io(error) => error.kind() == std::io::ErrorKind::ConnectionRefused,
-        ureq::Error::Other(cause) => cause.is::<HandshakeFailed>(),
-        _ => false,
+        read(self.start_get(path)?).map_err(ClientError::Malformed)
     }
 }
 
 /// Returns the status and the body. For a redirect, returns the target instead of the body.
-fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> {
+fn read(response: Response<Body>) -> Result<(StatusCode, String), String> {
     let status = response.status();
     if status.is_redirection() {
         let location = response.headers().get("location");
@@ -403,9 +352,14 @@ fn read(response: Response<ureq::Body>) -> Result<(StatusCode, String), String> 
             location.map(|location| String::from_utf8_lossy(location.as_bytes()).into_owned());
         return Ok((status, location.unwrap_or_default()));
     }
-    let mut body = response.into_body();
-    let bytes = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
-    let bytes = bytes.map_err(|error| error.to_string())?;
+    let mut bytes = Vec::new();
+    let mut body = response.into_body().take(RESPONSE_BYTES_MAX + 1);
+    body.read_to_end(&mut bytes)
+        .map_err(|error| error.to_string())?;
+    if body.limit() == 0 {
+        let mib = RESPONSE_BYTES_MAX >> 20;
+        return Err(format!("the response is larger than {mib} MiB"));
+    }
     Ok((status, String::from_utf8_lossy(&bytes).into_owned()))
 }
 
@@ -515,7 +469,8 @@ mod tests {
         let client = Client::with_auth(target.parse().unwrap(), auth);
         let error = client.request(&serde_json::json!(["SELECT 1"]), "weak");
         let error = error.unwrap_err().to_string();
-        assert!(error.starts_with("the TLS handshake with"), "{error}");
+        assert!(error.starts_with("failed to reach https://"), "{error}");
+        assert!(error.contains("--ca-cert"), "{error}");
         server.join().unwrap();
     }
 

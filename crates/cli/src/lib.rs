@@ -27,13 +27,13 @@
 mod address;
 mod arguments;
 mod bench;
+mod blocking_http;
 mod changes;
 mod check;
 mod client;
 mod cluster;
 mod exit;
 mod files;
-mod https;
 mod library;
 mod logging;
 mod node;

@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 16;
 /// The magic numbers of binary formats that are often mistaken for text, with a description of
 /// each.
 const BINARY_FORMATS: [(&[u8], &str); 5] = [
-    (b"SQLite format 3\0", "a SQLite database"),
+    (sqlrep_file_format::header::MAGIC, "a SQLite database"),
     (
         b"PK\x03\x04",
         "a ZIP archive, such as an .xlsx or .ods workbook; save the sheet as CSV",

@@ -18,10 +18,10 @@ use super::session::ShellError;
 use super::stateless;
 use crate::client::{Client, ClientError, Outcome, RawResponse, check_status};
 use crate::terminal;
+use hyper::StatusCode;
 use sqlrep_env::Env;
 use sqlrep_lexer::{StatementKind, classify};
 use std::time::Duration;
-use ureq::http::StatusCode;
 
 /// Idle timeout of a transaction, long enough for a person to type the next statement.
 const IDLE_MS: u64 = 60_000;
