@@ -118,12 +118,13 @@ fn read(
         files.insert(*number, ready);
         if let Some(offset) = scan.replay(*number, &bytes)? {
             let later = &numbers[at + 1..];
-            scan.check_torn_tail(disk, &bytes, (*number, offset), later)?;
-            torn = Some((*number, offset, bytes, later));
+            let torn_bytes = used_bytes(&bytes).saturating_sub(offset);
+            scan.check_torn_tail(disk, bytes, (*number, offset), later)?;
+            torn = Some((*number, offset, torn_bytes, later));
             break;
         }
     }
-    let Some((number, offset, bytes, spares)) = torn else {
+    let Some((number, offset, torn_bytes, spares)) = torn else {
         let newest = numbers.last().copied().unwrap_or_default();
         let file = segment::path(newest + 1);
         return Err(LogError::Missing { file });
@@ -132,8 +133,7 @@ fn read(
     for number in returned {
         disk.remove(&segment::path(*number))?;
     }
-    let torn_bytes = used_bytes(&bytes).saturating_sub(offset);
-    let offset = scan.repair_tail(&files, number, offset, &bytes)?;
+    let offset = scan.repair_tail(&files, number, offset, torn_bytes)?;
     keep_spares(disk, identity, spares, &mut files)?;
     disk.sync_dir(DIRECTORY)?;
     Ok(Read {
@@ -221,7 +221,7 @@ fn create_empty(
     })
 }
 
-/// Reads a whole segment into memory.
+/// Reads a whole segment into memory. A node with little memory has room for only one at a time.
 fn load(disk: &dyn Disk, number: u64) -> Result<(SegmentFile, Vec<u8>), LogError> {
     let path = segment::path(number);
     let file = disk.open(&path, OpenMode::Existing)?;
@@ -470,11 +470,12 @@ impl Scan {
     fn check_torn_tail(
         &self,
         disk: &dyn Disk,
-        bytes: &[u8],
+        bytes: Vec<u8>,
         (number, offset): (u64, u64),
         later: &[u64],
     ) -> Result<(), LogError> {
-        let mut newest = newest_batch(&self.seed(number), offset, bytes, self.batch);
+        let mut newest = newest_batch(&self.seed(number), offset, &bytes, self.batch);
+        drop(bytes);
         for number in later {
             let (_, bytes) = load(disk, *number)?;
             newest = newest.max(newest_batch(
@@ -516,7 +517,7 @@ impl Scan {
         files: &BTreeMap<u64, SegmentFile>,
         number: u64,
         offset: u64,
-        bytes: &[u8],
+        torn_bytes: u64,
     ) -> Result<u64, LogError> {
         if let Some((segment, from, to)) = self.batch_at {
             let file = &files[&segment].file;
@@ -538,8 +539,7 @@ impl Scan {
             self.closed = true;
         }
         let end = offset + tail.len() as u64;
-        let torn = used_bytes(bytes).saturating_sub(offset);
-        let torn = usize::try_from(torn)
+        let torn = usize::try_from(torn_bytes)
             .expect("the length fits in a usize because the segment was loaded");
         tail.resize(tail.len().max(torn), 0);
         if !tail.is_empty() {

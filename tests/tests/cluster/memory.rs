@@ -145,6 +145,22 @@ fn freed_buffers_of_large_events_do_not_add_up() {
     assert!(added < 80 * MIB, "{} MiB", added / MIB);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_restart_holds_only_one_log_segment_in_memory() {
+    let mut cluster = Cluster::with_flags(1, &["--memory=128MiB", "--log-segment-size=64MiB"]);
+    cluster.start_all();
+    let node = &mut cluster.nodes[0];
+    node.execute_ok("CREATE TABLE t (x)");
+    let spare = node.directory.join("log/0000000000000002.seg");
+    until("the spare segment exists", || spare.exists().then_some(()));
+    let idle = most_resident_of(node.pid()).unwrap();
+    node.kill();
+    cluster.start_all();
+    let peak = most_resident_of(cluster.nodes[0].pid()).unwrap();
+    assert!(peak < idle + 64 * MIB, "{} MiB", (peak - idle) / MIB);
+}
+
 fn events_that_exceed_the_memory_of_a_write_are_a_gap() {
     let flags = ["--change-feed", "--setting=write_memory_bytes_max=8MiB"];
     let mut cluster = Cluster::with_flags(1, &flags);
