@@ -49,8 +49,41 @@ async fn plain(mut stream: TcpStream, is_served: bool) -> Option<Transport> {
     if is_served {
         return Some(Transport::Plain(stream));
     }
-    if let Err(error) = stream.write_all(NO_TLS).await {
+    let rejected = timeout(HANDSHAKE_MAX, reject(&mut stream)).await;
+    if let Err(error) = rejected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         tracing::debug!(%error, "failed to send the rejection to a plaintext client");
     }
     None
+}
+
+/// Responds, and discards the request. Closing a socket with unread data resets the connection, and
+/// the client may then lose the response.
+async fn reject(stream: &mut TcpStream) -> io::Result<u64> {
+    stream.write_all(NO_TLS).await?;
+    stream.shutdown().await?;
+    tokio::io::copy(stream, &mut tokio::io::sink()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn a_plaintext_client_with_a_large_request_gets_the_rejection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = async {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(&vec![b'P'; 32 << 20]).await.unwrap();
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await.unwrap();
+            response
+        };
+        let server = async { plain(listener.accept().await.unwrap().0, false).await };
+        let (response, transport) = tokio::join!(client, server);
+        assert!(transport.is_none());
+        assert_eq!(response, NO_TLS);
+    }
 }
