@@ -77,12 +77,16 @@ impl Connections {
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let (client, request) = (self.0.clone(), Request::from_parts(head, chunks(receiver)));
         let sending = (timer.runtime).spawn(async move { client.send(request).await });
+        let mut buffer = vec![0; CHUNK_BYTES];
         // The server may respond before the end, for example to reject the credentials.
         while !sending.is_finished() {
-            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-            let read = reader.take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
-            let is_end = read.map_err(interrupted)? == 0;
-            if sender.blocking_send(chunk.into()).is_err() || is_end {
+            // Each read is sent at once, because the server gives up on a silent client.
+            let count = match reader.read(&mut buffer) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                read => read.map_err(interrupted)?,
+            };
+            let chunk = Bytes::copy_from_slice(&buffer[..count]);
+            if sender.blocking_send(chunk).is_err() || count == 0 {
                 break;
             }
         }
@@ -251,6 +255,24 @@ mod tests {
         let error = upload(&url, &mut part.chain(Broken)).err().unwrap();
         assert_eq!(error.to_string(), "bad sector");
         assert!(!server.join().unwrap().ends_with("\r\n0\r\n\r\n"));
+    }
+
+    #[test]
+    fn an_upload_does_not_wait_for_a_full_chunk() {
+        let (mut pipe, mut producer) = io::pipe().unwrap();
+        producer.write_all(b"first\n").unwrap();
+        let (url, server) = serve(move |mut stream| {
+            let limit = Some(Duration::from_secs(30));
+            stream.get_ref().set_read_timeout(limit).unwrap();
+            let mut lines = stream.by_ref().lines().map(Result::unwrap);
+            assert!(lines.any(|line| line == "first"));
+            drop(producer);
+            assert!(lines.any(|line| line == "0"));
+            lines.next();
+            write!(stream.get_mut(), "HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+        });
+        assert_eq!(upload(&url, &mut pipe).unwrap().status(), 204);
+        server.join().unwrap();
     }
 
     #[test]

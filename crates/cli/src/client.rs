@@ -6,7 +6,7 @@
 //! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
 
 use crate::blocking_http::{Body, Connections, TimeLimit};
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Request, Response, StatusCode};
 use serde::Deserialize;
@@ -187,7 +187,9 @@ impl Client {
     }
 
     fn prepare<B>(&self, head: Builder, path: &str, body: B) -> Result<Request<B>, ClientError> {
-        let mut head = head.uri(format!("{}{path}", self.target));
+        let mut head = head
+            .uri(format!("{}{path}", self.target))
+            .header(USER_AGENT, concat!("sqlrep/", env!("CARGO_PKG_VERSION")));
         if let Some(credentials) = &self.credentials {
             let header = HeaderValue::try_from(credentials.header());
             let mut header = header.map_err(|error| self.unreachable(error))?;
@@ -354,8 +356,12 @@ fn read(response: Response<Body>) -> Result<(StatusCode, String), String> {
     }
     let mut bytes = Vec::new();
     let mut body = response.into_body().take(RESPONSE_BYTES_MAX + 1);
-    body.read_to_end(&mut bytes)
-        .map_err(|error| error.to_string())?;
+    // A server that rejects a request without reading it may then reset the connection.
+    if let Err(error) = body.read_to_end(&mut bytes)
+        && !status.is_client_error()
+    {
+        return Err(error.to_string());
+    }
     if body.limit() == 0 {
         let mib = RESPONSE_BYTES_MAX >> 20;
         return Err(format!("the response is larger than {mib} MiB"));
@@ -472,6 +478,26 @@ mod tests {
         assert!(error.starts_with("failed to reach https://"), "{error}");
         assert!(error.contains("--ca-cert"), "{error}");
         server.join().unwrap();
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "the client uses real sockets")]
+    fn a_rejection_is_reported_even_if_its_body_is_cut_off() {
+        use std::io::{BufRead, BufReader, Write};
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let response = b"HTTP/1.0 400 Bad Request\r\ncontent-length: 99\r\n\r\nuse TLS";
+            stream.write_all(response).unwrap();
+            head.join("\n")
+        });
+        let error = Client::with_auth(target, ClientAuth::default()).json("/status");
+        let error = error.unwrap_err().to_string();
+        assert_eq!(error, "the node rejected the request: use TLS");
+        assert!(server.join().unwrap().contains("user-agent: sqlrep/"));
     }
 
     proptest! {
