@@ -49,8 +49,10 @@ cc = { version = "1", features = ["parallel"] }
 
 const PROGRAM: &str = include_str!("install/embedding.rs");
 
-/// A second program, which checks that the packaged extension can build its library.
-const EXTENSION_PROGRAM: &str = "fn main() {
+/// A second program, which checks that the packaged extension can build its library. `register`
+/// calls the program's SQLite, which is linked only if a crate that contains it is used.
+const EXTENSION_PROGRAM: &str = "use sqlrep as _;
+fn main() {
     assert!(!sqlrep_extension::LIBRARY.is_empty());
     sqlrep_extension::register().unwrap();
 }";
