@@ -1,7 +1,7 @@
 //! The TCP accept loop that all client protocols share.
 //!
 //! One task accepts connections and spawns a task for each of them. A connection that exceeds a
-//! limit receives the protocol's rejection message and is closed without being read.
+//! limit receives the protocol's rejection message and is closed without being served.
 //!
 //! Invariant: after [`Listener::stop`] returns, no connection task is running.
 
@@ -11,6 +11,7 @@ use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinError, JoinHandle, JoinSet};
@@ -19,6 +20,12 @@ use tokio::time::{sleep, timeout};
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors, so an immediate
 /// retry would fail again.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Number of rejected connections whose requests are still being discarded.
+const REJECTING_MAX: usize = 32;
+
+/// How long a rejected client may continue to send its request.
+const REJECTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client protocol that a [`Listener`] can serve.
 pub trait ClientProtocol: Send + Sync + 'static {
@@ -114,7 +121,7 @@ async fn accept_loop<P: ClientProtocol>(
     protocol: Arc<P>,
     mut stop_requested: oneshot::Receiver<Duration>,
 ) {
-    let mut connections = JoinSet::new();
+    let (mut connections, mut rejecting) = (JoinSet::new(), JoinSet::new());
     let (shutdown_sender, shutdown) = watch::channel(());
     let shutdown = ShutdownSignal(shutdown);
     let mut has_warned = false;
@@ -136,7 +143,8 @@ async fn accept_loop<P: ClientProtocol>(
             }
         };
         // Finished tasks must not count toward the connection limit.
-        while let Some(result) = connections.try_join_next() {
+        while let Some(result) = (connections.try_join_next()).or_else(|| rejecting.try_join_next())
+        {
             log_task_failure(result);
         }
         let has_descriptor = descriptors::admits_client(&stream);
@@ -151,7 +159,10 @@ async fn accept_loop<P: ClientProtocol>(
             Some(permit) => {
                 connections.spawn(protocol.clone().serve(stream, permit, shutdown.clone()));
             }
-            None => reject(stream, &protocol.rejection()),
+            None if has_descriptor && rejecting.len() < REJECTING_MAX => {
+                rejecting.spawn(reject(stream, protocol.rejection()));
+            }
+            None => reject_at_once(stream, &protocol.rejection()),
         }
     };
     drop((socket, shutdown_sender));
@@ -163,6 +174,7 @@ async fn accept_loop<P: ClientProtocol>(
         );
     }
     connections.shutdown().await;
+    rejecting.shutdown().await;
 }
 
 fn log_task_failure(result: Result<(), JoinError>) {
@@ -171,13 +183,87 @@ fn log_task_failure(result: Result<(), JoinError>) {
     }
 }
 
+/// Sends `message`, and discards the request. Closing a socket with unread data resets the
+/// connection, and the client may then not learn that its request had no effect.
+async fn reject(mut stream: TcpStream, message: Cow<'static, [u8]>) {
+    let rejected = timeout(REJECTING_TIMEOUT, async {
+        stream.write_all(&message).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    });
+    if !matches!(rejected.await, Ok(Ok(_))) {
+        tracing::debug!("connection limit reached; a rejected client may have missed the response");
+    }
+}
+
 /// Sends `message` without waiting. If that fails, the client only sees the connection close.
-fn reject(stream: TcpStream, message: &[u8]) {
+fn reject_at_once(stream: TcpStream, message: &[u8]) {
     // tokio wouldn't write before it has learned that the new socket is writable.
     let sent = stream
         .into_std()
         .and_then(|mut stream| stream.write_all(message));
     if sent.is_err() {
         tracing::debug!("connection limit reached; closed a connection without a response");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+
+    /// A protocol that has no room for any connection.
+    struct Full;
+
+    impl ClientProtocol for Full {
+        const NAME: &'static str = "full";
+        type Permit = ();
+
+        fn connections_max(&self) -> usize {
+            0
+        }
+
+        fn admit(&self, _: IpAddr) -> Option<()> {
+            Some(())
+        }
+
+        fn rejection(&self) -> Cow<'static, [u8]> {
+            Cow::Borrowed(b"busy")
+        }
+
+        async fn serve(self: Arc<Self>, _: TcpStream, (): (), _: ShutdownSignal) {
+            unreachable!("no connection is admitted");
+        }
+    }
+
+    async fn start() -> Listener {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Listener::start(socket, Arc::new(Full))
+    }
+
+    async fn rejected(listener: &Listener, request: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(listener.local_addr()).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"busy");
+        stream
+    }
+
+    #[tokio::test]
+    async fn a_client_with_a_large_request_gets_the_rejection() {
+        let listener = start().await;
+        rejected(&listener, &vec![b'P'; 32 << 20]).await;
+        listener.stop(Duration::ZERO).await;
+    }
+
+    #[tokio::test]
+    async fn rejected_clients_that_stay_connected_do_not_block_others() {
+        let listener = start().await;
+        let mut open = Vec::new();
+        for _ in 0..100 {
+            open.push(rejected(&listener, b"").await);
+        }
+        listener.stop(Duration::MAX).await;
     }
 }
