@@ -61,6 +61,7 @@ impl NodeSettings {
         server.mounts = super::mount::mounts(&arguments)?;
         server.metrics_exporter = telemetry::exporter(&arguments)?;
         let mut warnings = change_feed::configure(&arguments, &mut server)?;
+        warnings.extend(segment_warning(&arguments));
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
         server.optimize_interval = nonzero(arguments.auto_optimize_int);
         server.leave_on_stop = arguments.leave_on_stop.unwrap_or(false);
@@ -169,6 +170,18 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
         ));
     }
     Ok(())
+}
+
+/// A starting node reads a whole segment into memory, whatever its memory limit is.
+fn segment_warning(arguments: &NodeArguments) -> Option<String> {
+    let (segment, memory) = (arguments.log_segment_size?.0, arguments.memory?.1);
+    (segment > memory / 2).then(|| {
+        format!(
+            "--log-segment-size is {segment} bytes, so a restart may exceed --memory; use {} bytes \
+             or less",
+            memory / 2
+        )
+    })
 }
 
 fn configure_http(

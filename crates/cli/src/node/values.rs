@@ -66,17 +66,17 @@ pub(crate) enum DiscoMode {
     DnsSrv,
 }
 
-/// The value of `--memory`.
+/// The value of `--memory`, and its size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Memory(pub(super) MemoryLimit);
+pub(crate) struct Memory(pub(super) MemoryLimit, pub(super) u64);
 
 impl FromStr for Memory {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let Size(bytes) = text.parse()?;
-        let limit = MemoryLimit::new(bytes);
-        limit.map(Self).map_err(|error| error.to_string())
+        let limit = MemoryLimit::new(bytes).map_err(|error| error.to_string())?;
+        Ok(Self(limit, bytes))
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
         ] {
             assert_eq!(
                 text.parse(),
-                Ok(Memory(MemoryLimit::new(bytes).unwrap())),
+                Ok(Memory(MemoryLimit::new(bytes).unwrap(), bytes)),
                 "{text}"
             );
         }

@@ -128,6 +128,14 @@ fn unprotected_public_addresses_cause_warnings() {
 }
 
 #[test]
+fn a_log_segment_above_half_of_the_memory_causes_a_warning() {
+    let warnings = |segment| settings(&["--memory=128MiB", segment]).unwrap().warnings;
+    assert!(warnings("--log-segment-size=64MiB").is_empty());
+    let warnings = warnings("--log-segment-size=65MiB").join("\n");
+    assert!(warnings.contains("a restart may exceed --memory"));
+}
+
+#[test]
 fn the_change_feed_flags_reach_the_server_options() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cdc.json");
