@@ -6,7 +6,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame, Incoming};
 use hyper::{Request, Response};
 use sqlrep_access::Connector;
-use sqlrep_access::http::{Client, Dialer, LinkLocal, RequestError};
+use sqlrep_access::http::{Client, Dialer, LinkLocal, RequestError, with_causes};
 use std::io::{self, ErrorKind, Read};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -170,10 +170,7 @@ impl Read for Body {
             let Some(frame) = self.timer.wait(self.frames.frame())? else {
                 return Ok(0);
             };
-            let frame = frame.map_err(|error| match std::error::Error::source(&error) {
-                Some(cause) => io::Error::other(format!("{error}: {cause}")),
-                None => io::Error::other(error),
-            })?;
+            let frame = frame.map_err(|error| io::Error::other(with_causes(&error)))?;
             // Trailers have no data.
             self.unread = frame.into_data().unwrap_or_default();
         }

@@ -127,7 +127,8 @@ pub fn basic_authorization(url: &Url) -> Option<HeaderValue> {
 }
 
 /// Returns the messages of `error` and of its causes.
-fn with_causes(error: &dyn Error) -> String {
+#[must_use]
+pub fn with_causes(error: &dyn Error) -> String {
     match error.source() {
         Some(cause) => format!("{error}: {}", with_causes(cause)),
         None => error.to_string(),
