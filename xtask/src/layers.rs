@@ -5,7 +5,7 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 39] = [
+const LEVELS: [(&str, u32); 40] = [
     ("env", 0),
     ("file-format", 0),
     ("lexer", 0),
@@ -13,6 +13,7 @@ const LEVELS: [(&str, u32); 39] = [
     ("alter", 1),
     ("extension", 1),
     ("script", 2),
+    ("fuse", 2),
     ("launcher", 1),
     ("disk", 1),
     ("ltx", 1),

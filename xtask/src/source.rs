@@ -19,6 +19,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             "crates/disk/",
             "crates/env/src/memory.rs",
             "crates/extension/",
+            "crates/fuse/",
             "crates/server/",
             "crates/cli/",
             "crates/bench/",
@@ -33,7 +34,7 @@ const BANNED: [(&str, &[&str], &str); 5] = [
     ),
     (
         "SystemTime::now(",
-        &["crates/env/src/real.rs"],
+        &["crates/env/src/real.rs", "crates/fuse/"],
         "time must come from sqlrep_env::Clock",
     ),
     (

@@ -6,6 +6,7 @@ use crate::check::CheckArguments;
 use crate::cluster::ClusterArguments;
 use crate::files::{BackupArguments, LoadArguments};
 use crate::library::{LibraryArguments, RunArguments};
+use crate::mount::MountArguments;
 use crate::node::NodeCommand;
 use crate::nodes::NodesArguments;
 use crate::recover::RecoverArguments;
@@ -45,6 +46,8 @@ pub(crate) enum Command {
     Run(RunArguments),
     /// Write libsqlrep, the SQLite extension for mounted databases, and print its path
     Library(LibraryArguments),
+    /// Provide a node's mounted database as a file for any SQLite, through FUSE
+    Mount(MountArguments),
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
     /// Print the committed changes of the database as they happen, one JSON object per line

@@ -7,6 +7,7 @@
 //! | `sqlrep cluster` | Runs a trial cluster on the local host |
 //! | `sqlrep rqlited` | Runs a node with rqlited's flags |
 //! | `sqlrep run`, `sqlrep library` | Preload or write out the SQLite extension |
+//! | `sqlrep mount` | Provides the database through FUSE |
 //! | `sqlrep shell` | Runs SQL on a node |
 //! | `sqlrep changes` | Prints the change feed |
 //! | `sqlrep status` | Shows the status of a node and its cluster |
@@ -36,6 +37,7 @@ mod exit;
 mod files;
 mod library;
 mod logging;
+mod mount;
 mod node;
 mod nodes;
 mod password;
@@ -86,8 +88,8 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Ok(program) => program,
         Err(exit) => return exit,
     };
-    // `run` becomes the application, which keeps the limit that it was given.
-    if !matches!(program.command, Command::Run(_)) {
+    // These commands start the application, which keeps the limit that it was given.
+    if !matches!(program.command, Command::Run(_) | Command::Mount(_)) {
         descriptors::raise_limit();
     }
     match program.command {
@@ -96,6 +98,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Run(arguments) => library::run(&arguments),
         Command::Library(arguments) => library::library(&arguments),
+        Command::Mount(arguments) => mount::run(&arguments),
         Command::Shell(arguments) => shell::run(&arguments),
         Command::Changes(arguments) => changes::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),

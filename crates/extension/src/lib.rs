@@ -39,6 +39,14 @@
 mod cache;
 mod client;
 mod commit;
+#[cfg(not(shared_library))]
+#[doc(hidden)]
+#[allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "the module is internal to sqlrep"
+)]
+pub mod direct;
 mod error;
 #[allow(
     unsafe_code,

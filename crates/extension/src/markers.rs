@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
@@ -80,17 +80,21 @@ pub(crate) fn read_unnoticed(path: &Path) -> Option<Vec<u8>> {
     contents.ok().filter(|contents| Marker::is_marker(contents))
 }
 
+/// Returns the contents of a file that is expected to be a marker.
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    if let Some(contents) = read_unnoticed(path) {
+        return Ok(contents);
+    }
+    let (file, mut contents) = (fs::File::open(path)?, Vec::new());
+    (file.take(MARKER_BYTES_MAX as u64)).read_to_end(&mut contents)?;
+    Ok(contents)
+}
+
 /// Reads the marker's cluster ID again, and returns whether it has changed. An application may open
 /// the marker before a restored or recovered cluster has written its own ID.
 pub(crate) fn refresh_cluster(marker: &mut Marker) -> bool {
-    let contents = read_unnoticed(&marker.path).or_else(|| {
-        let mut contents = Vec::new();
-        let file = fs::File::open(&marker.path).ok()?;
-        let read = (file.take(MARKER_BYTES_MAX as u64)).read_to_end(&mut contents);
-        read.ok().map(|_| contents)
-    });
-    match contents.map(|contents| Marker::parse(&contents)) {
-        Some(Ok(new)) if !new.cluster.is_empty() && new.cluster != marker.cluster => {
+    match read(&marker.path).map(|contents| Marker::parse(&contents)) {
+        Ok(Ok(new)) if !new.cluster.is_empty() && new.cluster != marker.cluster => {
             marker.cluster = new.cluster;
             true
         }

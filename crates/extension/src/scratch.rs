@@ -14,7 +14,7 @@ const MEMORY_BYTES: usize = 8 << 20;
 
 /// The storage of a rollback journal or of a transaction's pages.
 #[derive(Default)]
-pub(crate) struct Scratch {
+pub struct Scratch {
     memory: Vec<u8>,
     file: Option<(File, Owner)>,
     len: u64,
@@ -28,13 +28,19 @@ fn split(offset: u64, length: usize) -> (usize, usize, u64) {
     (start, in_memory, offset - start as u64)
 }
 
+#[allow(
+    missing_docs,
+    clippy::len_without_is_empty,
+    clippy::missing_errors_doc,
+    reason = "the type is internal to sqlrep"
+)]
 impl Scratch {
-    pub(crate) fn len(&self) -> u64 {
+    pub fn len(&self) -> u64 {
         self.len
     }
 
     /// Fills `buffer`, with zeros beyond the end. Returns whether the whole range exists.
-    pub(crate) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<bool> {
+    pub fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<bool> {
         let available = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let (buffer, missing) = buffer.split_at_mut(available.min(buffer.len()));
         missing.fill(0);
@@ -49,7 +55,7 @@ impl Scratch {
         Ok(missing.is_empty())
     }
 
-    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         let (start, in_memory, file_offset) = split(offset, bytes.len());
         let (head, tail) = bytes.split_at(in_memory);
         if !tail.is_empty() {
@@ -63,7 +69,7 @@ impl Scratch {
         Ok(())
     }
 
-    pub(crate) fn truncate(&mut self, len: u64) -> Result<()> {
+    pub fn truncate(&mut self, len: u64) -> Result<()> {
         self.len = self.len.min(len);
         let (in_memory, _, in_file) = split(self.len, 0);
         self.memory.truncate(in_memory);

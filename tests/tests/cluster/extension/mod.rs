@@ -6,6 +6,7 @@ mod application;
 mod compatibility;
 mod copies;
 mod failures;
+mod fuse;
 mod history;
 mod limits;
 mod markers;

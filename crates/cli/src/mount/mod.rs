@@ -1,0 +1,49 @@
+//! `sqlrep mount`, which provides a node's database through FUSE.
+
+#[cfg(target_os = "linux")]
+mod daemon;
+
+use crate::exit::Exit;
+use crate::logging::{self, LogFormat};
+use crate::terminal;
+use clap::Args;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+#[cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "the command only prints an error")
+)]
+pub(crate) struct MountArguments {
+    /// The path that the local node has as --mount or --mount-read-only
+    marker: PathBuf,
+    /// The path of the application's database. A database at this path moves into an empty cluster
+    path: PathBuf,
+    /// The application and its arguments [default: run until stopped]
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+    /// Log level: error, warn, info, debug or trace, which logs every request of the application
+    #[arg(long, env = "SQLREP_LOG_LEVEL", value_name = "LEVEL")]
+    log_level: Option<String>,
+}
+
+/// Runs `sqlrep mount`. With a command, the process exits with that command's status.
+pub(crate) fn run(arguments: &MountArguments) -> Exit {
+    let level = arguments.log_level.as_deref();
+    if let Err(error) = logging::start(LogFormat::Text, level.unwrap_or(logging::LEVEL_DEFAULT)) {
+        terminal::error(error);
+        return Exit::Usage;
+    }
+    #[cfg(target_os = "linux")]
+    let code = daemon::run(arguments);
+    #[cfg(not(target_os = "linux"))]
+    let code = Err("sqlrep mount requires Linux; use the library that `sqlrep library` prints");
+    match code {
+        Ok(code) => std::process::exit(code),
+        Err(error) => {
+            terminal::error(error);
+            Exit::Failed
+        }
+    }
+}

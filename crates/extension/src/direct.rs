@@ -1,0 +1,187 @@
+//! Transactions on a mount's pages without SQLite, for `sqlrep-fuse`.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use sqlrep_file_format::btree::write_empty_schema;
+use sqlrep_file_format::header::{PAGE_COUNT, page_size};
+use sqlrep_file_format::page::set_u32;
+use sqlrep_pages_wire::{Level, Marker, State, Welcome};
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::header::CacheValidity;
+use crate::snapshot::Snapshot;
+use crate::{markers, sleep};
+
+pub use crate::scratch::Scratch;
+
+/// Reads and validates the marker at `path`, without causing the node's warning about copies.
+pub fn read_marker(path: &Path) -> Result<Marker> {
+    let contents = markers::read(path).map_err(|error| Error::Rejected(error.to_string()))?;
+    markers::parse(path, &contents)
+}
+
+/// One connection to the node. It connects when it is first used, and again after a failure.
+pub struct Connection {
+    client: Client,
+    snapshot: Option<Snapshot>,
+    validity: CacheValidity,
+    holds_writer: bool,
+}
+
+impl Connection {
+    pub fn new(marker: Marker) -> Self {
+        Self {
+            // The version of the application's SQLite is unknown.
+            client: Client::new(marker, 0),
+            snapshot: None,
+            validity: CacheValidity::default(),
+            holds_writer: false,
+        }
+    }
+
+    /// Returns the properties of the mount, and waits for a node that is starting.
+    pub fn welcome(&mut self) -> Result<Welcome> {
+        let mut backoff = self.client.backoff();
+        while let Err(error) = self.client.connect() {
+            backoff.pause_after(error)?;
+        }
+        Ok((self.client.welcome.clone()).expect("a connected client has a welcome"))
+    }
+
+    /// Pins a state in place of the previous one. A failure also releases the writer.
+    pub fn begin(&mut self, level: Level) -> Result<State> {
+        self.snapshot = None;
+        let (state, pages) = self.client.begin(level).inspect_err(|_| {
+            self.release();
+            self.client.end();
+        })?;
+        self.validity.begin(state);
+        self.snapshot = Some(Snapshot::new(state, pages));
+        Ok(state)
+    }
+
+    /// Releases the writer and the pin.
+    pub fn end(&mut self) {
+        self.release();
+        if self.snapshot.take().is_some() {
+            self.client.end();
+        }
+    }
+
+    pub fn is_pinned(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// Returns the pinned state with this connection's later commits, if it is known.
+    pub fn base(&self) -> Option<State> {
+        self.snapshot.as_ref()?.base()
+    }
+
+    /// Reads a page of the base. Page 1 of an empty database has an empty schema.
+    pub fn read(&mut self, number: u32, image: &mut [u8]) -> Result<()> {
+        self.read_stored(number, image)?;
+        if number == 1 {
+            self.validity.show(image);
+        }
+        Ok(())
+    }
+
+    fn read_stored(&mut self, number: u32, image: &mut [u8]) -> Result<()> {
+        let snapshot = self.snapshot.as_mut().ok_or_else(not_pinned)?;
+        snapshot.read(&mut self.client, number, image)?;
+        if number == 1 && page_size(image) == 0 {
+            write_empty_schema(image);
+            set_u32(image, PAGE_COUNT, 1);
+        }
+        Ok(())
+    }
+
+    pub fn holds_writer(&self) -> bool {
+        self.holds_writer
+    }
+
+    /// Acquires the writer if it is free and the base is the newest state.
+    pub fn reserve(&mut self) -> Result<()> {
+        if !self.holds_writer {
+            let base = self.base().ok_or(Error::Outdated)?;
+            self.client.reserve(Some(base), None)?;
+            self.holds_writer = true;
+        }
+        Ok(())
+    }
+
+    /// Waits in the writer's queue for up to `patience`. The caller must then begin again.
+    pub fn queue(&mut self, patience: Duration) -> Result<()> {
+        let deadline = Instant::now() + patience;
+        let wait = || {
+            let left = deadline.saturating_duration_since(Instant::now());
+            !left.is_zero() && sleep::intercept(left)
+        };
+        self.client.reserve(None, Some(&wait))?;
+        self.client.end_lease();
+        self.holds_writer = true;
+        Ok(())
+    }
+
+    pub fn release(&mut self) {
+        if std::mem::take(&mut self.holds_writer) {
+            self.client.release();
+        }
+    }
+
+    /// Fails if a transaction may not write this many pages.
+    pub fn check_page_limit(&mut self, pages: usize) -> Result<()> {
+        self.client.check_page_limit(pages)
+    }
+
+    /// Commits a database of `size` pages, and releases the writer. `next` fills in the image of a
+    /// changed page and returns its number, until it returns `None`. A later image wins.
+    pub fn commit(
+        &mut self,
+        size: u32,
+        next: impl FnMut(&mut [u8]) -> Result<Option<u32>>,
+    ) -> Result<()> {
+        let result = self.write_and_commit(size, next);
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.discard_writes();
+            self.validity.commit(snapshot.base());
+        }
+        self.release();
+        result
+    }
+
+    fn write_and_commit(
+        &mut self,
+        size: u32,
+        mut next: impl FnMut(&mut [u8]) -> Result<Option<u32>>,
+    ) -> Result<()> {
+        let page_size = self.snapshot.as_ref().ok_or_else(not_pinned)?.page_size();
+        let (mut first, mut image) = (vec![0; page_size], vec![0; page_size]);
+        self.read_stored(1, &mut first)?;
+        let snapshot = self.snapshot.as_mut().ok_or_else(not_pinned)?;
+        while let Some(number) = next(&mut image)? {
+            if number == 1 {
+                self.validity.store(&mut image);
+                first.copy_from_slice(&image);
+            } else if number <= size {
+                snapshot.write(&mut self.client, number, &image)?;
+            }
+        }
+        // Every commit includes page 1, although SQLite in WAL mode often leaves it unchanged.
+        set_u32(&mut first, PAGE_COUNT, size);
+        snapshot.write(&mut self.client, 1, &first)?;
+        snapshot.truncate(size);
+        self.client.end_lease();
+        // After a failure, the release also discards any pages that were sent.
+        self.holds_writer = true;
+        snapshot.commit(&mut self.client)?;
+        self.holds_writer = false;
+        Ok(())
+    }
+}
+
+fn not_pinned() -> Error {
+    Error::Rejected("a replicated database can't be accessed outside a transaction".into())
+}

@@ -1,0 +1,398 @@
+//! Translates FUSE requests into calls of the views.
+
+use std::ffi::OsStr;
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Instant, SystemTime};
+
+use fuser::{
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen,
+    ReplyWrite, Request, TimeOrNow, WriteFlags,
+};
+use nix::libc::{F_RDLCK, F_UNLCK, F_WRLCK};
+
+use crate::attributes::{Access, lifetime};
+use crate::dispatch::Dispatcher;
+use crate::names::{Kind, Names, Node, file_name};
+use crate::open_views::{OpenViews, View, errno, lock};
+use crate::view::{self, Lock};
+
+pub(crate) struct ViewFilesystem {
+    access: Access,
+    names: Mutex<Names>,
+    views: OpenViews,
+    dispatcher: Dispatcher,
+    handles: AtomicU64,
+}
+
+/// Logs a request. The log shows what an unknown SQLite does, and tests count its lines.
+macro_rules! note {
+    ($name:literal, $($value:expr),*) => {
+        tracing::trace!("request {} {:?}", $name, ($($value),*))
+    };
+}
+
+/// Completes a reply with `$ok`, or with the error.
+macro_rules! answer {
+    ($reply:ident, $value:pat => $ok:expr) => {
+        move |result: Result<_, Errno>| match result {
+            Ok($value) => $ok,
+            Err(errno) => $reply.error(errno),
+        }
+    };
+}
+
+impl ViewFilesystem {
+    pub(crate) fn new(access: Access, views: OpenViews) -> Self {
+        Self {
+            access,
+            names: Mutex::new(Names::new()),
+            views,
+            dispatcher: Dispatcher::default(),
+            handles: AtomicU64::new(0),
+        }
+    }
+
+    fn resolve(&self, parent: INodeNo, name: &OsStr) -> Result<Node, Errno> {
+        let resolve = |name| lock(&self.names).resolve(Node::of(parent), name);
+        name.to_str().and_then(resolve).ok_or(Errno::ENOENT)
+    }
+
+    /// Runs `action` on the view of `node`, where it may wait for the cluster.
+    fn with_view<T>(
+        &self,
+        node: Node,
+        action: impl FnOnce(&mut View, Kind) -> view::Result<T> + Send + 'static,
+        done: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) {
+        let Node::File(view, kind) = node else {
+            return done(Err(Errno::EPERM));
+        };
+        match self.views.get(view) {
+            Ok(open) => (self.dispatcher).run(move || done(open.with(|it| action(it, kind)))),
+            Err(errno) => done(Err(errno)),
+        }
+    }
+
+    fn describe(&self, node: Node, done: impl FnOnce(Result<FileAttr, Errno>) + Send + 'static) {
+        let access = self.access;
+        let (view, kind) = match node {
+            Node::File(view, kind) if kind != Kind::Link => (view, kind),
+            _ => return done(Ok(access.attributes(node, 0, SystemTime::UNIX_EPOCH))),
+        };
+        let parent = lock(&self.names).parent(view);
+        if let (Some(parent), Kind::Database) = (parent, kind) {
+            // SQLite compares its open file with its path, to see whether the file has moved.
+            let (node, size) = (Node::File(parent, kind), view::bytes(&self.views.recent()));
+            return done(Ok(access.attributes(node, size, SystemTime::now())));
+        }
+        let open = match self.views.get(view) {
+            Ok(open) => open,
+            Err(errno) => return done(Err(errno)),
+        };
+        let opened = open.opened;
+        let describe = move |size: Option<u64>| {
+            let size = size.ok_or(Errno::ENOENT)?;
+            Ok(access.attributes(node, size, opened))
+        };
+        if kind == Kind::Index {
+            return done(describe(Some(open.index.len())));
+        }
+        let size = |view: &mut View, kind| Ok(view.size(kind));
+        self.with_view(node, size, move |size| done(size.and_then(describe)));
+    }
+
+    fn open_file(&self, node: Node, flags: OpenFlags) -> Result<(FileHandle, FopenFlags), Errno> {
+        let flags = match node {
+            Node::File(view, Kind::Database) => {
+                if self.access.is_read_only && flags.acc_mode() != OpenAccMode::O_RDONLY {
+                    return Err(Errno::EROFS);
+                }
+                let mut names = lock(&self.names);
+                if !names.claim(view) {
+                    return Err(Errno::EBUSY);
+                }
+                self.views.open(view);
+                FopenFlags::FOPEN_DIRECT_IO
+            }
+            Node::File(_, Kind::Index) => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH,
+            _ => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_NOFLUSH,
+        };
+        Ok((FileHandle(self.handles.fetch_add(1, Relaxed)), flags))
+    }
+}
+
+impl Filesystem for ViewFilesystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // Without the last flag, a change of the index's size would drop its cached contents.
+        let flags = InitFlags::FUSE_POSIX_LOCKS
+            | InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_EXPLICIT_INVAL_DATA;
+        config.add_capabilities(flags).map_err(|missing| {
+            io::Error::other(format!(
+                "the kernel lacks {missing:?}; use Linux 5.2 or later"
+            ))
+        })
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        note!("lookup", name);
+        match self.resolve(parent, name) {
+            Ok(node) => {
+                let (ino, lifetime) = (node.inode(), lifetime(node));
+                let entry = move |found| FileAttr { ino, ..found };
+                let done = answer!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
+                self.describe(node, done);
+            }
+            Err(errno) => reply.error(errno),
+        }
+    }
+
+    fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let node = Node::of(inode);
+        note!("getattr", node);
+        self.describe(node, answer!(reply, it => reply.attr(&lifetime(node), &it)));
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        _: Option<u32>,
+        _: Option<u32>,
+        _: Option<u32>,
+        size: Option<u64>,
+        _: Option<TimeOrNow>,
+        _: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let (node, access) = (Node::of(inode), self.access);
+        note!("setattr", node, size);
+        // SQLite copies the database's owner and mode to its other files, which already have them.
+        let Some(size) = size else {
+            return self.getattr(request, inode, None, reply);
+        };
+        let truncate = move |view: &mut View, kind| view.truncate(kind, size);
+        let found = move || access.attributes(node, size, SystemTime::now());
+        let done = answer!(reply, () => reply.attr(&lifetime(node), &found()));
+        self.with_view(node, truncate, done);
+    }
+
+    fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
+        note!("readlink", Node::of(inode));
+        match Node::of(inode) {
+            Node::File(parent, Kind::Link) => {
+                let view = lock(&self.names).issue(parent);
+                reply.data(file_name(view, Kind::Database).as_bytes());
+            }
+            _ => reply.error(Errno::EINVAL),
+        }
+    }
+
+    /// Lists no files, so that an archiver of the application's directory opens no view.
+    fn readdir(&self, _: &Request, inode: INodeNo, _: FileHandle, at: u64, reply: ReplyDirectory) {
+        let mut reply = reply;
+        for (next, name) in (1..).zip([".", ".."]) {
+            if next > at && reply.add(inode, next, FileType::Directory, name) {
+                break;
+            }
+        }
+        reply.ok();
+    }
+
+    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        note!("open", Node::of(inode));
+        match self.open_file(Node::of(inode), flags) {
+            Ok((handle, flags)) => reply.opened(handle, flags),
+            Err(errno) => reply.error(errno),
+        }
+    }
+
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        flags: i32,
+        _: bool,
+        _: Owner,
+        reply: ReplyCreate,
+    ) {
+        note!("create", name);
+        let Ok(node @ Node::File(_, Kind::Wal | Kind::Journal)) = self.resolve(parent, name) else {
+            return reply.error(Errno::EPERM);
+        };
+        let (handle, flags) = match self.open_file(node, OpenFlags(flags)) {
+            Ok(opened) => opened,
+            Err(errno) => return reply.error(errno),
+        };
+        let (lifetime, zero) = (lifetime(node), Generation(0));
+        let found = self.access.attributes(node, 0, SystemTime::now());
+        let done = answer!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));
+        self.with_view(node, |view, kind| view.set_exists(kind, true), done);
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        note!("unlink", name);
+        let done = answer!(reply, () => reply.ok());
+        match self.resolve(parent, name) {
+            Ok(node) => self.with_view(node, |view, kind| view.set_exists(kind, false), done),
+            Err(errno) => done(Err(errno)),
+        }
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let (node, length) = (Node::of(inode), length as usize);
+        note!("read", node, offset, length);
+        let done = move |result: Result<Vec<u8>, Errno>| match result {
+            Ok(data) => reply.data(&data),
+            Err(errno) => reply.error(errno),
+        };
+        if let Node::File(view, Kind::Index) = node {
+            let open = self.views.get(view);
+            return done(open.and_then(|open| open.index.read(offset, length).map_err(errno)));
+        }
+        self.with_view(
+            node,
+            move |view, kind| view.read(kind, offset, length),
+            done,
+        );
+    }
+
+    fn write(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let (node, length) = (Node::of(inode), data.len());
+        note!("write", node, offset, length);
+        let done = answer!(reply, () => reply.written(length.try_into().unwrap_or(u32::MAX)));
+        if let Node::File(view, Kind::Index) = node {
+            // The kernel may write the index back after its view has been closed.
+            let written = (self.views.get(view)).map_or(Ok(()), |it| it.index.write(offset, data));
+            return done(written.map_err(errno));
+        }
+        let data = data.to_vec();
+        self.with_view(
+            node,
+            move |view, kind| view.write(kind, offset, &data),
+            done,
+        );
+    }
+
+    /// Ends a transaction when its process closes the file or exits. A forked child may keep the
+    /// file open for much longer.
+    fn flush(&self, _: &Request, ino: INodeNo, _: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let node = Node::of(ino);
+        note!("flush", node);
+        match node {
+            Node::File(view, Kind::Database) if self.views.is_locked_by(view, owner.0) => {
+                let abandon = |view: &mut View, _| {
+                    view.abandon();
+                    Ok(())
+                };
+                self.with_view(node, abandon, answer!(reply, () => reply.ok()));
+            }
+            _ => reply.ok(),
+        }
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        note!("release", Node::of(inode));
+        reply.ok();
+        if let Node::File(view, Kind::Database) = Node::of(inode) {
+            let closed = self.views.remove(view);
+            self.dispatcher.run(move || drop(closed));
+        }
+    }
+
+    fn getlk(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        _: LockOwner,
+        start: u64,
+        end: u64,
+        _: i32,
+        _: u32,
+        reply: ReplyLock,
+    ) {
+        note!("getlk", Node::of(inode), start);
+        let find = move |view: &mut View, kind| {
+            let is_locked = kind == Kind::Index && view.has_other_user(handle.0, start);
+            Ok(if is_locked { F_RDLCK } else { F_UNLCK })
+        };
+        let done = answer!(reply, found => reply.locked(start, end, found, 0));
+        self.with_view(Node::of(inode), find, done);
+    }
+
+    fn setlk(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        _: u32,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        let node = Node::of(inode);
+        let lock = match kind {
+            F_RDLCK => Lock::Shared,
+            F_WRLCK => Lock::Exclusive,
+            _ => Lock::None,
+        };
+        note!("setlk", node, start, end, lock);
+        if let Node::File(view, Kind::Database) = node {
+            self.views.set_owner(view, owner.0);
+        }
+        let change = move |view: &mut View, kind| match kind {
+            Kind::Index => view.lock_index(handle.0, start..=end, lock, Instant::now),
+            Kind::Database => view.lock_database(start, lock),
+            _ => Err(view::unknown("a lock on a journal")),
+        };
+        self.with_view(node, change, answer!(reply, () => reply.ok()));
+    }
+}

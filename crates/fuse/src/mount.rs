@@ -1,0 +1,139 @@
+//! Starts and stops the file system.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::{fs, io};
+
+use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use sqlrep_extension::direct::{Connection, read_marker};
+use sqlrep_pages_wire::{BeginMode, Marker, State, Welcome};
+
+use crate::attributes::Access;
+use crate::dispatch::THREADS;
+use crate::error::MountError;
+use crate::filesystem::ViewFilesystem;
+use crate::move_in::move_in;
+use crate::names::VIEWS;
+use crate::open_views::OpenViews;
+use crate::place::Place;
+use crate::probe::Probe;
+use crate::view::Shared;
+
+/// A mounted file system. The process must not open the database itself.
+pub struct Mount {
+    unmounter: SessionUnmounter,
+    session: JoinHandle<io::Result<()>>,
+    place: Place,
+}
+
+impl Mount {
+    /// Makes `path` a link to the database of the node that has `marker` as its mount.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is unreachable, if FUSE is unavailable, or if another file is at `path`
+    /// and can't become the cluster's database.
+    pub fn start(marker: &Path, path: &Path) -> Result<Self, MountError> {
+        let failed = |cause| MountError::Marker {
+            path: marker.to_owned(),
+            cause,
+        };
+        let marker = read_marker(marker).map_err(failed)?;
+        if marker.begin == BeginMode::Immediate {
+            tracing::warn!(
+                "--mount-begin=immediate has no effect here, because FUSE doesn't see BEGIN"
+            );
+        }
+        let place = Place::claim(path)?;
+        // The thread keeps a copy of every descriptor that is open now.
+        let probe = Probe::start(place.mount_point().join(VIEWS)).map_err(MountError::Fuse)?;
+        let mut pages = Connection::new(marker.clone());
+        let welcome = pages.welcome().map_err(failed)?;
+        // FUSE must be known to work before the application's file is moved.
+        let mount = Self::serve(place, marker, &welcome, probe)?;
+        if !mount.place.is_linked() {
+            let moved = move_in(mount.place.path(), &mut pages, &welcome);
+            moved.map_err(|cause| MountError::MoveIn {
+                path: path.to_owned(),
+                cause: cause.to_string(),
+            })?;
+        }
+        mount.place.link()?;
+        Ok(mount)
+    }
+
+    fn serve(
+        place: Place,
+        marker: Marker,
+        welcome: &Welcome,
+        probe: Probe,
+    ) -> Result<Self, MountError> {
+        let (access, acl) = access(&marker.socket, welcome)?;
+        let mut config = Config::default();
+        (config.acl, config.n_threads) = (acl, Some(THREADS));
+        config.mount_options = vec![
+            MountOption::FSName("sqlrep".into()),
+            MountOption::DefaultPermissions,
+            MountOption::NoAtime,
+        ];
+        let recent = State {
+            page_size: welcome.page_size,
+            ..State::default()
+        };
+        let notifier = Arc::new(OnceLock::new());
+        let views = OpenViews::new(Shared::new(marker), recent, probe, notifier.clone());
+        let filesystem = ViewFilesystem::new(access, views);
+        let session = Session::new(filesystem, place.mount_point(), &config);
+        let mut session = session.map_err(MountError::Fuse)?;
+        notifier.get_or_init(|| session.notifier());
+        let unmounter = session.unmount_callable();
+        let session = std::thread::Builder::new().spawn(move || session.run());
+        Ok(Self {
+            unmounter,
+            session: session.map_err(MountError::Fuse)?,
+            place,
+        })
+    }
+
+    /// Returns why programs can no longer open the database, if there is a reason.
+    #[must_use]
+    pub fn problem(&self) -> Option<&'static str> {
+        if self.session.is_finished() {
+            Some("the file system was unmounted")
+        } else if !self.place.is_linked() {
+            Some("a program has deleted or replaced the link; a file at its path isn't replicated")
+        } else {
+            None
+        }
+    }
+}
+
+/// Detaches the file system. Open connections work until the process exits.
+impl Drop for Mount {
+    fn drop(&mut self) {
+        if let Err(error) = self.unmounter.unmount() {
+            tracing::warn!(%error, "failed to unmount; the next start removes the mount");
+        }
+    }
+}
+
+/// Gives access to those who can use the node's socket, as far as the kernel allows. It lets other
+/// users into a mount only if root has made it.
+fn access(socket: &Path, welcome: &Welcome) -> Result<(Access, SessionACL), MountError> {
+    let socket = fs::metadata(socket).map_err(|error| MountError::path(socket, error))?;
+    let mut access = Access {
+        user: socket.uid(),
+        group: socket.gid(),
+        mode: (socket.mode() & 0o666) as u16,
+        is_read_only: welcome.read_only,
+    };
+    let user = nix::unistd::geteuid();
+    if user.is_root() {
+        return Ok((access, SessionACL::All));
+    }
+    (access.user, access.group) = (user.as_raw(), nix::unistd::getegid().as_raw());
+    access.mode = 0o600;
+    Ok((access, SessionACL::Owner))
+}

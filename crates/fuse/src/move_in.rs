@@ -1,0 +1,113 @@
+//! Moves the database at an application's path into an empty cluster, in one commit.
+//!
+//! Invariant: the file is renamed only after that commit, and is never deleted or overwritten.
+
+use std::error::Error;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::OpenFlags;
+use sqlrep_extension::direct::Connection;
+use sqlrep_file_format::page::lock_page;
+use sqlrep_pages_wire::{Level, State, Welcome};
+
+use crate::place::{remove_file, with_suffix};
+
+/// The suffix of the name under which the original file is kept, as for a node's own mount.
+const SUFFIX: &str = ".before-sqlrep";
+
+const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away";
+
+/// Frees `path` for the link. A database at that path becomes the cluster's database.
+pub(crate) fn move_in(
+    path: &Path,
+    pages: &mut Connection,
+    welcome: &Welcome,
+) -> Result<(), Box<dyn Error>> {
+    let found = match path.symlink_metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    if !found.is_file() {
+        return Err("it isn't a regular file; for a link, specify the link's target".into());
+    }
+    if found.len() == 0 {
+        return Ok(fs::remove_file(path)?);
+    }
+    let kept = with_suffix(path, SUFFIX);
+    if kept.symlink_metadata().is_ok() {
+        return Err(format!("{} exists already; move it away", kept.display()).into());
+    }
+    let state = pages.begin(Level::Linearizable)?;
+    if !is_empty(pages, &state)? {
+        let why = "the cluster already has data; move the file away to use that data, or";
+        return Err(format!("{why} {LOAD}").into());
+    }
+    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
+    let file = File::open(path)?;
+    let sqlite = lock(path)?;
+    copy(&sqlite, &file, pages, welcome)?;
+    fs::rename(path, &kept)?;
+    sqlite.close().map_err(|(_, error)| error)?;
+    for suffix in ["-wal", "-shm", "-journal"] {
+        remove_file(&with_suffix(path, suffix))?;
+    }
+    tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept the file");
+    Ok(())
+}
+
+/// Returns whether the database has neither tables nor a `user_version` or `application_id`.
+fn is_empty(pages: &mut Connection, state: &State) -> Result<bool, Box<dyn Error>> {
+    let mut first = vec![0; state.page_size as usize];
+    pages.read(1, &mut first)?;
+    let is_zero = |range: std::ops::Range<usize>| first[range].iter().all(|byte| *byte == 0);
+    let (user_version, application_id, cell_count) = (60..64, 68..72, 103..105);
+    Ok(state.pages <= 1 && is_zero(user_version) && is_zero(application_id) && is_zero(cell_count))
+}
+
+/// Locks the database, and copies its WAL into the file. The journal mode stays as it is.
+fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
+    let sqlite = rusqlite::Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    sqlite.busy_timeout(Duration::ZERO)?;
+    let locked = sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT");
+    locked.map_err(|error| match error.sqlite_error_code() {
+        Some(rusqlite::ErrorCode::DatabaseBusy) => {
+            format!("{error}; stop the programs that use it")
+        }
+        _ => error.to_string(),
+    })?;
+    match sqlite.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
+        true => Err("failed to checkpoint its WAL".into()),
+        false => Ok(sqlite),
+    }
+}
+
+fn copy(
+    sqlite: &rusqlite::Connection,
+    file: &File,
+    pages: &mut Connection,
+    welcome: &Welcome,
+) -> Result<(), Box<dyn Error>> {
+    let pragma = |name| sqlite.pragma_query_value(None, name, |row| row.get::<_, u32>(0));
+    let (page_size, size) = (pragma("page_size")?, pragma("page_count")?);
+    if page_size != welcome.page_size {
+        let own = welcome.page_size;
+        return Err(format!("its page size is {page_size} bytes instead of {own}; {LOAD}").into());
+    }
+    if size > welcome.transaction_pages_max {
+        return Err(format!("it is larger than transaction_pages_max; {LOAD}").into());
+    }
+    let mut numbers = (1..=size).filter(|number| *number != lock_page(page_size));
+    let next = |image: &mut [u8]| {
+        let read = |number| {
+            let read = file.read_exact_at(image, u64::from(number - 1) * u64::from(page_size));
+            read.map(|()| number)
+        };
+        let read = numbers.next().map(read).transpose();
+        read.map_err(|error| sqlrep_extension::Error::Rejected(error.to_string()))
+    };
+    Ok(pages.commit(size, next)?)
+}

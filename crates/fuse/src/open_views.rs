@@ -1,0 +1,125 @@
+//! The views whose database file is open.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::SystemTime;
+
+use fuser::{Errno, Notifier};
+use sqlrep_extension::Error;
+use sqlrep_pages_wire::State;
+
+use crate::index::{Backing, MappedIndex};
+use crate::probe::Probe;
+use crate::view::{self, Shared};
+
+pub(crate) type View = view::View<MappedIndex>;
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A view, and its parts that are accessible while it waits for the node.
+pub(crate) struct OpenView {
+    view: Mutex<View>,
+    pub index: Arc<Backing>,
+    /// The owner of the locks on the database file.
+    owner: AtomicU64,
+    /// The modification time of the files. Backup tools skip a file whose time never changes.
+    pub opened: SystemTime,
+    recent: Arc<Mutex<State>>,
+}
+
+impl OpenView {
+    /// Runs `action`, and converts its error to the number that SQLite reports correctly.
+    pub(crate) fn with<T>(
+        &self,
+        action: impl FnOnce(&mut View) -> view::Result<T>,
+    ) -> Result<T, Errno> {
+        let mut view = self.view.lock().map_err(|_| Errno::ENOLINK)?;
+        let result = action(&mut view);
+        *lock(&self.recent) = view.shape();
+        result.map_err(errno)
+    }
+}
+
+pub(crate) fn errno(error: Error) -> Errno {
+    if matches!(error, Error::Busy) {
+        return Errno::EAGAIN;
+    }
+    // SQLite can't pass the reason on.
+    tracing::warn!(%error, "a request of the application failed");
+    match error {
+        Error::TooLarge(_) => Errno::ENOSPC,
+        // SQLite reports EIO from a read as corruption, which can start a program's repair.
+        _ => Errno::ENOLINK,
+    }
+}
+
+pub(crate) struct OpenViews {
+    views: Mutex<BTreeMap<u64, Arc<OpenView>>>,
+    shared: Arc<Shared>,
+    /// The state that any view has seen last.
+    recent: Arc<Mutex<State>>,
+    probe: Probe,
+    /// It is set after mounting, and before the first request is served.
+    notifier: Arc<OnceLock<Notifier>>,
+}
+
+impl OpenViews {
+    pub(crate) fn new(
+        shared: Shared,
+        recent: State,
+        probe: Probe,
+        notifier: Arc<OnceLock<Notifier>>,
+    ) -> Self {
+        Self {
+            views: Mutex::default(),
+            shared: Arc::new(shared),
+            recent: Arc::new(Mutex::new(recent)),
+            probe,
+            notifier,
+        }
+    }
+
+    pub(crate) fn recent(&self) -> State {
+        *lock(&self.recent)
+    }
+
+    pub(crate) fn open(&self, view: u64) {
+        let backing = Arc::new(Backing::default());
+        let index = MappedIndex {
+            view,
+            backing: backing.clone(),
+            notifier: self.notifier.wait().clone(),
+            probe: self.probe.clone(),
+        };
+        let open = OpenView {
+            view: Mutex::new(View::new(self.shared.clone(), index, self.recent())),
+            index: backing,
+            owner: AtomicU64::new(0),
+            opened: SystemTime::now(),
+            recent: self.recent.clone(),
+        };
+        lock(&self.views).insert(view, Arc::new(open));
+    }
+
+    pub(crate) fn get(&self, view: u64) -> Result<Arc<OpenView>, Errno> {
+        lock(&self.views).get(&view).cloned().ok_or(Errno::ENOENT)
+    }
+
+    pub(crate) fn set_owner(&self, view: u64, owner: u64) {
+        if let Ok(open) = self.get(view) {
+            open.owner.store(owner, Relaxed);
+        }
+    }
+
+    /// Returns whether `owner` holds the view's locks, without waiting for the view.
+    pub(crate) fn is_locked_by(&self, view: u64, owner: u64) -> bool {
+        (self.get(view)).is_ok_and(|open| open.owner.load(Relaxed) == owner)
+    }
+
+    pub(crate) fn remove(&self, view: u64) -> Option<Arc<OpenView>> {
+        lock(&self.views).remove(&view)
+    }
+}

@@ -1,0 +1,166 @@
+//! The files that a mount keeps in the application's directory.
+//!
+//! They stay when the daemon ends, so that a program gets an error and never a new local database:
+//! the link then points into a directory that doesn't exist.
+
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
+
+use crate::error::MountError;
+use crate::names::{ENTRANCE, VIEWS};
+
+const MOUNT_POINT: &str = "mount";
+
+/// Directories with these suffixes keep SQLite from writing a local database at the link's path,
+/// if it doesn't resolve links or a program has deleted the link.
+const BLOCKED: [&str; 2] = ["-wal", "-journal"];
+
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+/// Returns the name of the directory that contains the mount point.
+fn home_name(path: &Path) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.push(path.file_name().unwrap_or_default());
+    with_suffix(Path::new(&name), "-fuse")
+}
+
+fn ignore(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| (error.kind() == kind).then_some(()).ok_or(error))
+}
+
+/// Creates a directory that every user can search, whatever the umask is.
+fn create_directory(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Ok(()) => fs::set_permissions(path, fs::Permissions::from_mode(0o755)),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            let is_directory = path.symlink_metadata()?.is_dir();
+            let why = || io::Error::other("the file is in the way; move it away");
+            is_directory.then_some(()).ok_or_else(why)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// An application's path, which no other daemon uses.
+pub(crate) struct Place {
+    path: PathBuf,
+    home: PathBuf,
+    _lock: File,
+}
+
+impl Place {
+    /// Locks the path, and removes the mount that a killed daemon has left.
+    pub(crate) fn claim(path: &Path) -> Result<Self, MountError> {
+        let absolute = std::path::absolute(path).map_err(|error| MountError::path(path, error))?;
+        let (Some(directory), Some(name), false) = (absolute.parent(), path.file_name(), {
+            path.symlink_metadata().is_ok_and(|found| found.is_dir())
+        }) else {
+            let why = "it is a directory; specify the path of the database file";
+            return Err(MountError::path(path, why));
+        };
+        let directory = directory.canonicalize();
+        let path = (directory.map_err(|error| MountError::path(path, error))?).join(name);
+        let home = path.with_file_name(home_name(&path));
+        let lock = create_directory(&home).and_then(|()| File::open(&home));
+        let lock = lock.map_err(|error| MountError::path(&home, error))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => MountError::path(&path, "another sqlrep mount uses it"),
+            TryLockError::Error(error) => MountError::path(&home, error),
+        })?;
+        let place = Self {
+            path,
+            home,
+            _lock: lock,
+        };
+        let point = place.mount_point();
+        let prepared = detach_stale(&point).and_then(|()| create_directory(&point));
+        prepared.map_err(|error| MountError::path(&point, error))?;
+        Ok(place)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn mount_point(&self) -> PathBuf {
+        self.home.join(MOUNT_POINT)
+    }
+
+    /// The target is relative, so that it also works where a container sees the directory.
+    fn target(&self) -> PathBuf {
+        let point = home_name(&self.path).join(MOUNT_POINT);
+        point.join(VIEWS).join(ENTRANCE)
+    }
+
+    pub(crate) fn is_linked(&self) -> bool {
+        fs::read_link(&self.path).is_ok_and(|target| target == self.target())
+    }
+
+    /// Creates the link. No other file may be at its path.
+    pub(crate) fn link(&self) -> Result<(), MountError> {
+        for blocked in BLOCKED.map(|suffix| with_suffix(&self.path, suffix)) {
+            create_directory(&blocked).map_err(|error| MountError::path(&blocked, error))?;
+        }
+        if self.is_linked() {
+            return Ok(());
+        }
+        let linked = symlink(self.target(), &self.path)
+            .and_then(|()| File::open(self.path.with_file_name("."))?.sync_all());
+        linked.map_err(|error| MountError::path(&self.path, error))
+    }
+}
+
+fn detach_stale(point: &Path) -> io::Result<()> {
+    match statfs(point) {
+        Err(Errno::ENOTCONN | Errno::ECONNABORTED) => {}
+        // The kernel answers by itself for another user's mount.
+        Ok(found) if found.filesystem_type() == FUSE_SUPER_MAGIC && found.block_size() == 0 => {}
+        _ => return Ok(()),
+    }
+    match umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        Err(Errno::EPERM) => {}
+        detached => return Ok(detached?),
+    }
+    let status = Command::new("fusermount3").arg("-uz").arg(point).status();
+    match status.is_ok_and(|status| status.success()) {
+        true => Ok(()),
+        false => Err(io::Error::other(
+            "failed to remove a stale mount; run `umount -l` on it as root",
+        )),
+    }
+}
+
+/// Removes the directories that would keep SQLite from using an ordinary database at `path`, if a
+/// mount has left any.
+///
+/// # Errors
+///
+/// Fails if such a directory can't be removed.
+pub fn clear_place(path: &Path) -> io::Result<()> {
+    if !path.with_file_name(home_name(path)).is_dir() {
+        return Ok(());
+    }
+    for blocked in BLOCKED.map(|suffix| with_suffix(path, suffix)) {
+        if blocked.is_dir() {
+            ignore(ErrorKind::NotFound, fs::remove_dir(blocked))?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes a file, unless it is absent.
+pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
+    ignore(ErrorKind::NotFound, fs::remove_file(path))
+}

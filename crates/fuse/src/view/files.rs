@@ -1,0 +1,220 @@
+//! The meaning of reads and writes of a view's files.
+
+use std::ops::Range;
+
+use sqlrep_extension::Error;
+use sqlrep_extension::direct::Scratch;
+use sqlrep_file_format::header::{
+    CHANGE_COUNTER, FORMAT_VERSIONS, HEADER_BYTES, PAGE_COUNT, VERSION_VALID_FOR,
+};
+use sqlrep_pages_wire::State;
+
+use super::wal::Commit;
+use super::{Index, Lock, Result, View, unknown};
+use crate::names::Kind;
+
+/// The fields of page 1 in which SQLite's image may differ from the cluster's.
+const PRIVATE_FIELDS: [Range<usize>; 3] = [
+    FORMAT_VERSIONS,
+    CHANGE_COUNTER..PAGE_COUNT,
+    VERSION_VALID_FOR..HEADER_BYTES,
+];
+
+/// Returns how many of `length` bytes at `offset` a file of `size` bytes has.
+pub(crate) fn available(size: u64, offset: u64, length: usize) -> usize {
+    usize::try_from(size.saturating_sub(offset)).map_or(length, |left| left.min(length))
+}
+
+/// Returns the size of the database file, which has a page even if the database is empty.
+pub(crate) fn bytes(state: &State) -> u64 {
+    u64::from(state.pages.max(1)) * u64::from(state.page_size)
+}
+
+impl<I: Index> View<I> {
+    /// Returns the size of a file, if the file exists.
+    pub(crate) fn size(&mut self, kind: Kind) -> Option<u64> {
+        match kind {
+            Kind::Database => Some(self.database_size()),
+            Kind::Wal => (!self.is_wal_hidden).then(|| self.wal.len()),
+            _ => self.journal.as_ref().map(Scratch::len),
+        }
+    }
+
+    pub(crate) fn read(&mut self, kind: Kind, offset: u64, length: usize) -> Result<Vec<u8>> {
+        if kind == Kind::Database {
+            return self.read_database(offset, length);
+        }
+        let mut data = vec![0; available(self.size(kind).unwrap_or(0), offset, length)];
+        match kind {
+            Kind::Wal => self.wal.read(offset, &mut data)?,
+            _ => drop(
+                self.journal
+                    .get_or_insert_default()
+                    .read(offset, &mut data)?,
+            ),
+        }
+        Ok(data)
+    }
+
+    pub(crate) fn write(&mut self, kind: Kind, offset: u64, data: &[u8]) -> Result<()> {
+        match kind {
+            Kind::Database => self.write_database(offset, data),
+            Kind::Wal => self.write_wal(offset, data),
+            _ => self.journal.get_or_insert_default().write(offset, data),
+        }
+    }
+
+    pub(crate) fn truncate(&mut self, kind: Kind, size: u64) -> Result<()> {
+        match kind {
+            Kind::Database if self.held.database == Lock::Exclusive && size >= self.bytes() => {
+                Ok(())
+            }
+            // SQLite only removes frames that it no longer reads.
+            Kind::Wal => Ok(()),
+            Kind::Journal => self.journal.get_or_insert_default().truncate(size),
+            _ => Err(unknown(&format!("a truncation of the {kind:?} file"))),
+        }
+    }
+
+    /// Creates or deletes a file.
+    pub(crate) fn set_exists(&mut self, kind: Kind, exists: bool) -> Result<()> {
+        match kind {
+            Kind::Wal if exists || self.held.database == Lock::Exclusive => {
+                self.is_wal_hidden = !exists;
+                self.reset();
+            }
+            Kind::Journal => self.journal = exists.then(Scratch::default),
+            Kind::Index => {}
+            _ => return Err(unknown(&format!("a deletion of the {kind:?} file"))),
+        }
+        Ok(())
+    }
+
+    fn bytes(&self) -> u64 {
+        bytes(&self.shape)
+    }
+
+    /// Returns the size of the database file, and pins it for a program that copies the file.
+    fn database_size(&mut self) -> u64 {
+        let uses_index = self.held.database == Lock::Shared && !self.is_wal_hidden;
+        let has_failed = self.has_failed || self.size_error.is_some();
+        if !(self.pages.is_pinned() || self.peeked.is_some() || uses_index || has_failed) {
+            self.size_error = self.pin(self.shared.marker.level).err();
+        }
+        self.bytes()
+    }
+
+    fn read_database(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        self.check_usable()?;
+        self.size_error.take().map_or(Ok(()), Err)?;
+        let is_locked = self.held.database != Lock::None;
+        if !self.pages.is_pinned() {
+            self.pin(self.shared.marker.level)?;
+            if !is_locked
+                && self
+                    .peeked
+                    .is_some_and(|it| !it.has_same_pages(&self.shape))
+            {
+                self.end();
+                let why = "the database changed while a program read it without a lock";
+                return Err(Error::Rejected(why.into()));
+            }
+        }
+        if self.held.database == Lock::Exclusive && !self.is_wal_hidden {
+            self.shared.exclusive_warning.call_once(|| {
+                tracing::warn!(
+                    "a connection uses locking_mode=EXCLUSIVE, which excludes nobody; it won't see \
+                     the commits of other connections, and can't write after one"
+                );
+            });
+        }
+        let data = self.read_pinned(offset, length)?;
+        if !is_locked && (offset, length) == (0, HEADER_BYTES) {
+            self.peeked = Some(self.shape);
+            self.end();
+        }
+        Ok(data)
+    }
+
+    fn read_pinned(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        let (length, page_size) = (available(self.bytes(), offset, length), self.page_size());
+        let (first, skipped) = self.locate(offset);
+        let mut data = vec![0; (skipped + length).next_multiple_of(page_size)];
+        for (number, image) in (first..).zip(data.chunks_mut(page_size)) {
+            // A retry that has waited for the writer would have requested it by now.
+            if number > 1 && self.held.is_reading && !self.held.is_writing {
+                self.pages.release();
+            }
+            self.pages.read(number, image)?;
+            if number == 1 {
+                image[FORMAT_VERSIONS].fill(2);
+            }
+        }
+        data.truncate(skipped + length);
+        data.drain(..skipped);
+        Ok(data)
+    }
+
+    fn page_size(&self) -> usize {
+        self.shape.page_size as usize
+    }
+
+    /// Returns the page that contains `offset`, and the offset within it.
+    fn locate(&self, offset: u64) -> (u32, usize) {
+        let (offset, size) = (offset.min(self.bytes()), u64::from(self.shape.page_size));
+        let number = u32::try_from(offset / size + 1).unwrap_or(u32::MAX - 1);
+        (number, usize::try_from(offset % size).unwrap_or_default())
+    }
+
+    /// Accepts only a write that changes nothing: that of a checkpoint in exclusive locking mode,
+    /// or the header with which SQLite leaves WAL mode.
+    fn write_database(&mut self, offset: u64, data: &[u8]) -> Result<()> {
+        self.check_usable()?;
+        let rejected = || unknown("a change of the database file that bypasses the WAL");
+        let is_page = self.locate(offset).1 == 0 && data.len() == self.page_size();
+        if !is_page || self.held.database != Lock::Exclusive {
+            return Err(rejected());
+        }
+        let mut image = self.read_pinned(offset, data.len())?;
+        for field in PRIVATE_FIELDS.into_iter().filter(|_| offset == 0) {
+            image[field.clone()].copy_from_slice(&data[field]);
+        }
+        if image != data {
+            return Err(rejected());
+        }
+        self.is_checkpointed = true;
+        Ok(())
+    }
+
+    fn write_wal(&mut self, offset: u64, data: &[u8]) -> Result<()> {
+        self.check_usable()?;
+        if !self.held.is_writing && self.held.database != Lock::Exclusive {
+            return Err(unknown("a write to the WAL without a lock"));
+        }
+        if offset == 0 && (self.wal.committed() == 0 || self.is_checkpointed) {
+            return self.wal.restart(data);
+        }
+        let written = self.wal.write(offset, data);
+        let result = written.and_then(|commit| match commit {
+            Some(commit) => self.commit(commit),
+            // The margin lets a transaction exceed the limit and return below it with ROLLBACK TO.
+            None => self.pages.check_page_limit(self.wal.uncommitted() / 2),
+        });
+        // SQLite rolls back the whole transaction, and in exclusive mode no unlock follows.
+        result.or_else(|error| self.wal.discard().and(Err(error)))
+    }
+
+    fn commit(&mut self, commit: Commit) -> Result<()> {
+        self.cached = None;
+        let mut frames = self.wal.committed()..commit.end;
+        let next = |image: &mut [u8]| {
+            let frame = frames.next();
+            frame.map(|it| self.wal.read_frame(it, image)).transpose()
+        };
+        self.pages.commit(commit.size, next)?;
+        self.wal.confirm(commit);
+        (self.cached, self.shape.pages) = (self.pages.base(), commit.size);
+        (self.change, self.is_checkpointed) = (self.change.wrapping_add(1), false);
+        Ok(())
+    }
+}

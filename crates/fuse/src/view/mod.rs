@@ -1,0 +1,175 @@
+//! One SQLite connection's database file, WAL and WAL index, as a state machine without FUSE.
+//!
+//! The database file shows a pinned state in WAL mode, and the WAL has only this connection's
+//! frames. A *reset* empties the WAL and stores a new index header, which makes SQLite drop its
+//! page cache.
+//!
+//! Invariants:
+//!
+//! - When a transaction starts, SQLite has cached the pinned state, or the index has been reset.
+//! - Only the write that completes a commit frame commits, and it returns the cluster's outcome.
+//! - Every commit names the state that SQLite has read, so safety never depends on the writer.
+//! - A request that isn't understood fails.
+
+mod files;
+mod locks;
+#[cfg(test)]
+mod tests;
+mod turn;
+mod wal;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Once};
+
+use sqlrep_extension::Error;
+use sqlrep_extension::direct::{Connection, Scratch};
+use sqlrep_file_format::wal_index::IndexHeader;
+use sqlrep_pages_wire::{Level, Marker, State};
+
+pub(crate) use files::{available, bytes};
+pub(crate) use locks::Lock;
+use turn::Turn;
+use wal::Wal;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// A view's WAL index, which SQLite accesses through shared memory.
+pub(crate) trait Index {
+    /// Replaces the header with that of an empty WAL. `change` increases with every call.
+    fn reset(&mut self, change: u32, state: &State) -> io::Result<()>;
+
+    /// Returns the header as SQLite has left it.
+    fn header(&mut self) -> io::Result<IndexHeader>;
+}
+
+/// What all views of a mount have in common.
+pub(crate) struct Shared {
+    pub marker: Marker,
+    /// Whether SQLite has reported a commit that the cluster didn't get. The same program would
+    /// lose further commits on its other connections.
+    is_disabled: AtomicBool,
+    exclusive_warning: Once,
+}
+
+impl Shared {
+    pub(crate) fn new(marker: Marker) -> Self {
+        Self {
+            marker,
+            is_disabled: AtomicBool::new(false),
+            exclusive_warning: Once::new(),
+        }
+    }
+}
+
+pub(crate) struct View<I> {
+    shared: Arc<Shared>,
+    pages: Connection,
+    index: I,
+    wal: Wal,
+    /// The rollback journal, which SQLite uses while it tries to leave WAL mode. It has no effect.
+    journal: Option<Scratch>,
+    held: locks::Held,
+    turn: Turn,
+    /// The last pinned state. Its number of pages includes this connection's later commits.
+    shape: State,
+    /// The state that SQLite has cached, if it is known.
+    cached: Option<State>,
+    /// The state whose header was read without a lock. It isn't pinned, because the connection may
+    /// stay idle for long.
+    peeked: Option<State>,
+    /// An upper bound for the transaction counter in the index.
+    change: u32,
+    /// Whether the transaction has failed in a request whose errors SQLite misreads or ignores.
+    has_failed: bool,
+    /// The failure to pin a state for `fstat`. The next read reports it without waiting again.
+    size_error: Option<Error>,
+    /// Whether SQLite has deleted the WAL. It reappears when SQLite unlocks the database.
+    is_wal_hidden: bool,
+    /// Whether SQLite has checkpointed since its last commit, and may restart the WAL.
+    is_checkpointed: bool,
+}
+
+impl<I: Index> View<I> {
+    /// Creates a view without contacting the node. After a failure to open a file, SQLite would
+    /// open it read-only. `shape` is any recent state.
+    pub(crate) fn new(shared: Arc<Shared>, index: I, shape: State) -> Self {
+        let mut view = Self {
+            pages: Connection::new(shared.marker.clone()),
+            shared,
+            index,
+            wal: Wal::new(shape.page_size),
+            journal: None,
+            held: locks::Held::default(),
+            turn: Turn::default(),
+            shape,
+            cached: None,
+            peeked: None,
+            change: 0,
+            has_failed: false,
+            size_error: None,
+            is_wal_hidden: false,
+            is_checkpointed: false,
+        };
+        view.reset();
+        view
+    }
+
+    pub(crate) fn shape(&self) -> State {
+        self.shape
+    }
+
+    fn pin(&mut self, level: Level) -> Result<()> {
+        self.shape = self.pages.begin(level)?;
+        Ok(())
+    }
+
+    /// Releases the writer and the pin.
+    fn end(&mut self) {
+        self.pages.end();
+        (self.has_failed, self.size_error) = (false, None);
+    }
+
+    fn reset(&mut self) {
+        self.change = self.change.wrapping_add(1);
+        (self.wal, self.cached) = (Wal::new(self.shape.page_size), None);
+        if let Err(error) = self.index.reset(self.change, &self.shape) {
+            // SQLite would continue with its cache, whatever this request returns.
+            self.disable(&format!("failed to reset a WAL index: {error}"));
+        }
+    }
+
+    /// Makes the rest of the transaction fail.
+    fn fail(&mut self, error: &Error) {
+        tracing::warn!(%error, "a transaction failed");
+        self.has_failed = true;
+    }
+
+    fn disable(&self, reason: &str) {
+        tracing::error!("{reason}; the mount now rejects all transactions");
+        self.shared.is_disabled.store(true, SeqCst);
+    }
+
+    fn check_enabled(&self) -> Result<()> {
+        match self.shared.is_disabled.load(SeqCst) {
+            true => Err(Error::Rejected(
+                "the mount was disabled by an earlier error".into(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn check_usable(&self) -> Result<()> {
+        self.check_enabled()?;
+        match self.has_failed {
+            true => Err(Error::Unavailable("the transaction has failed".into())),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(crate) fn unknown(request: &str) -> Error {
+    Error::Rejected(format!(
+        "the program made a request that SQLite's normal locking doesn't make: {request}"
+    ))
+}

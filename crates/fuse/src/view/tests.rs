@@ -1,0 +1,315 @@
+//! Replays SQLite's requests against a view, without FUSE. The node is the extension's stand-in.
+
+#[path = "../../../extension/tests/extension/stand_in.rs"]
+#[allow(dead_code, reason = "the extension's tests use the rest")]
+mod stand_in;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use sqlrep_extension::direct::read_marker;
+use sqlrep_file_format::page::{set_u32, u32_at};
+use sqlrep_file_format::wal::{self, Chain};
+
+use super::locks::{CHECKPOINT, READ_FIRST, SHARED, WRITE};
+use super::*;
+use crate::names::Kind;
+use stand_in::{Fault, Node};
+
+const PAGE: usize = 512;
+
+/// The header in shared memory.
+#[derive(Clone)]
+struct Header(Rc<RefCell<IndexHeader>>);
+
+impl Index for Header {
+    fn reset(&mut self, change: u32, state: &State) -> io::Result<()> {
+        let mut header = self.0.borrow_mut();
+        (header.change, header.frames, header.pages) = (change, 0, state.pages.max(1));
+        Ok(())
+    }
+
+    fn header(&mut self) -> io::Result<IndexHeader> {
+        Ok(self.0.borrow().clone())
+    }
+}
+
+/// Makes the requests that a SQLite connection makes.
+struct Sqlite {
+    view: View<Header>,
+    header: Header,
+    is_page_first: bool,
+}
+
+fn start() -> (Node, Arc<Shared>) {
+    let node = Node::with_page_size(512);
+    let marker = node.marker("db", |marker| marker.wait = Duration::from_millis(100));
+    (node, Arc::new(Shared::new(read_marker(&marker).unwrap())))
+}
+
+impl Sqlite {
+    fn unlocked(shared: &Arc<Shared>) -> Self {
+        let header = Header(Rc::new(RefCell::new(IndexHeader::parse(&[0; 48]))));
+        let shape = State {
+            page_size: 512,
+            ..State::default()
+        };
+        Self {
+            view: View::new(shared.clone(), header.clone(), shape),
+            header,
+            is_page_first: false,
+        }
+    }
+
+    fn open(shared: &Arc<Shared>) -> Self {
+        let mut sqlite = Self::unlocked(shared);
+        sqlite.view.lock_database(SHARED, Lock::Shared).unwrap();
+        sqlite
+    }
+
+    fn lock(&mut self, byte: u64, lock: Lock) -> Result<()> {
+        self.view.lock_index(0, byte..=byte, lock, Instant::now)
+    }
+
+    /// Takes the read lock, and returns whether SQLite must drop its cache.
+    fn begin(&mut self) -> bool {
+        let before = self.header.0.borrow().change;
+        self.lock(READ_FIRST, Lock::Shared).unwrap();
+        let was_reset = self.header.0.borrow().change != before;
+        if was_reset {
+            self.lock(READ_FIRST, Lock::None).unwrap();
+            self.lock(READ_FIRST, Lock::Shared).unwrap();
+        }
+        was_reset
+    }
+
+    fn begin_write(&mut self) {
+        self.begin();
+        self.lock(WRITE, Lock::Exclusive).unwrap();
+        if self.header.0.borrow().frames == 0 {
+            let header = Chain::start(512, [1; 8]).1;
+            self.view.write(Kind::Wal, 0, &header).unwrap();
+        }
+    }
+
+    fn end(&mut self) {
+        self.lock(WRITE, Lock::None).unwrap();
+        self.lock(READ_FIRST, Lock::None).unwrap();
+    }
+
+    fn write_header(&mut self, frame: u32, page: u32, size: u32) -> Result<()> {
+        let mut header = [0; 24];
+        set_u32(&mut header, 0, page);
+        set_u32(&mut header, 4, size);
+        self.view.write(Kind::Wal, wal::size(PAGE, frame), &header)
+    }
+
+    fn write_page(&mut self, frame: u32, fill: u8) -> Result<()> {
+        let offset = wal::size(PAGE, frame) + 24;
+        self.view.write(Kind::Wal, offset, &[fill; PAGE])
+    }
+
+    /// Writes a frame. If it has a size, it commits.
+    fn write(&mut self, frame: u32, page: u32, fill: u8, size: u32) -> Result<()> {
+        if self.is_page_first {
+            self.write_page(frame, fill)?;
+        }
+        self.write_header(frame, page, size)?;
+        if !self.is_page_first {
+            self.write_page(frame, fill)?;
+        }
+        if size > 0 {
+            self.header.0.borrow_mut().frames = frame + 1;
+        }
+        Ok(())
+    }
+
+    /// Commits a database whose page 2 is filled with `fill`.
+    fn commit(&mut self, fill: u8) -> Result<()> {
+        self.begin_write();
+        let frame = self.header.0.borrow().frames;
+        let result = self.write(frame, 2, fill, 2);
+        self.end();
+        result
+    }
+
+    fn read(&mut self, page: u64) -> Result<u8> {
+        let image = self.view.read(Kind::Database, (page - 1) * 512, PAGE)?;
+        Ok(image[0])
+    }
+}
+
+/// Returns the first byte of each page after page 1, as a new connection sees it.
+fn stored(shared: &Arc<Shared>) -> Vec<u8> {
+    let mut sqlite = Sqlite::open(shared);
+    sqlite.begin();
+    let pages = sqlite.header.0.borrow().pages.into();
+    (2..=pages).map(|page| sqlite.read(page).unwrap()).collect()
+}
+
+#[test]
+fn commit_has_the_last_image_of_each_page_in_either_order_of_writes() {
+    for is_page_first in [false, true] {
+        let (_node, shared) = start();
+        let mut sqlite = Sqlite::open(&shared);
+        sqlite.is_page_first = is_page_first;
+        sqlite.begin_write();
+        for (frame, page) in [(0, 2), (1, 9), (2, 4), (3, 4)] {
+            sqlite.write(frame, page, 1, 0).unwrap();
+        }
+        // A page is replaced in place, and ROLLBACK TO returns to frame 2.
+        sqlite.write_page(0, 2).unwrap();
+        sqlite.write_page(2, 2).unwrap();
+        assert_eq!(stored(&shared), []);
+        sqlite.write(2, 3, 3, 4).unwrap();
+        assert_eq!(stored(&shared), [2, 3, 0]);
+
+        // SQLite pads the WAL, with a sync in the middle, and corrects the checksums.
+        sqlite.write_header(3, 3, 4).unwrap();
+        let offset = wal::size(PAGE, 3) + 24;
+        (sqlite.view.write(Kind::Wal, offset, &[3; 12])).unwrap();
+        (sqlite.view.write(Kind::Wal, offset + 12, &[3; 500])).unwrap();
+        sqlite.header.0.borrow_mut().frames = 4;
+        sqlite.write_header(0, 2, 0).unwrap();
+        sqlite.end();
+        sqlite.begin();
+        let first = sqlite.view.read(Kind::Database, 0, 100).unwrap();
+        assert_eq!((u32_at(&first, 24), first[18]), (1, 2));
+    }
+}
+
+#[test]
+fn unknown_writes_fail_and_commit_nothing() {
+    let cases: [fn(&mut Sqlite) -> Result<()>; 7] = [
+        |it| {
+            it.view
+                .write(Kind::Wal, wal::size(PAGE, 1), &[1; 24 + PAGE])
+        },
+        |it| it.write_page(1, 9),
+        |it| it.write(2, 2, 9, 2),
+        |it| it.write_page(0, 9),
+        |it| it.write_header(0, 3, 2),
+        |it| it.write_header(1, 2, 2).and(it.write_header(1, 2, 2)),
+        |it| it.view.write(Kind::Database, 512, &[9; PAGE]),
+    ];
+    for (number, case) in cases.into_iter().enumerate() {
+        let (_node, shared) = start();
+        let mut sqlite = Sqlite::open(&shared);
+        sqlite.commit(1).unwrap();
+        sqlite.begin_write();
+        assert!(case(&mut sqlite).is_err(), "case {number}");
+        sqlite.end();
+        assert_eq!(stored(&shared), [1]);
+        sqlite.commit(2).unwrap();
+    }
+}
+
+#[test]
+fn a_commit_that_only_the_index_shows_disables_every_view() {
+    let (_node, shared) = start();
+    let (mut sqlite, mut other) = (Sqlite::open(&shared), Sqlite::open(&shared));
+    sqlite.begin_write();
+    sqlite.header.0.borrow_mut().frames = 1;
+    sqlite.end();
+    assert!(other.begin());
+    assert!(other.read(1).is_err());
+}
+
+#[test]
+fn a_commit_that_sqlite_rolls_back_ends_its_transaction_and_its_cache() {
+    let (_node, shared) = start();
+    let mut sqlite = Sqlite::open(&shared);
+    sqlite.begin_write();
+    sqlite.write(0, 2, 1, 2).unwrap();
+    sqlite.header.0.borrow_mut().frames = 0;
+    sqlite.lock(WRITE, Lock::None).unwrap();
+    assert!(sqlite.read(2).is_err());
+    sqlite.end();
+    assert!(sqlite.begin());
+    assert_eq!(sqlite.read(2).unwrap(), 1);
+}
+
+#[test]
+fn a_reader_keeps_its_state_and_drops_its_cache_only_after_another_commit() {
+    let (node, shared) = start();
+    let (mut reader, mut writer) = (Sqlite::open(&shared), Sqlite::open(&shared));
+    reader.commit(1).unwrap();
+    assert!(!reader.begin());
+    writer.commit(2).unwrap();
+    assert_eq!(reader.read(2).unwrap(), 1);
+    let refused = reader.lock(WRITE, Lock::Exclusive);
+    assert!(matches!(refused, Err(Error::Busy)));
+    reader.end();
+
+    // The retry gets the writer first, and returns it once it turns out to be a read.
+    assert!(reader.begin());
+    reader.read(1).unwrap();
+    assert_eq!(node.shared().claims(), 1);
+    assert_eq!(reader.read(2).unwrap(), 2);
+    assert_eq!(node.shared().claims(), 0);
+}
+
+#[test]
+fn a_write_lock_before_the_read_lock_gets_the_newest_state() {
+    let (_node, shared) = start();
+    let (mut blocking, mut other) = (Sqlite::open(&shared), Sqlite::open(&shared));
+    blocking.commit(1).unwrap();
+    other.commit(2).unwrap();
+    blocking.lock(WRITE, Lock::Exclusive).unwrap();
+    assert_eq!(blocking.header.0.borrow().frames, 0);
+    assert!(!blocking.begin());
+    assert_eq!(blocking.read(2).unwrap(), 2);
+    assert!(other.lock(WRITE, Lock::Exclusive).is_err());
+}
+
+#[test]
+fn an_outage_fails_the_read_instead_of_the_lock() {
+    let (node, shared) = start();
+    let mut sqlite = Sqlite::open(&shared);
+    sqlite.commit(1).unwrap();
+    node.shared().faults.push_back(Fault::CrashAfter);
+    assert!(matches!(sqlite.commit(2), Err(Error::Unknown(_))));
+    assert!(sqlite.begin());
+    assert!(sqlite.read(1).is_err());
+    sqlite.end();
+    node.shared().is_down = false;
+    assert!(sqlite.begin());
+    assert_eq!(sqlite.read(2).unwrap(), 2);
+}
+
+#[test]
+fn a_checkpoint_finds_an_empty_wal() {
+    let (_node, shared) = start();
+    let mut sqlite = Sqlite::open(&shared);
+    sqlite.commit(1).unwrap();
+    sqlite.lock(CHECKPOINT, Lock::Exclusive).unwrap();
+    assert_eq!(sqlite.header.0.borrow().frames, 0);
+    sqlite.lock(CHECKPOINT, Lock::None).unwrap();
+    assert!(sqlite.begin());
+    assert_eq!(sqlite.read(2).unwrap(), 1);
+}
+
+#[test]
+fn a_process_that_loses_its_locks_frees_the_writer_and_commits_nothing() {
+    let (node, shared) = start();
+    let mut sqlite = Sqlite::open(&shared);
+    sqlite.begin_write();
+    sqlite.view.abandon();
+    assert_eq!(node.shared().claims(), 0);
+    assert!(sqlite.write(0, 2, 1, 2).is_err());
+    assert_eq!(stored(&shared), []);
+}
+
+#[test]
+fn a_copy_has_one_state_or_fails() {
+    let (_node, shared) = start();
+    let mut writer = Sqlite::open(&shared);
+    writer.commit(1).unwrap();
+    let (mut whole, mut peeking) = (Sqlite::unlocked(&shared), Sqlite::unlocked(&shared));
+    assert_eq!(whole.view.size(Kind::Database), Some(1024));
+    peeking.view.read(Kind::Database, 0, 100).unwrap();
+    writer.commit(2).unwrap();
+    assert_eq!(whole.read(2).unwrap(), 1);
+    assert!(peeking.read(2).is_err());
+}

@@ -1,0 +1,314 @@
+//! `sqlrep mount`, with applications that don't load the library.
+#![cfg(target_os = "linux")]
+
+use super::mounted::Mounted;
+use crate::command::{Run, program, run, sqlrep};
+use crate::waiting::until;
+use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
+use serde_json::json;
+use sqlrep_launcher::{Process, Signal};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+/// A running `sqlrep mount`.
+struct Daemon {
+    process: Process,
+    path: PathBuf,
+}
+
+fn path_on(cluster: &Mounted, node: usize) -> PathBuf {
+    cluster.nodes[node].directory.with_extension("app")
+}
+
+fn mount_command(marker: &Path, path: &Path) -> Command {
+    let mut command = program();
+    command.arg("mount").arg(marker).arg(path);
+    command
+}
+
+impl Daemon {
+    fn start(cluster: &Mounted, node: usize) -> Self {
+        Self::start_at(&cluster.marker(node), path_on(cluster, node), "info")
+    }
+
+    fn start_at(marker: &Path, path: PathBuf, level: &str) -> Self {
+        let mut command = mount_command(marker, &path);
+        command.arg(format!("--log-level={level}"));
+        command.stderr(File::create(path.with_extension("app-log")).unwrap());
+        let process = Process::spawn(&mut command).unwrap();
+        let mut daemon = Self { process, path };
+        until("the database is mounted", || {
+            assert_eq!(daemon.process.try_wait().unwrap(), None, "{}", daemon.log());
+            daemon.log().contains("is mounted").then_some(())
+        });
+        daemon
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path.with_extension("app-log")).unwrap()
+    }
+
+    fn open(&self) -> Connection {
+        open(&self.path).unwrap()
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        if self.process.try_wait().unwrap().is_none() {
+            self.process.signal(Signal::TERM).unwrap();
+            self.process.wait().unwrap();
+        }
+    }
+}
+
+/// Opens a database without the library, which other tests register as the default VFS.
+fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let connection = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix")?;
+    connection.busy_timeout(Duration::from_secs(60))?;
+    Ok(connection)
+}
+
+fn number(connection: &Connection, sql: &str) -> rusqlite::Result<i64> {
+    connection.query_row(sql, [], |row| row.get(0))
+}
+
+fn code<T: std::fmt::Debug>(result: rusqlite::Result<T>) -> i32 {
+    result.unwrap_err().sqlite_error().unwrap().extended_code
+}
+
+fn run_under_mount(cluster: &Mounted, node: usize, script: &str) -> Run {
+    let path = path_on(cluster, node);
+    let mut command = mount_command(&cluster.marker(node), &path);
+    command.args(["--", "sh", "-c", script, "sh"]).arg(path);
+    run(command, "")
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn statements_have_the_same_results_as_on_a_plain_database() {
+    let cluster = Mounted::start(&[]);
+    let daemons = [0, 1].map(|node| Daemon::start(&cluster, node));
+    let mut command = Command::new("python3");
+    command.args(["-c", include_str!("fuse_differential.py"), "sqlite3"]);
+    command.args(daemons.iter().map(|daemon| &daemon.path));
+    let run = run(command, "");
+    assert_eq!(run.code, Some(0), "{}\n{}", run.err, daemons[0].log());
+    cluster.assert_same_checksums();
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn transactions_need_few_requests() {
+    let cluster = Mounted::start(&[]);
+    let daemon = Daemon::start_at(&cluster.marker(0), path_on(&cluster, 0), "sqlrep=trace");
+    let connection = daemon.open();
+    let requests = |sql| {
+        // Other tests fork, and the kernel writes the index back at any time.
+        let is_own = |line: &&str| {
+            let is_index = line.contains("request write") && line.contains("Index");
+            line.contains("request ") && !line.contains("request flush") && !is_index
+        };
+        let before = daemon.log().lines().filter(is_own).count();
+        connection.execute_batch(sql).unwrap();
+        daemon.log().lines().filter(is_own).count() - before
+    };
+    requests("CREATE TABLE t (x); PRAGMA synchronous = NORMAL");
+    assert_eq!(requests("INSERT INTO t VALUES (1)"), 8);
+    assert_eq!(requests("SELECT * FROM t"), 4);
+    assert_eq!(requests("SELECT * FROM t"), 2);
+    cluster.nodes[1].execute_ok("INSERT INTO t VALUES (2)");
+    assert_eq!(requests("SELECT * FROM t"), 6);
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_bank_loses_nothing_while_nodes_and_daemons_are_killed() {
+    let mut cluster = Mounted::start(&[]);
+    let mut daemons = [0, 1, 2].map(|node| Daemon::start(&cluster, node));
+    let schema = "CREATE TABLE account (balance); INSERT INTO account VALUES (0), (0), (0); \
+                  CREATE TABLE ledger (id INTEGER PRIMARY KEY, note)";
+    daemons[0].open().execute_batch(schema).unwrap();
+    let (next, commits, is_done) = (AtomicU64::new(1), AtomicU64::new(0), AtomicBool::new(false));
+    let transfer = |connection: &Connection| {
+        let id = next.fetch_add(1, SeqCst);
+        let (from, to) = (id % 3 + 1, id / 3 % 3 + 1);
+        assert_eq!(number(connection, "SELECT sum(balance) FROM account")?, 0);
+        connection.execute_batch(&format!(
+            "BEGIN IMMEDIATE; UPDATE account SET balance = balance - {id} WHERE rowid = {from}; \
+             INSERT INTO ledger VALUES ({id}, randomblob(2000)); \
+             UPDATE account SET balance = balance + {id} WHERE rowid = {to}; COMMIT"
+        ))?;
+        commits.fetch_add(1, SeqCst);
+        Ok(id)
+    };
+    let client = |path: PathBuf| {
+        let mut done = Vec::new();
+        while !is_done.load(SeqCst) {
+            let result: rusqlite::Result<()> = open(&path).and_then(|connection| {
+                (0..5).try_for_each(|_| transfer(&connection).map(|id| done.push(id)))
+            });
+            if let Err(error) = result {
+                let damage = [ErrorCode::DatabaseCorrupt, ErrorCode::NotADatabase];
+                assert!(!damage.contains(&error.sqlite_error_code().unwrap()));
+                crate::waiting::pause();
+            }
+        }
+        done
+    };
+    let done = std::thread::scope(|scope| {
+        let _stop = Stop(&is_done);
+        let paths = [0, 0, 1, 1, 2, 2].map(|node| path_on(&cluster, node));
+        let clients = paths.map(|path| scope.spawn(|| client(path)));
+        let progress = || {
+            let goal = commits.load(SeqCst) + 20;
+            until("transfers", || (commits.load(SeqCst) > goal).then_some(()));
+        };
+        for node in 0..2 {
+            progress();
+            let leader = cluster.leader();
+            cluster.nodes[leader].kill();
+            progress();
+            cluster.spawn(leader);
+            cluster.wait_until_ready();
+            daemons[node].process.kill().unwrap();
+            daemons[node] = Daemon::start(&cluster, node);
+        }
+        progress();
+        is_done.store(true, SeqCst);
+        clients.map(|client| client.join().unwrap()).concat()
+    });
+    cluster.check_ledger(&done.into_iter().collect(), &Default::default());
+    assert_eq!(cluster.query_all("PRAGMA integrity_check"), json!([["ok"]]));
+    cluster.assert_same_checksums();
+}
+
+/// Stops the clients even if the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn failures_are_errors_after_which_the_connection_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Mounted::start(&[]);
+    let daemon = Daemon::start(&cluster, 0);
+    let connection = daemon.open();
+    let schema = "PRAGMA synchronous = OFF; CREATE TABLE t (x); INSERT INTO t VALUES (1)";
+    connection.execute_batch(schema).unwrap();
+
+    // The new database has the same schema cookie, and another table at the same page.
+    let other = directory.path().join("other.db");
+    let schema = "CREATE TABLE u (x); INSERT INTO u VALUES (2)";
+    open(&other).unwrap().execute_batch(schema).unwrap();
+    cluster.load(1, &other);
+    let error = number(&connection, "SELECT x FROM t").unwrap_err();
+    assert!(error.to_string().contains("no such table"), "{error}");
+
+    let invalid = "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = 'nonsense'";
+    assert_eq!(
+        code(connection.execute_batch(invalid)),
+        ffi::SQLITE_IOERR_WRITE
+    );
+    connection
+        .execute_batch("BEGIN; UPDATE u SET x = 3")
+        .unwrap();
+    cluster.nodes[0].kill();
+    assert_eq!(
+        code(connection.execute_batch("COMMIT")),
+        ffi::SQLITE_IOERR_WRITE
+    );
+    assert_eq!(
+        code(number(&connection, "SELECT x FROM u")),
+        ffi::SQLITE_IOERR_READ
+    );
+    cluster.spawn(0);
+    cluster.wait_until_ready();
+    assert_eq!(number(&connection, "SELECT x FROM u").unwrap(), 2);
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_read_only_mount_rejects_writes() {
+    let mut cluster = crate::cluster::Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let [marker, path] = ["db", "app"].map(|name| node.directory.with_extension(name));
+    let mount = format!("--mount-read-only={}", marker.display());
+    node.spawn(&["--mode=page".to_owned(), mount]);
+    until("the node is ready", || node.is_ready().then_some(()));
+    node.execute_ok("CREATE TABLE t AS SELECT 1 AS x");
+    let daemon = Daemon::start_at(&marker, path, "info");
+    let connection = daemon.open();
+    assert_eq!(number(&connection, "SELECT x FROM t").unwrap(), 1);
+    assert_eq!(
+        code(connection.execute_batch("DELETE FROM t")),
+        ffi::SQLITE_READONLY
+    );
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_database_moves_in_and_out() {
+    let cluster = Mounted::start(&[]);
+    let paths = [0, 1].map(|node| path_on(&cluster, node));
+    let schema = "PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 7 AS x";
+    let [application, _] = paths.each_ref().map(|path| {
+        let connection = open(path).unwrap();
+        connection.execute_batch(schema).unwrap();
+        connection
+    });
+    let in_use = run_under_mount(&cluster, 0, "true");
+    assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
+    let no_checkpoint = rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+    application.set_db_config(no_checkpoint, true).unwrap();
+    drop(application);
+
+    let copied = run_under_mount(&cluster, 0, r#"cat "$1" > "$1.copy""#);
+    assert_eq!(copied.code, Some(0), "{copied:?}");
+    assert_eq!(cluster.query_all("SELECT x FROM t"), json!([[7]]));
+    let second = run_under_mount(&cluster, 1, "true");
+    assert!(second.err.contains("already has data"), "{second:?}");
+    let [copy, kept] = ["app.copy", "app.before-sqlrep"].map(|it| paths[0].with_extension(it));
+    for file in [&copy, &kept, &paths[1]] {
+        assert_eq!(number(&open(file).unwrap(), "SELECT x FROM t").unwrap(), 7);
+    }
+
+    assert_eq!(code(open(&paths[0])) & 0xff, ffi::SQLITE_CANTOPEN);
+    let address = format!("--addr=http://{}", cluster.nodes[0].http);
+    let backup = sqlrep(&["backup", paths[0].to_str().unwrap(), &address], "");
+    assert_eq!(backup.code, Some(0), "{backup:?}");
+    let local = open(&paths[0]).unwrap();
+    assert_eq!(
+        number(&local, "UPDATE t SET x = x + 1 RETURNING x").unwrap(),
+        8
+    );
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn the_command_gets_signals_and_decides_the_exit_code() {
+    let cluster = Mounted::start(&[]);
+    assert_eq!(run_under_mount(&cluster, 0, "exit 42").code, Some(42));
+    assert_eq!(run_under_mount(&cluster, 0, "kill -9 $$").code, Some(137));
+    let wait = "while :; do sleep 0.1; done";
+    let signaled = format!("trap 'exit 9' HUP; kill -HUP $PPID; {wait}");
+    assert_eq!(run_under_mount(&cluster, 0, &signaled).code, Some(9));
+
+    let replaced = run_under_mount(&cluster, 0, &format!(r#"rm "$1"; {wait}"#));
+    assert_eq!(replaced.code, Some(1));
+    assert!(replaced.err.contains("replaced the link"), "{replaced:?}");
+    let local = open(&path_on(&cluster, 0)).and_then(|it| it.execute_batch("CREATE TABLE t (x)"));
+    assert!(local.is_err());
+
+    let _daemon = Daemon::start(&cluster, 0);
+    let second = run_under_mount(&cluster, 0, "true");
+    assert!(second.err.contains("another sqlrep mount"), "{second:?}");
+}
