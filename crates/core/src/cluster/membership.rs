@@ -331,6 +331,10 @@ impl<M: StateMachine> Membership<M> {
     /// Invariant 1: the change runs in its own task, so it continues if the caller is cancelled.
     async fn commit(&self, change: Change, lock: &ChangeLock) -> Result<(), ChangeError> {
         loop {
+            // Raft accepts a change from a leader that has just completed its own removal.
+            if !self.raft.members().peers.contains_key(&self.state.node) {
+                return Err(ChangeError::NotLeader { leader: None });
+            }
             let (sender, receiver) = oneshot::channel();
             let (raft, lock, change) = (self.raft.clone(), lock.clone(), change.clone());
             self.tasks.spawn(async move {
@@ -408,10 +412,15 @@ impl<M: StateMachine> Membership<M> {
                 "node {node} is the last voter: add another voter before removing it"
             )));
         }
-        let until = Instant::now() + 2 * self.raft.election_timeout_max();
+        let since = Instant::now();
+        let until = since + 2 * self.raft.election_timeout_max();
+        // An earlier acknowledgement may come from a voter that has just failed.
+        let has_responded = |voter: &&NodeId| {
+            let age = self.raft.follower(**voter).acknowledged;
+            **voter == self.state.node || age.is_some_and(|age| age <= since.elapsed())
+        };
         loop {
-            let responsive = self.raft.responsive_voters();
-            let here = rest.iter().filter(|id| responsive.contains(id)).count();
+            let here = rest.iter().filter(has_responded).count();
             if here * 2 > rest.len() {
                 return Ok(());
             }

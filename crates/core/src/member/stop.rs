@@ -50,9 +50,10 @@ impl<M: StateMachine> Member<M> {
 }
 
 impl<M: StateMachine> Inner<M> {
-    /// Aborts the background tasks, and fails the writes that were already proposed.
+    /// Aborts the background tasks and a running write, and fails the writes already proposed.
     fn abandon_work(&self) {
         self.tasks.abort_all();
+        self.state.epochs.shut();
         let cause = "the node stopped before the request was committed".to_owned();
         self.state
             .in_flight

@@ -210,7 +210,7 @@ impl<M: StateMachine> Epochs<M> {
     }
 
     /// Ends the live epoch without waiting, and blocks new epochs until [`reopen`](Self::reopen).
-    /// Called when the state becomes untrusted (invariant 3).
+    /// Called when the state becomes untrusted (invariant 3), and when the member stops.
     pub(crate) fn shut(&self) {
         {
             let mut gate = lock(&self.gate);

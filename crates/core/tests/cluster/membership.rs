@@ -1,7 +1,7 @@
 //! Members that join, move and leave, and leadership transfers.
 
 use super::*;
-use sqlrep_core::{MemberError, Role};
+use sqlrep_core::{LogStore, MemberError, Role};
 
 impl Cluster {
     /// Creates a cluster without members.
@@ -257,6 +257,55 @@ async fn removal_preserves_the_last_voter_and_a_quorum() {
     remove(others[1].id).await.unwrap();
     assert_eq!(voters(leader), [leader.id.get()]);
     leader.push("b").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_is_rejected_directly_after_another_voter_has_failed() {
+    let cluster = Cluster::form(3, Style::Statement).await;
+    let leader = cluster.leader().await;
+    let others = cluster.followers(leader.id);
+    leader.push("a").await.unwrap();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    cluster.network.isolate(others[0].id);
+    let removed = leader.member.remove(others[1].id, 10 * SECOND).await;
+    assert_rejected(removed, "1 of 2 voters");
+    leader.push("b").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_completes_its_own_removal_makes_no_further_change() {
+    let mut cluster = Cluster::form(3, Style::Statement).await;
+    let old = cluster.leader().await.id;
+    let [slow, gone] = [0, 1].map(|at| cluster.followers(old)[at].id);
+    cluster.network.set_latency(Duration::from_millis(5));
+    // The first of the removal's two entries reaches no quorum until its leader has stopped.
+    let member = cluster.node(old.get()).member.clone();
+    let last = cluster.node(old.get()).log.state().last;
+    let removal = tokio::spawn(async move { member.remove(gone, SECOND).await });
+    while cluster.node(old.get()).log.state().last == last {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    cluster.network.isolate(slow);
+    assert!(removal.await.unwrap().is_err());
+    cluster
+        .restart_at(old.get(), &Cluster::peer(old.get()))
+        .await;
+    cluster.network.heal();
+    cluster.leader().await.send("a").await.unwrap();
+    let removed = &cluster.node(gone.get()).member;
+    removed.transfer(Some(gone), 30 * SECOND).await.unwrap();
+
+    cluster.start(4).await;
+    let removed = &cluster.node(gone.get()).member;
+    let join = removed.join(node(4), Cluster::peer(4), false, 5 * SECOND);
+    tokio::select! {
+        error = removed.failed() => panic!("{error}"),
+        // A removed node needn't find the next leader.
+        _ = join => {}
+    }
+    let rest = cluster.node(slow.get());
+    rest.send("b").await.unwrap();
+    assert!(!voters(rest).contains(&gone.get()));
 }
 
 #[tokio::test(start_paused = true)]
