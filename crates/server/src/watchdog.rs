@@ -22,7 +22,6 @@ use tokio::runtime::{Builder, Handle, Runtime};
 const INTERVAL: Duration = Duration::from_millis(10);
 
 struct Shared {
-    runtime: OnceLock<Handle>,
     /// Number of the runtime's threads that aren't parked.
     busy: AtomicUsize,
     /// Whether the watchdog will take another turn without being woken.
@@ -31,6 +30,8 @@ struct Shared {
 
 struct Watchdog {
     shared: Arc<Shared>,
+    /// The runtime's callbacks must not own this handle, or its descriptors would never be closed.
+    runtime: Arc<OnceLock<Handle>>,
     /// Whether the watchdog was asleep before this turn, as opposed to waiting for one interval.
     slept: bool,
 }
@@ -50,7 +51,7 @@ impl Worker for Watchdog {
         shared.armed.store(true, Ordering::SeqCst);
         // Waiting for the task keeps empty tasks from piling up while all threads are busy. The
         // task fails only if the runtime has shut down.
-        match shared.runtime.get() {
+        match self.runtime.get() {
             Some(runtime) if runtime.block_on(runtime.spawn(async {})).is_err() => Turn::Stop,
             _ => Turn::After(INTERVAL),
         }
@@ -61,16 +62,17 @@ impl Worker for Watchdog {
 pub(crate) fn start_client_runtime(processors: usize) -> io::Result<Runtime> {
     let threads = processors + 1;
     let shared = Arc::new(Shared {
-        runtime: OnceLock::new(),
         busy: AtomicUsize::new(threads),
         armed: AtomicBool::new(true),
     });
+    let handle = Arc::new(OnceLock::new());
     let watchdog = Watchdog {
+        runtime: handle.clone(),
         shared: shared.clone(),
         slept: true,
     };
     let watchdog = ThreadExecutor.start("watchdog", Box::new(watchdog));
-    let (parking, unparking) = (shared.clone(), shared.clone());
+    let (parking, unparking) = (shared.clone(), shared);
     let runtime = Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("http")
@@ -87,7 +89,7 @@ pub(crate) fn start_client_runtime(processors: usize) -> io::Result<Runtime> {
         })
         .enable_all()
         .build()?;
-    shared.runtime.get_or_init(|| runtime.handle().clone());
+    handle.get_or_init(|| runtime.handle().clone());
     Ok(runtime)
 }
 
