@@ -92,7 +92,8 @@ impl Builder {
         self
     }
 
-    /// Joins as a read replica, which has a copy of the data but doesn't vote.
+    /// Joins as a read replica, which has a copy of the data but doesn't vote. It requires
+    /// [`join`](Self::join).
     pub fn read_replica(mut self) -> Self {
         self.options.voter = false;
         self
@@ -166,6 +167,9 @@ impl Builder {
             return Err(Error::node(
                 "secret_file and raft_tls are mutually exclusive",
             ));
+        }
+        if !self.options.voter && self.options.join.is_empty() {
+            return Err(Error::node("read_replica requires join"));
         }
         let secret = self
             .secret

@@ -25,7 +25,8 @@ tokio::task_local! {
 }
 
 /// How recent the data of a SELECT must be. At every level, it includes the earlier writes through
-/// the same node's [`Database`] handles.
+/// the same [`Node`](crate::Node) value. After a restart, the level `None` includes older writes
+/// only once [`Node::ready`](crate::Node::ready) has returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadLevel {

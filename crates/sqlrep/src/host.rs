@@ -5,7 +5,7 @@
 
 use crate::backend::{Backend, Stage};
 use crate::error::{Error, Result};
-use sqlrep_node::{Node, NodeOptions};
+use sqlrep_node::{Failure, Node, NodeOptions};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,6 +37,14 @@ pub(crate) struct Host {
     pub(crate) stop: oneshot::Sender<()>,
 }
 
+fn describe(failure: &Failure) -> String {
+    match failure {
+        Failure::Disk(cause) => format!("the disk failed: {cause}"),
+        Failure::Corrupt(cause) | Failure::Raft(cause) | Failure::Settings(cause) => cause.clone(),
+        other => format!("{other:?}"),
+    }
+}
+
 impl Host {
     /// Runs a node without client protocols, and blocks until it has stopped.
     pub(crate) fn run_node(&mut self, options: NodeOptions) -> Result<()> {
@@ -66,7 +74,7 @@ impl Host {
             Err(error) = node.entered() => Some(Error::node(error)),
             failure = node.failed() => {
                 // The data can't be trusted, so the node is dropped without a checkpoint.
-                let error = Error::Node(format!("{failure:?}"));
+                let error = Error::Node(describe(&failure));
                 self.close(error.clone()).await;
                 return Err(error);
             }

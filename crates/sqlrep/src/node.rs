@@ -89,12 +89,19 @@ impl Node {
     }
 
     /// Removes the member with this ID from the cluster, for example after its machine was lost.
+    /// Fails with [`Error::Rejected`] if there is no such member. A removed node that still runs
+    /// doesn't stop, and its reads fail.
     pub fn remove_member(&self, id: &str) -> Pending<'_, ()> {
         let id =
             NodeId::from_name(id).ok_or_else(|| Error::Misuse(format!("invalid node ID {id:?}")));
         Box::pin(async move {
             let (id, backend) = (id?, self.lifecycle.borrow().clone()?);
-            let admin = backend.admin.clone();
+            // A lost machine would otherwise remain a voter after a typing error.
+            self.ready().await?;
+            let (admin, name) = (backend.admin.clone(), id.name());
+            if !admin.status().members.iter().any(|it| it.id.name() == name) {
+                return Err(Error::Rejected(format!("node {id} isn't a member")));
+            }
             let removed = backend.run(async move { admin.remove(id, DEFAULT_TIMEOUT).await });
             let removed = removed
                 .await
@@ -108,7 +115,7 @@ impl Node {
     }
 
     /// Waits until the node stops by itself, for example because its disk failed or its cluster
-    /// rejected it. Returns the reason.
+    /// refused to let it join. Returns the reason.
     pub async fn failed(&self) -> Error {
         wait_for_end(self.lifecycle.clone()).await
     }
@@ -116,6 +123,8 @@ impl Node {
     /// Shuts down gracefully: gives running statements and transactions 5 seconds to finish,
     /// transfers leadership and releases the data directory. The node remains a member of its
     /// cluster. If the node has failed, this returns the reason.
+    ///
+    /// In statement mode, it also waits for a committed write that this node is executing.
     pub fn shutdown(mut self) -> Pending<'static, ()> {
         Box::pin(async move {
             self.thread = None;

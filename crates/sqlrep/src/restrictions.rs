@@ -20,6 +20,16 @@ pub(crate) fn has_keyword(sql: &str, keyword: &str) -> bool {
     tokens(sql).any(|token| token.eq_ignore_ascii_case(keyword))
 }
 
+pub(crate) fn begins_transaction(sql: &str) -> bool {
+    matches!(kind(sql), StatementKind::Begin | StatementKind::Savepoint)
+}
+
+/// Returns whether `sql` may read the counters that an earlier statement has set.
+pub(crate) fn counts(sql: &str) -> bool {
+    let is_counter = |name: &str| matches!(name, "last_insert_rowid" | "changes");
+    tokens(sql).any(|token| is_counter(&unquote(token).to_ascii_lowercase()))
+}
+
 /// Checks a statement that is a whole call outside a transaction.
 pub(crate) fn check_alone(sql: &str) -> Result<()> {
     use StatementKind::{Begin, Commit, Release, Rollback, Savepoint};

@@ -122,26 +122,77 @@ impl<'a> Session<'a> {
     }
 
     async fn run_batch(&mut self, sql: &str) -> Result<()> {
-        let mut completed = 0;
+        let (mut completed, is_alone) = (0, self.is_autocommit());
         let all: Vec<&str> = statements(sql).collect();
-        for (index, sql) in all.iter().copied().enumerate() {
-            self.history.admit(sql, self.is_autocommit())?;
-            match self.send(&Statement::text(sql)).await {
-                Ok(_) if self.is_autocommit() => completed = index + 1,
-                Ok(_) => {}
+        while let Some(first) = all.get(completed) {
+            let rest = &all[completed..];
+            let result = match self.is_autocommit() && restrictions::begins_transaction(first) {
+                // A repetition would lose the TEMP objects and counters of earlier statements.
+                true => {
+                    let has_state = self.history.made_temp_object || restrictions::counts(sql);
+                    (self.run_transaction(rest, completed == 0 || !has_state)).await
+                }
+                false => self.run_text(first).await.map(|()| 1),
+            };
+            match result {
+                Ok(count) => completed += count,
+                // The application's transaction is lost as a whole.
+                Err(error) if !is_alone => return Err(error),
                 Err(error @ (Error::Unavailable(_) | Error::Stopped)) if completed > 0 => {
                     let cause = error.to_string();
                     return Err(Error::IncompleteBatch { completed, cause });
                 }
                 // By itself, this error would say that the whole batch was executed.
-                Err(error @ Error::ResultLost) if index + 1 < all.len() => {
-                    let (completed, cause) = (index + 1, error.to_string());
+                Err(error @ Error::ResultLost) if completed + 1 < all.len() => {
+                    let (completed, cause) = (completed + 1, error.to_string());
                     return Err(Error::IncompleteBatch { completed, cause });
                 }
                 Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+
+    async fn run_text(&mut self, sql: &str) -> Result<()> {
+        self.history.admit(sql, self.is_autocommit())?;
+        self.send(&Statement::text(sql)).await.map(drop)
+    }
+
+    /// Runs the transaction with which `statements` start, and returns its number of statements.
+    async fn run_transaction(&mut self, statements: &[&str], may_repeat: bool) -> Result<usize> {
+        let deadline = Instant::now() + self.settings.timeout;
+        let mut failures = 0;
+        loop {
+            let error = match self.attempt_transaction(statements, deadline).await {
+                Err(error) if may_repeat && error.is_retryable() => error,
+                result => return result,
+            };
+            // Unlike a reset of the connection, this keeps the batch's pragmas.
+            if !self.is_autocommit() && self.run_text("ROLLBACK").await.is_err() {
+                return Err(error);
+            }
+            self.backend.back_off(error, failures, deadline).await?;
+            failures += 1;
+        }
+    }
+
+    async fn attempt_transaction(&mut self, all: &[&str], deadline: Instant) -> Result<usize> {
+        self.wait_for_writer_until(deadline).await?;
+        for (count, sql) in (1..).zip(all) {
+            match self.run_text(sql).await {
+                // A batch returns no rows, so only the fact of the commit matters.
+                Ok(()) | Err(Error::ResultLost) if self.is_autocommit() => return Ok(count),
+                result => result?,
+            }
+        }
+        Ok(all.len())
+    }
+
+    /// Makes the next transaction wait for the writer once, which keeps its position in the queue.
+    pub(crate) async fn wait_for_writer_until(&mut self, deadline: Instant) -> Result<()> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let wait = format!("PRAGMA busy_timeout = {}", left.as_millis() + 1);
+        self.send(&Statement::text(wait)).await.map(drop)
     }
 
     /// Runs a statement. Outside a transaction, it is retried while that is safe.

@@ -106,10 +106,7 @@ impl TransactionTask {
             if self.access == Access::Read {
                 return session.send(&Statement::text(BEGIN_READ)).await;
             }
-            // A single wait keeps the transaction's position in the leader's queue.
-            let left = deadline.saturating_duration_since(Instant::now());
-            let wait = format!("PRAGMA busy_timeout = {}", left.as_millis() + 1);
-            session.send(&Statement::text(wait)).await?;
+            session.wait_for_writer_until(deadline).await?;
             session.send(&Statement::text("BEGIN IMMEDIATE")).await
         };
         let begun = timeout_at(deadline + BEGIN_GRACE, begin).await;

@@ -69,6 +69,44 @@ async fn transaction_is_retried_after_a_crash_even_if_it_ignores_errors() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_in_batches_are_retried_after_conflicts_and_a_crash() {
+    for mode in MODES {
+        let data = tempfile::tempdir().unwrap();
+        let (leader, nodes) = three(data.path(), mode).await;
+        let mut tasks = JoinSet::new();
+        for task in 0..4 {
+            let db = nodes[task % 2].database();
+            let batch = format!("BEGIN; SELECT n FROM t; {INCREMENT}; COMMIT; {INCREMENT}");
+            tasks.spawn(async move {
+                for _ in 0..10 {
+                    assert_eq!(db.execute_batch(&batch).await, Ok(()));
+                }
+            });
+        }
+        let db = nodes[0].database();
+        until(async || sum(&db).await >= 10 || tasks.try_join_next().is_some()).await;
+        drop(leader);
+        tasks.join_all().await;
+        assert_eq!(sum(&db).await, 80);
+    }
+}
+
+#[tokio::test]
+async fn transaction_in_a_batch_waits_only_for_its_timeout() {
+    let one = single(|node| node).await;
+    let (other, batch) = (one.db.clone(), format!("BEGIN; {INCREMENT}; COMMIT"));
+    let other = other.with_timeout(Duration::from_millis(200));
+    // Without the timeout, the batch would wait until this idle transaction is rolled back.
+    let held = one.db.transaction(async |tx| {
+        tx.execute(INCREMENT, ()).await?;
+        let waited = tokio::spawn(other.execute_batch(&batch)).await.unwrap();
+        assert_fails!(waited, Error::Unavailable(_));
+        tx.execute(INCREMENT, ()).await
+    });
+    assert_eq!((held.await, sum(&one.db).await), (Ok(1), 2));
+}
+
 #[tokio::test]
 async fn read_replica_sees_its_own_writes_and_reads_locally_without_a_leader() {
     let one = single(|node| node).await;

@@ -43,6 +43,37 @@ async fn shutdown_lets_an_open_transaction_finish() {
     assert_eq!(sum(&node.database()).await, 1);
 }
 
+#[tokio::test]
+async fn shutdown_interrupts_a_write_that_never_ends() {
+    let begun = std::sync::Arc::new(Notify::new());
+    let notify = begun.clone();
+    let signal = move |_: &[sqlrep::types::ValueRef<'_>]| {
+        notify.notify_one();
+        Ok(0)
+    };
+    // Each row takes so long that the statement can't reach the limit on steps.
+    let endless = "INSERT INTO t WITH RECURSIVE c(x) AS (SELECT signal() UNION ALL \
+                   SELECT length(randomblob(100000)) FROM c) SELECT count(*) FROM c";
+    let Single { db, node, data } = single(|node| node.function("signal", None, signal)).await;
+    let write = tokio::spawn(db.execute(endless, ()));
+    begun.notified().await;
+    let limit = std::time::Duration::from_secs(60);
+    let stopped = tokio::time::timeout(limit, node.shutdown()).await;
+    assert_eq!(stopped, Ok(Ok(())));
+    assert!(write.await.unwrap().is_err());
+    let node = Node::builder(data.path()).start().await.unwrap();
+    assert_eq!(sum(&node.database()).await, 0);
+}
+
+#[tokio::test]
+async fn mistakes_about_members_are_errors() {
+    let one = single(|node| node).await;
+    assert_fails!(one.node.remove_member("typo").await, Error::Rejected(_));
+    let data = tempfile::tempdir().unwrap();
+    let alone = Node::builder(data.path()).read_replica().start().await;
+    assert_fails!(alone, Error::Node(_));
+}
+
 #[test]
 fn application_needs_no_timers_and_may_change_runtimes() {
     let runtime = || {
