@@ -264,7 +264,14 @@ mod tests {
             Err(error) => panic!("{error}"),
         };
         assert_eq!(report.rounds + report.left_out.len(), 3);
-        assert!(report.rows.iter().all(|row| row.median > 0.0), "{report}");
+        for row in &report.rows {
+            // This row is the difference of two measurements, which is 0 if the disk is uneven.
+            let is_difference = row.name.ends_with("excluding the sync");
+            assert!(
+                row.median > 0.0 || is_difference && row.median == 0.0,
+                "{report}"
+            );
+        }
         assert!(report.rows.iter().all(|row| row.durability == DURABILITY));
         let judged = |name: &str| {
             let row = report.rows.iter().find(|row| row.name == name);
