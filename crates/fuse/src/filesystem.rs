@@ -2,8 +2,8 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
 use fuser::{
@@ -18,12 +18,14 @@ use crate::attributes::{Access, lifetime};
 use crate::dispatch::Dispatcher;
 use crate::names::{Kind, Names, Node, file_name};
 use crate::open_views::{OpenViews, View, errno, lock};
-use crate::view::{self, Lock};
+use crate::sizes::Sizes;
+use crate::view::{self, Lock, Opening};
 
 pub(crate) struct ViewFilesystem {
     access: Access,
     names: Mutex<Names>,
     views: OpenViews,
+    sizes: Arc<Sizes>,
     dispatcher: Dispatcher,
     handles: AtomicU64,
 }
@@ -46,11 +48,12 @@ macro_rules! answer {
 }
 
 impl ViewFilesystem {
-    pub(crate) fn new(access: Access, views: OpenViews) -> Self {
+    pub(crate) fn new(access: Access, views: OpenViews, sizes: Sizes) -> Self {
         Self {
             access,
             names: Mutex::new(Names::new()),
             views,
+            sizes: Arc::new(sizes),
             dispatcher: Dispatcher::default(),
             handles: AtomicU64::new(0),
         }
@@ -77,7 +80,12 @@ impl ViewFilesystem {
         }
     }
 
-    fn describe(&self, node: Node, done: impl FnOnce(Result<FileAttr, Errno>) + Send + 'static) {
+    fn describe(
+        &self,
+        request: &Request,
+        node: Node,
+        done: impl FnOnce(Result<FileAttr, Errno>) + Send + 'static,
+    ) {
         let access = self.access;
         let (view, kind) = match node {
             Node::File(view, kind) if kind != Kind::Link => (view, kind),
@@ -86,8 +94,12 @@ impl ViewFilesystem {
         let parent = lock(&self.names).parent(view);
         if let (Some(parent), Kind::Database) = (parent, kind) {
             // SQLite compares its open file with its path, to see whether the file has moved.
-            let (node, size) = (Node::File(parent, kind), view::bytes(&self.views.recent()));
-            return done(Ok(access.attributes(node, size, SystemTime::now())));
+            let (node, sizes, thread) =
+                (Node::File(parent, kind), self.sizes.clone(), request.pid());
+            return self.dispatcher.run(move || {
+                let size = sizes.report(view, thread);
+                done(Ok(access.attributes(node, size, SystemTime::now())));
+            });
         }
         let open = match self.views.get(view) {
             Ok(open) => open,
@@ -105,23 +117,32 @@ impl ViewFilesystem {
         self.with_view(node, size, move |size| done(size.and_then(describe)));
     }
 
-    fn open_file(&self, node: Node, flags: OpenFlags) -> Result<(FileHandle, FopenFlags), Errno> {
+    fn open_database(&self, view: u64, thread: u32, flags: OpenFlags) -> Result<(), Errno> {
+        let is_read_only = flags.acc_mode() == OpenAccMode::O_RDONLY;
+        if self.access.is_read_only && !is_read_only {
+            return Err(Errno::EROFS);
+        }
+        let opening = Opening {
+            shape: self.sizes.known(),
+            is_read_only,
+            told: self.sizes.take_told(view, thread),
+        };
+        let mut names = lock(&self.names);
+        if !names.claim(view) {
+            return Err(Errno::EBUSY);
+        }
+        self.views.open(view, opening);
+        Ok(())
+    }
+
+    /// Returns a new handle, and how the kernel must access the file.
+    fn handle(&self, node: Node) -> (FileHandle, FopenFlags) {
         let flags = match node {
-            Node::File(view, Kind::Database) => {
-                if self.access.is_read_only && flags.acc_mode() != OpenAccMode::O_RDONLY {
-                    return Err(Errno::EROFS);
-                }
-                let mut names = lock(&self.names);
-                if !names.claim(view) {
-                    return Err(Errno::EBUSY);
-                }
-                self.views.open(view);
-                FopenFlags::FOPEN_DIRECT_IO
-            }
+            Node::File(_, Kind::Database) => FopenFlags::FOPEN_DIRECT_IO,
             Node::File(_, Kind::Index) => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH,
             _ => FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_NOFLUSH,
         };
-        Ok((FileHandle(self.handles.fetch_add(1, Relaxed)), flags))
+        (FileHandle(self.handles.fetch_add(1, Relaxed)), flags)
     }
 }
 
@@ -138,23 +159,27 @@ impl Filesystem for ViewFilesystem {
         })
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         note!("lookup", name);
         match self.resolve(parent, name) {
             Ok(node) => {
                 let (ino, lifetime) = (node.inode(), lifetime(node));
                 let entry = move |found| FileAttr { ino, ..found };
                 let done = answer!(reply, it => reply.entry(&lifetime, &entry(it), Generation(0)));
-                self.describe(node, done);
+                self.describe(request, node, done);
             }
             Err(errno) => reply.error(errno),
         }
     }
 
-    fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let node = Node::of(inode);
         note!("getattr", node);
-        self.describe(node, answer!(reply, it => reply.attr(&lifetime(node), &it)));
+        self.describe(
+            request,
+            node,
+            answer!(reply, it => reply.attr(&lifetime(node), &it)),
+        );
     }
 
     fn setattr(
@@ -210,11 +235,23 @@ impl Filesystem for ViewFilesystem {
         reply.ok();
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        note!("open", Node::of(inode));
-        match self.open_file(Node::of(inode), flags) {
-            Ok((handle, flags)) => reply.opened(handle, flags),
-            Err(errno) => reply.error(errno),
+    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let node = Node::of(inode);
+        note!("open", node);
+        let (handle, access) = self.handle(node);
+        let done = answer!(reply, () => reply.opened(handle, access));
+        match node {
+            Node::File(view, Kind::Database) => {
+                done(self.open_database(view, request.pid(), flags))
+            }
+            Node::File(_, Kind::Wal) => {
+                let open = |view: &mut View, _| {
+                    view.open_wal();
+                    Ok(())
+                };
+                self.with_view(node, open, done);
+            }
+            _ => done(Ok(())),
         }
     }
 
@@ -225,7 +262,7 @@ impl Filesystem for ViewFilesystem {
         name: &OsStr,
         _: u32,
         _: u32,
-        flags: i32,
+        _: i32,
         _: bool,
         _: Owner,
         reply: ReplyCreate,
@@ -234,10 +271,7 @@ impl Filesystem for ViewFilesystem {
         let Ok(node @ Node::File(_, Kind::Wal | Kind::Journal)) = self.resolve(parent, name) else {
             return reply.error(Errno::EPERM);
         };
-        let (handle, flags) = match self.open_file(node, OpenFlags(flags)) {
-            Ok(opened) => opened,
-            Err(errno) => return reply.error(errno),
-        };
+        let (handle, flags) = self.handle(node);
         let (lifetime, zero) = (lifetime(node), Generation(0));
         let found = self.access.attributes(node, 0, SystemTime::now());
         let done = answer!(reply, () => reply.created(&lifetime, &found, zero, handle, flags));

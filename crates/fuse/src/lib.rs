@@ -33,7 +33,8 @@ mod names;
 mod open_views;
 mod place;
 mod probe;
+mod sizes;
 mod view;
 
 #[doc(hidden)]
-pub use {error::MountError, mount::Mount, place::clear_place};
+pub use {error::MountError, mount::Mount};

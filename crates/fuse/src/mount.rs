@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
 use sqlrep_extension::direct::{Connection, read_marker};
-use sqlrep_pages_wire::{BeginMode, Marker, State, Welcome};
+use sqlrep_pages_wire::{BeginMode, Marker, Welcome};
 
 use crate::attributes::Access;
 use crate::dispatch::THREADS;
@@ -19,6 +19,7 @@ use crate::names::VIEWS;
 use crate::open_views::OpenViews;
 use crate::place::Place;
 use crate::probe::Probe;
+use crate::sizes::Sizes;
 use crate::view::Shared;
 
 /// A mounted file system. The process must not open the database itself.
@@ -78,13 +79,10 @@ impl Mount {
             MountOption::DefaultPermissions,
             MountOption::NoAtime,
         ];
-        let recent = State {
-            page_size: welcome.page_size,
-            ..State::default()
-        };
+        let sizes = Sizes::new(marker.clone(), welcome.page_size);
         let notifier = Arc::new(OnceLock::new());
-        let views = OpenViews::new(Shared::new(marker), recent, probe, notifier.clone());
-        let filesystem = ViewFilesystem::new(access, views);
+        let views = OpenViews::new(Shared::new(marker), probe, notifier.clone());
+        let filesystem = ViewFilesystem::new(access, views, sizes);
         let session = Session::new(filesystem, place.mount_point(), &config);
         let mut session = session.map_err(MountError::Fuse)?;
         notifier.get_or_init(|| session.notifier());

@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use rusqlite::OpenFlags;
 use sqlrep_extension::direct::Connection;
+use sqlrep_file_format::header::MAGIC;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
-use crate::place::{remove_file, with_suffix};
+use crate::place::with_suffix;
 
 /// The suffix of the name under which the original file is kept, as for a node's own mount.
 const SUFFIX: &str = ".before-sqlrep";
@@ -37,6 +38,11 @@ pub(crate) fn move_in(
     if found.len() == 0 {
         return Ok(fs::remove_file(path)?);
     }
+    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
+    let (file, mut start) = (File::open(path)?, [0; MAGIC.len()]);
+    if file.read_at(&mut start, 0)? < start.len() || start != MAGIC {
+        return Err("it isn't a SQLite database; specify another path for the application".into());
+    }
     let kept = with_suffix(path, SUFFIX);
     if kept.symlink_metadata().is_ok() {
         return Err(format!("{} exists already; move it away", kept.display()).into());
@@ -46,14 +52,15 @@ pub(crate) fn move_in(
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());
     }
-    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
-    let file = File::open(path)?;
     let sqlite = lock(path)?;
     copy(&sqlite, &file, pages, welcome)?;
     fs::rename(path, &kept)?;
     sqlite.close().map_err(|(_, error)| error)?;
     for suffix in ["-wal", "-shm", "-journal"] {
-        remove_file(&with_suffix(path, suffix))?;
+        match fs::remove_file(with_suffix(path, suffix)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed?,
+        }
     }
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept the file");
     Ok(())

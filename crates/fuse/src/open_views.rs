@@ -7,11 +7,10 @@ use std::time::SystemTime;
 
 use fuser::{Errno, Notifier};
 use sqlrep_extension::Error;
-use sqlrep_pages_wire::State;
 
 use crate::index::{Backing, MappedIndex};
 use crate::probe::Probe;
-use crate::view::{self, Shared};
+use crate::view::{self, Opening, Shared};
 
 pub(crate) type View = view::View<MappedIndex>;
 
@@ -27,7 +26,6 @@ pub(crate) struct OpenView {
     owner: AtomicU64,
     /// The modification time of the files. Backup tools skip a file whose time never changes.
     pub opened: SystemTime,
-    recent: Arc<Mutex<State>>,
 }
 
 impl OpenView {
@@ -37,9 +35,7 @@ impl OpenView {
         action: impl FnOnce(&mut View) -> view::Result<T>,
     ) -> Result<T, Errno> {
         let mut view = self.view.lock().map_err(|_| Errno::ENOLINK)?;
-        let result = action(&mut view);
-        *lock(&self.recent) = view.shape();
-        result.map_err(errno)
+        action(&mut view).map_err(errno)
     }
 }
 
@@ -59,34 +55,22 @@ pub(crate) fn errno(error: Error) -> Errno {
 pub(crate) struct OpenViews {
     views: Mutex<BTreeMap<u64, Arc<OpenView>>>,
     shared: Arc<Shared>,
-    /// The state that any view has seen last.
-    recent: Arc<Mutex<State>>,
     probe: Probe,
     /// It is set after mounting, and before the first request is served.
     notifier: Arc<OnceLock<Notifier>>,
 }
 
 impl OpenViews {
-    pub(crate) fn new(
-        shared: Shared,
-        recent: State,
-        probe: Probe,
-        notifier: Arc<OnceLock<Notifier>>,
-    ) -> Self {
+    pub(crate) fn new(shared: Shared, probe: Probe, notifier: Arc<OnceLock<Notifier>>) -> Self {
         Self {
             views: Mutex::default(),
             shared: Arc::new(shared),
-            recent: Arc::new(Mutex::new(recent)),
             probe,
             notifier,
         }
     }
 
-    pub(crate) fn recent(&self) -> State {
-        *lock(&self.recent)
-    }
-
-    pub(crate) fn open(&self, view: u64) {
+    pub(crate) fn open(&self, view: u64, opening: Opening) {
         let backing = Arc::new(Backing::default());
         let index = MappedIndex {
             view,
@@ -95,11 +79,10 @@ impl OpenViews {
             probe: self.probe.clone(),
         };
         let open = OpenView {
-            view: Mutex::new(View::new(self.shared.clone(), index, self.recent())),
+            view: Mutex::new(View::new(self.shared.clone(), index, opening)),
             index: backing,
             owner: AtomicU64::new(0),
             opened: SystemTime::now(),
-            recent: self.recent.clone(),
         };
         lock(&self.views).insert(view, Arc::new(open));
     }

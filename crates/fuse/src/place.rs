@@ -19,10 +19,6 @@ use crate::names::{ENTRANCE, VIEWS};
 
 const MOUNT_POINT: &str = "mount";
 
-/// Directories with these suffixes keep SQLite from writing a local database at the link's path,
-/// if it doesn't resolve links or a program has deleted the link.
-const BLOCKED: [&str; 2] = ["-wal", "-journal"];
-
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(suffix);
@@ -34,10 +30,6 @@ fn home_name(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     with_suffix(Path::new(&name), "-fuse")
-}
-
-fn ignore(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| (error.kind() == kind).then_some(()).ok_or(error))
 }
 
 /// Creates a directory that every user can search, whatever the umask is.
@@ -110,9 +102,6 @@ impl Place {
 
     /// Creates the link. No other file may be at its path.
     pub(crate) fn link(&self) -> Result<(), MountError> {
-        for blocked in BLOCKED.map(|suffix| with_suffix(&self.path, suffix)) {
-            create_directory(&blocked).map_err(|error| MountError::path(&blocked, error))?;
-        }
         if self.is_linked() {
             return Ok(());
         }
@@ -140,27 +129,4 @@ fn detach_stale(point: &Path) -> io::Result<()> {
             "failed to remove a stale mount; run `umount -l` on it as root",
         )),
     }
-}
-
-/// Removes the directories that would keep SQLite from using an ordinary database at `path`, if a
-/// mount has left any.
-///
-/// # Errors
-///
-/// Fails if such a directory can't be removed.
-pub fn clear_place(path: &Path) -> io::Result<()> {
-    if !path.with_file_name(home_name(path)).is_dir() {
-        return Ok(());
-    }
-    for blocked in BLOCKED.map(|suffix| with_suffix(path, suffix)) {
-        if blocked.is_dir() {
-            ignore(ErrorKind::NotFound, fs::remove_dir(blocked))?;
-        }
-    }
-    Ok(())
-}
-
-/// Deletes a file, unless it is absent.
-pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
-    ignore(ErrorKind::NotFound, fs::remove_file(path))
 }

@@ -127,10 +127,8 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     new.as_file().sync_all().map_err(file_error(file))?;
     let persisted = new.persist(file);
     persisted.map_err(|error| file_error(file)(error.error))?;
-    // Replacing a marker or the link of `sqlrep mount` moves the database out of its cluster.
+    // Replacing a marker moves the database out of its cluster.
     Mount::remove_guard(file).map_err(file_error(file))?;
-    #[cfg(target_os = "linux")]
-    sqlrep_fuse::clear_place(file).map_err(file_error(file))?;
     sync_directory(directory).map_err(file_error(directory))
 }
 

@@ -94,11 +94,17 @@ impl<I: Index> View<I> {
         bytes(&self.shape)
     }
 
-    /// Returns the size of the database file, and pins it for a program that copies the file.
+    /// Returns the size of the database file, and pins it if the program may rely on it.
     fn database_size(&mut self) -> u64 {
-        let uses_index = self.held.database == Lock::Shared && !self.is_wal_hidden;
-        let has_failed = self.has_failed || self.size_error.is_some();
-        if !(self.pages.is_pinned() || self.peeked.is_some() || uses_index || has_failed) {
+        let needs_pin = match self.held.database {
+            // SQLite's first `fstat` must not wait, because it holds a mutex of its whole process.
+            Lock::None => self.is_read_only || self.peeked.is_some(),
+            Lock::Shared => self.is_wal_hidden,
+            Lock::Exclusive => true,
+        };
+        if !needs_pin {
+            self.told.get_or_insert(bytes(&self.shape));
+        } else if !(self.pages.is_pinned() || self.has_failed || self.size_error.is_some()) {
             self.size_error = self.pin(self.shared.marker.level).err();
         }
         self.bytes()
@@ -107,18 +113,15 @@ impl<I: Index> View<I> {
     fn read_database(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
         self.check_usable()?;
         self.size_error.take().map_or(Ok(()), Err)?;
-        let is_locked = self.held.database != Lock::None;
         if !self.pages.is_pinned() {
             self.pin(self.shared.marker.level)?;
-            if !is_locked
-                && self
-                    .peeked
-                    .is_some_and(|it| !it.has_same_pages(&self.shape))
-            {
-                self.end();
-                let why = "the database changed while a program read it without a lock";
-                return Err(Error::Rejected(why.into()));
-            }
+        }
+        if self.held.database == Lock::None {
+            return self.read_unlocked(offset, length);
+        }
+        // SQLite before 3.10 doesn't resolve links, and would commit to a local WAL.
+        if length >= self.page_size() && !self.has_opened_wal && !self.is_wal_hidden {
+            return Err(unknown("a locked read without the WAL"));
         }
         if self.held.database == Lock::Exclusive && !self.is_wal_hidden {
             self.shared.exclusive_warning.call_once(|| {
@@ -128,12 +131,29 @@ impl<I: Index> View<I> {
                 );
             });
         }
-        let data = self.read_pinned(offset, length)?;
-        if !is_locked && (offset, length) == (0, HEADER_BYTES) {
-            self.peeked = Some(self.shape);
+        self.read_pinned(offset, length)
+    }
+
+    /// Serves SQLite's first look at the header, a connection with `immutable=1`, or a copy.
+    fn read_unlocked(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        if (offset, length) == (0, HEADER_BYTES) {
+            let header = self.read_pinned(offset, length);
+            (self.peeked, self.told) = (Some(self.shape), None);
             self.end();
+            return header;
         }
-        Ok(data)
+        if offset == 0 {
+            self.peeked = None;
+        }
+        let has_changed = self
+            .peeked
+            .is_some_and(|it| !it.has_same_pages(&self.shape));
+        if has_changed || self.told.is_some_and(|told| told < self.bytes()) {
+            return Err(Error::Rejected(
+                "the database changed after a program began to copy it; use `sqlrep backup`".into(),
+            ));
+        }
+        self.read_pinned(offset, length)
     }
 
     fn read_pinned(&mut self, offset: u64, length: usize) -> Result<Vec<u8>> {

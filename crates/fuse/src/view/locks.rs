@@ -73,6 +73,8 @@ impl<I: Index> View<I> {
             }
             ((CHECKPOINT, _), Lock::None) => self.held.is_checkpointing = false,
             ((IN_USE, IN_USE), Lock::Shared) => self.held.user = Some(handle),
+            // Older versions try this instead of asking for other users.
+            ((IN_USE, IN_USE), Lock::Exclusive) => return Err(Error::Busy),
             // These only protect a change of a read mark, or test for a recovery.
             ((READ_FIRST..=READ_LAST, _), Lock::Exclusive)
             | ((RECOVERY, RECOVERY), Lock::Shared)
@@ -87,6 +89,7 @@ impl<I: Index> View<I> {
             (SHARED, Lock::Shared) => {
                 if self.held.database == Lock::None {
                     self.end();
+                    self.peeked = None;
                 }
                 self.held.database = lock;
             }
@@ -95,7 +98,6 @@ impl<I: Index> View<I> {
                     // SQLite is about to checkpoint, or to use an index in its private memory.
                     self.end();
                     self.reset();
-                    self.peeked = None;
                 }
                 self.held.database = lock;
             }
@@ -161,7 +163,6 @@ impl<I: Index> View<I> {
 
     fn begin(&mut self, now: Instant, is_writing: bool) {
         self.end();
-        self.peeked = None;
         if let Err(error) = self.try_begin(now, is_writing) {
             self.pages.end();
             self.fail(&error);

@@ -62,6 +62,16 @@ impl Shared {
     }
 }
 
+/// What is known when a program opens a view.
+pub(crate) struct Opening {
+    /// Any recent state.
+    pub shape: State,
+    /// Whether the file is opened read-only, as by a program that copies it.
+    pub is_read_only: bool,
+    /// The size that the program has learned from `stat`.
+    pub told: Option<u64>,
+}
+
 pub(crate) struct View<I> {
     shared: Arc<Shared>,
     pages: Connection,
@@ -78,6 +88,9 @@ pub(crate) struct View<I> {
     /// The state whose header was read without a lock. It isn't pinned, because the connection may
     /// stay idle for long.
     peeked: Option<State>,
+    /// The size that the program has learned without a pin. A copy of that size must be complete.
+    told: Option<u64>,
+    is_read_only: bool,
     /// An upper bound for the transaction counter in the index.
     change: u32,
     /// Whether the transaction has failed in a request whose errors SQLite misreads or ignores.
@@ -86,14 +99,16 @@ pub(crate) struct View<I> {
     size_error: Option<Error>,
     /// Whether SQLite has deleted the WAL. It reappears when SQLite unlocks the database.
     is_wal_hidden: bool,
+    has_opened_wal: bool,
     /// Whether SQLite has checkpointed since its last commit, and may restart the WAL.
     is_checkpointed: bool,
 }
 
 impl<I: Index> View<I> {
     /// Creates a view without contacting the node. After a failure to open a file, SQLite would
-    /// open it read-only. `shape` is any recent state.
-    pub(crate) fn new(shared: Arc<Shared>, index: I, shape: State) -> Self {
+    /// open it read-only.
+    pub(crate) fn new(shared: Arc<Shared>, index: I, opening: Opening) -> Self {
+        let shape = opening.shape;
         let mut view = Self {
             pages: Connection::new(shared.marker.clone()),
             shared,
@@ -105,18 +120,21 @@ impl<I: Index> View<I> {
             shape,
             cached: None,
             peeked: None,
+            told: opening.told,
+            is_read_only: opening.is_read_only,
             change: 0,
             has_failed: false,
             size_error: None,
             is_wal_hidden: false,
+            has_opened_wal: false,
             is_checkpointed: false,
         };
         view.reset();
         view
     }
 
-    pub(crate) fn shape(&self) -> State {
-        self.shape
+    pub(crate) fn open_wal(&mut self) {
+        self.has_opened_wal = true;
     }
 
     fn pin(&mut self, level: Level) -> Result<()> {

@@ -49,21 +49,27 @@ fn start() -> (Node, Arc<Shared>) {
 }
 
 impl Sqlite {
-    fn unlocked(shared: &Arc<Shared>) -> Self {
+    fn unlocked(shared: &Arc<Shared>, told: Option<u64>) -> Self {
         let header = Header(Rc::new(RefCell::new(IndexHeader::parse(&[0; 48]))));
         let shape = State {
             page_size: 512,
             ..State::default()
         };
+        let opening = Opening {
+            shape,
+            is_read_only: true,
+            told,
+        };
         Self {
-            view: View::new(shared.clone(), header.clone(), shape),
+            view: View::new(shared.clone(), header.clone(), opening),
             header,
             is_page_first: false,
         }
     }
 
     fn open(shared: &Arc<Shared>) -> Self {
-        let mut sqlite = Self::unlocked(shared);
+        let mut sqlite = Self::unlocked(shared, None);
+        sqlite.view.open_wal();
         sqlite.view.lock_database(SHARED, Lock::Shared).unwrap();
         sqlite
     }
@@ -306,10 +312,25 @@ fn a_copy_has_one_state_or_fails() {
     let (_node, shared) = start();
     let mut writer = Sqlite::open(&shared);
     writer.commit(1).unwrap();
-    let (mut whole, mut peeking) = (Sqlite::unlocked(&shared), Sqlite::unlocked(&shared));
+    let (mut whole, mut peeking) = (
+        Sqlite::unlocked(&shared, Some(1024)),
+        Sqlite::unlocked(&shared, None),
+    );
     assert_eq!(whole.view.size(Kind::Database), Some(1024));
     peeking.view.read(Kind::Database, 0, 100).unwrap();
     writer.commit(2).unwrap();
     assert_eq!(whole.read(2).unwrap(), 1);
     assert!(peeking.read(2).is_err());
+    // A connection with `immutable=1` reads the header again.
+    peeking.read(1).unwrap();
+    assert_eq!(peeking.read(2).unwrap(), 2);
+    assert!(Sqlite::unlocked(&shared, Some(512)).read(1).is_err());
+}
+
+#[test]
+fn a_connection_that_has_another_wal_reads_nothing() {
+    let (_node, shared) = start();
+    let mut old = Sqlite::unlocked(&shared, None);
+    old.view.lock_database(SHARED, Lock::Shared).unwrap();
+    assert!(old.read(1).is_err());
 }

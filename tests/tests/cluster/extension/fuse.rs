@@ -294,6 +294,24 @@ fn a_database_moves_in_and_out() {
 
 #[test]
 #[ignore = "needs FUSE"]
+fn a_copy_with_the_size_from_stat_is_complete_or_fails() {
+    let cluster = Mounted::start(&[]);
+    let grow = |table| {
+        cluster.nodes[0].execute_ok(&format!("CREATE TABLE {table} (x)"));
+        cluster.query_all(&format!("SELECT count(*) FROM {table}"));
+    };
+    grow("a");
+    let daemon = Daemon::start(&cluster, 0);
+    let size = || fs::metadata(&daemon.path).unwrap().len();
+    assert_eq!(size(), 2 * 4096);
+    grow("b");
+    assert!(fs::read(&daemon.path).is_err());
+    assert_eq!(size(), 3 * 4096);
+    assert_eq!(fs::read(&daemon.path).unwrap().len(), 3 * 4096);
+}
+
+#[test]
+#[ignore = "needs FUSE"]
 fn the_command_gets_signals_and_decides_the_exit_code() {
     let cluster = Mounted::start(&[]);
     assert_eq!(run_under_mount(&cluster, 0, "exit 42").code, Some(42));
@@ -305,8 +323,6 @@ fn the_command_gets_signals_and_decides_the_exit_code() {
     let replaced = run_under_mount(&cluster, 0, &format!(r#"rm "$1"; {wait}"#));
     assert_eq!(replaced.code, Some(1));
     assert!(replaced.err.contains("replaced the link"), "{replaced:?}");
-    let local = open(&path_on(&cluster, 0)).and_then(|it| it.execute_batch("CREATE TABLE t (x)"));
-    assert!(local.is_err());
 
     let _daemon = Daemon::start(&cluster, 0);
     let second = run_under_mount(&cluster, 0, "true");
