@@ -14,7 +14,11 @@ use sqlrep_pages_wire::{Level, Marker, State};
 use crate::open_views::lock;
 use crate::view::bytes;
 
-/// How long the last known size is used after the node has failed to respond.
+/// The time limit for a size. SQLite calls `stat` while it holds a mutex of its whole process, but
+/// a node that has just started needs a round trip to the leader.
+const WAIT: Duration = Duration::from_secs(1);
+
+/// The longest time for which the last known size is used after the node has failed to respond.
 const PAUSE: Duration = Duration::from_secs(15);
 
 /// How long a program is expected to rely on a size.
@@ -38,8 +42,7 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     pub(crate) fn new(mut marker: Marker, page_size: u32) -> Self {
-        // SQLite calls `stat` while it holds a mutex of its whole process, so this must not wait.
-        (marker.level, marker.wait) = (Level::Local, Duration::ZERO);
+        (marker.level, marker.wait) = (Level::Local, WAIT);
         Self {
             node: Mutex::new((Connection::new(marker), Instant::now())),
             known: Mutex::new(State {
@@ -80,7 +83,7 @@ impl Sizes {
         }
         match node.begin(Level::Local) {
             Ok(state) => *lock(&self.known) = state,
-            // A node that is down fails at once, but a frozen node would delay every call.
+            // Otherwise an outage would delay every call.
             Err(_) => *paused_until = Instant::now() + (3 * started.elapsed()).min(PAUSE),
         }
         node.end();
