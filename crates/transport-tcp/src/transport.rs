@@ -110,6 +110,19 @@ impl TcpTransport {
         identity: Identity,
         options: Options,
     ) -> Arc<Self> {
+        Self::in_cluster(sockets, listener, identity, ClusterId(0), options)
+    }
+
+    /// Like [`with_sockets`](Self::with_sockets), but even the first caller sees `cluster`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_cluster(
+        sockets: Arc<dyn Sockets>,
+        listener: Box<dyn Listener>,
+        identity: Identity,
+        cluster: ClusterId,
+        options: Options,
+    ) -> Arc<Self> {
         let texts = [&identity.mode, &identity.engine, &identity.release];
         let fits = |text: &&String| text.len() <= TEXT_BYTES_MAX;
         assert!(
@@ -138,7 +151,7 @@ impl TcpTransport {
             address,
             self_connect: SelfConnectDetector::default(),
             state: Mutex::new(TransportState {
-                node_info: NodeInfo::new(identity, ClusterId(0)),
+                node_info: NodeInfo::new(identity, cluster),
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
                 release_check: None,

@@ -5,6 +5,37 @@ use crate::command::sqlrep;
 use crate::mode::test_in_both_modes;
 use crate::waiting::until;
 use serde_json::json;
+use std::collections::BTreeSet;
+
+/// Nodes that recover with `peers.json` form a second cluster if a survivor seems to have none, and
+/// resume the old cluster if it seems to have that one.
+#[test]
+fn a_starting_survivor_announces_only_its_new_cluster() {
+    let mut cluster = Cluster::start(1);
+    cluster.nodes[0].execute_ok("CREATE TABLE t(a)");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut options = sqlrep_node::NodeOptions::new("unused");
+    options.raft_address = "127.0.0.1:0".to_owned();
+    let visitor = runtime.block_on(sqlrep_node::rendezvous::open(&options, "visiting"));
+    let visitor = visitor.unwrap().0;
+    for _ in 0..5 {
+        cluster.nodes[0].kill();
+        let recover = ["recover", "--new-cluster", data_directory(&cluster, 0)];
+        assert_eq!(sqlrep(&recover, "").code, Some(0));
+        let node = &mut cluster.nodes[0];
+        node.spawn(&[]);
+        let (client, mut announced) = (node.client.clone(), BTreeSet::new());
+        let ready = std::thread::scope(|scope| {
+            let ready = scope.spawn(|| until("it is ready", || client.is_ready().then_some(())));
+            while !ready.is_finished() {
+                let sighting = runtime.block_on(visitor.visit(&node.raft));
+                announced.extend(sighting.ok().map(|sighting| sighting.cluster.0));
+            }
+            ready.join()
+        });
+        assert!(ready.is_ok() && announced.len() <= 1, "{announced:x?}");
+    }
+}
 
 /// Two of three machines are lost permanently.
 fn survivor_forms_a_new_cluster_that_wiped_members_rejoin() {

@@ -1,9 +1,9 @@
 //! Joins or forms a cluster, and watches its membership and settings.
 
-use crate::Failure;
 use crate::directory::IdentityWriter;
 use crate::machine::Member;
 use crate::settings::StoredSettings;
+use crate::{Failure, Lineage};
 use sqlrep_core::{BootstrapPlan, Cluster, ClusterId, ClusterMember, MemberError, NodeId};
 use sqlrep_service::TWO_VOTERS;
 use sqlrep_transport_tcp::TcpTransport;
@@ -52,8 +52,8 @@ impl MembershipWatcher {
         let mut known = self.membership.borrow().id;
         loop {
             let cluster = self.membership.borrow_and_update().clone();
-            let keeps_stored_id =
-                self.stored_id.0 != 0 && (cluster.id == known || cluster.id.0 == 0);
+            let is_old = cluster.id == known || Lineage(self.stored_id).is_survivor_of(cluster.id);
+            let keeps_stored_id = self.stored_id.0 != 0 && (is_old || cluster.id.0 == 0);
             let name = if keeps_stored_id {
                 self.stored_id
             } else {

@@ -18,7 +18,6 @@ use sqlrep_core::{
     BootstrapPlan, Genesis, LogStore, MemberError, Parts, Peer, PeerService, Transport,
 };
 use sqlrep_transport_tcp::TcpTransport;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;
@@ -283,10 +282,10 @@ async fn listen(options: &NodeOptions, opened: &Opened) -> Result<Arc<TcpTranspo
     };
     let (sockets, listener) = rendezvous::bind(options).await?;
     let limits = sqlrep_transport_tcp::Options::default();
-    let tcp = TcpTransport::with_sockets(sockets, listener, identity, limits);
+    // A node that announced no cluster, even for a moment, would be taken for an empty one.
+    let cluster = opened.identity.cluster;
+    let tcp = TcpTransport::in_cluster(sockets, listener, identity, cluster, limits);
     let settings = opened.shared_settings.clone();
     tcp.set_release_check(move |release| rules::check_release(release, &settings.get()));
-    // The cluster ID comes from the identity file. The members are unknown until the log is read.
-    tcp.set_cluster(opened.identity.cluster, BTreeMap::new());
     Ok(tcp)
 }
