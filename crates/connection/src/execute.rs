@@ -111,6 +111,8 @@ impl Connection<'_> {
             return Ok(output);
         }
         if self.state.pragmas.query_only && self.writes(&kind, &statement).await {
+            // In SQLite, the statement has begun and ended a transaction.
+            self.state.pragmas.defer_foreign_keys &= !self.is_autocommit();
             return Err(ConnectionError::read_only());
         }
         match &kind {

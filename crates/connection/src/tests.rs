@@ -193,6 +193,16 @@ async fn query_only_rejects_writes_and_can_change_in_a_transaction() {
 }
 
 #[tokio::test]
+async fn a_write_that_query_only_rejects_ends_the_deferral_of_foreign_keys() {
+    let mut client = Client::new().await;
+    let pragmas = "PRAGMA query_only = ON; PRAGMA defer_foreign_keys = ON";
+    client.calls(pragmas).await;
+    assert_eq!(client.run(INSERT).await, Err(ConnectionError::read_only()));
+    let defers = client.value("PRAGMA defer_foreign_keys").await;
+    assert_eq!(defers, Value::Integer(0));
+}
+
+#[tokio::test]
 async fn the_function_of_a_connection_pragma_never_returns_another_value() {
     let mut client = Client::new().await;
     let query_only = "SELECT * FROM pragma_query_only";
