@@ -39,6 +39,7 @@ pub enum Rules {
     V7,
     /// REGEXP also accepts the syntax of Python and PCRE, and its Unicode classes take less memory.
     /// An index is verified before it is rebuilt. A statement can request the bytes of its TEXT.
+    /// `OR FAIL` reports a deferred constraint that rolls its changes back.
     /// Once all members support this version, an idempotency key ignores its request's time limit.
     #[default]
     V8,

@@ -87,8 +87,8 @@ impl WriterState {
                 (Ok(outcome), true)
             }
             Err(halt @ Halt::Failed(_)) => return Err(halt),
-            Err(halt) => {
-                let committed = self.end_failed(connection, total, &halt)?;
+            Err(mut halt) => {
+                let committed = self.end_failed(connection, total, &mut halt)?;
                 (Err(halt), committed)
             }
         };
@@ -101,12 +101,12 @@ impl WriterState {
     /// Ends the transaction of a failed statement as SQLite would in autocommit mode, and returns
     /// whether it was committed. `OR FAIL` keeps the rows before the failing row, and the changes
     /// that triggers made for that row. With ABORT, SQLite has already undone the statement, so the
-    /// commit changes nothing.
+    /// commit changes nothing. If a deferred constraint rejects the commit, that replaces `halt`.
     fn end_failed(
         &mut self,
         connection: &Connection,
         total: u64,
-        halt: &Halt,
+        halt: &mut Halt,
     ) -> Result<bool, SqlFailure> {
         let keeps = matches!(halt, Halt::Rejected(error) if error.code & 0xff == ffi::SQLITE_CONSTRAINT)
             && connection.total_changes() != total
@@ -118,6 +118,12 @@ impl WriterState {
                     return Ok(true);
                 }
                 Err(Halt::Failed(failure)) => return Err(failure),
+                Err(Halt::Rejected(error))
+                    if error.code == ffi::SQLITE_CONSTRAINT_FOREIGNKEY
+                        && self.rules >= Rules::V8 =>
+                {
+                    *halt = Halt::Rejected(error);
+                }
                 Err(Halt::Rejected(_)) => {}
             }
         }

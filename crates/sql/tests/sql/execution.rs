@@ -1,7 +1,7 @@
 //! The effects and replies of requests.
 
 use crate::fixture::{Fixture, only, table, transaction};
-use sqlrep_sql::{Outcome, Parameter, Request, Shape, SqlSettings, Statement, Value};
+use sqlrep_sql::{Outcome, Parameter, Request, Rules, Shape, SqlSettings, Statement, Value};
 
 fn int(value: i64) -> Value {
     Value::Integer(value)
@@ -159,6 +159,29 @@ fn or_fail_keeps_trigger_changes_of_the_failing_row() {
         fixture.error(&format!("{verb} INTO t VALUES (1)"));
         let rows = fixture.values("SELECT count(*) FROM log");
         assert_eq!(rows, [[Value::Integer(noted)]], "{verb}");
+    }
+}
+
+/// The first error would suggest that `OR FAIL` has kept the earlier rows.
+#[test]
+fn or_fail_reports_a_deferred_constraint_that_rolls_it_back() {
+    let mut fixture = Fixture::new();
+    fixture.run("CREATE TABLE parent(id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1), (2)");
+    fixture.run("CREATE TABLE child(id REFERENCES parent DEFERRABLE INITIALLY DEFERRED)");
+    fixture.run("INSERT INTO child VALUES (1)");
+    for (rules, code) in [(Rules::V7, 1555), (Rules::V8, 787)] {
+        fixture.writer.begin_entry_under(rules);
+        let update = [
+            "PRAGMA foreign_keys = ON",
+            "UPDATE OR FAIL parent SET id = 5",
+        ];
+        let mut request = transaction(&update);
+        request.transaction = false;
+        match fixture.write(&request).outcomes.pop() {
+            Some(Outcome::Failed(error)) => assert_eq!(error.code, code),
+            other => panic!("{other:?}"),
+        }
+        assert_eq!(fixture.text("SELECT sum(id) FROM parent"), "3");
     }
 }
 
