@@ -1,5 +1,6 @@
 //! Counts the process's descriptors and threads, so this test has a process of its own.
-#![cfg(all(test, target_os = "linux"))]
+#![cfg(test)]
+#![cfg(target_os = "linux")]
 
 use sqlrep::Node;
 use std::time::Duration;

@@ -167,15 +167,15 @@ fn a_bank_loses_nothing_while_nodes_and_daemons_are_killed() {
             let goal = commits.load(SeqCst) + 20;
             until("transfers", || (commits.load(SeqCst) > goal).then_some(()));
         };
-        for node in 0..2 {
+        for (node, daemon) in daemons.iter_mut().enumerate().take(2) {
             progress();
             let leader = cluster.leader();
             cluster.nodes[leader].kill();
             progress();
             cluster.spawn(leader);
             cluster.wait_until_ready();
-            daemons[node].process.kill().unwrap();
-            daemons[node] = Daemon::start(&cluster, node);
+            daemon.process.kill().unwrap();
+            *daemon = Daemon::start(&cluster, node);
         }
         progress();
         is_done.store(true, SeqCst);
