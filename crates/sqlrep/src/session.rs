@@ -124,12 +124,13 @@ impl<'a> Session<'a> {
     async fn run_batch(&mut self, sql: &str) -> Result<()> {
         let (mut completed, is_alone) = (0, self.is_autocommit());
         let all: Vec<&str> = statements(sql).collect();
+        let counts = std::sync::LazyLock::new(|| restrictions::counts(sql));
         while let Some(first) = all.get(completed) {
             let rest = &all[completed..];
             let result = match self.is_autocommit() && restrictions::begins_transaction(first) {
                 // A repetition would lose the TEMP objects and counters of earlier statements.
                 true => {
-                    let has_state = self.history.made_temp_object || restrictions::counts(sql);
+                    let has_state = self.history.made_temp_object || *counts;
                     (self.run_transaction(rest, completed == 0 || !has_state)).await
                 }
                 false => self.run_text(first).await.map(|()| 1),
