@@ -165,8 +165,7 @@ impl<M: StateMachine> Membership<M> {
         // remove it only if a majority is still responding afterwards.
         let since = Instant::now();
         tokio::time::sleep(self.raft.election_timeout_max()).await;
-        let acknowledged = self.raft.follower(*node).acknowledged;
-        let is_back = acknowledged.is_some_and(|age| age <= since.elapsed());
+        let is_back = self.raft.has_responded(*node, since.elapsed());
         if is_back || self.recent_quorum_age().is_none() {
             return;
         }

@@ -415,10 +415,7 @@ impl<M: StateMachine> Membership<M> {
         let since = Instant::now();
         let until = since + 2 * self.raft.election_timeout_max();
         // An earlier acknowledgement may come from a voter that has just failed.
-        let has_responded = |voter: &&NodeId| {
-            let age = self.raft.follower(**voter).acknowledged;
-            **voter == self.state.node || age.is_some_and(|age| age <= since.elapsed())
-        };
+        let has_responded = |voter: &&NodeId| self.raft.has_responded(**voter, since.elapsed());
         loop {
             let here = rest.iter().filter(has_responded).count();
             if here * 2 > rest.len() {

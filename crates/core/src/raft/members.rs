@@ -159,13 +159,15 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
+    /// Returns whether `node` is this leader, or has acknowledged it within `time`.
+    pub(crate) fn has_responded(&self, node: NodeId, time: Duration) -> bool {
+        node == self.node() || (self.follower(node).acknowledged).is_some_and(|age| age <= time)
+    }
+
     /// Returns the voters that have recently acknowledged this leader, including this node.
     pub(crate) fn responsive_voters(&self) -> BTreeSet<NodeId> {
         let age_max = self.election_timeout_max();
-        let is_responsive = |voter: &NodeId| {
-            let age = self.follower(*voter).acknowledged;
-            *voter == self.node() || age.is_some_and(|age| age <= age_max)
-        };
+        let is_responsive = |voter: &NodeId| self.has_responded(*voter, age_max);
         let members = self.stored();
         let voters = members.membership().voter_ids().map(node_id);
         voters.filter(is_responsive).collect()
