@@ -110,17 +110,18 @@ impl TcpTransport {
         identity: Identity,
         options: Options,
     ) -> Arc<Self> {
-        Self::in_cluster(sockets, listener, identity, ClusterId(0), options)
+        Self::in_cluster(sockets, listener, identity, (ClusterId(0), None), options)
     }
 
-    /// Like [`with_sockets`](Self::with_sockets), but even the first caller sees `cluster`.
+    /// Like [`with_sockets`](Self::with_sockets), but even the first caller sees `cluster` and
+    /// must pass `release_check`.
     #[doc(hidden)]
     #[must_use]
     pub fn in_cluster(
         sockets: Arc<dyn Sockets>,
         listener: Box<dyn Listener>,
         identity: Identity,
-        cluster: ClusterId,
+        (cluster, release_check): (ClusterId, Option<ReleaseCheck>),
         options: Options,
     ) -> Arc<Self> {
         let texts = [&identity.mode, &identity.engine, &identity.release];
@@ -154,7 +155,7 @@ impl TcpTransport {
                 node_info: NodeInfo::new(identity, cluster),
                 members: BTreeMap::new(),
                 releases: BTreeMap::new(),
-                release_check: None,
+                release_check,
                 callers: Callers::default(),
                 other_mode: None,
                 open_links: Vec::new(),

@@ -283,9 +283,10 @@ async fn listen(options: &NodeOptions, opened: &Opened) -> Result<Arc<TcpTranspo
     let (sockets, listener) = rendezvous::bind(options).await?;
     let limits = sqlrep_transport_tcp::Options::default();
     // A node that announced no cluster, even for a moment, would be taken for an empty one.
-    let cluster = opened.identity.cluster;
-    let tcp = TcpTransport::in_cluster(sockets, listener, identity, cluster, limits);
     let settings = opened.shared_settings.clone();
-    tcp.set_release_check(move |release| rules::check_release(release, &settings.get()));
-    Ok(tcp)
+    let check = move |release: &str| rules::check_release(release, &settings.get());
+    let cluster = (opened.identity.cluster, Some(Box::new(check) as _));
+    Ok(TcpTransport::in_cluster(
+        sockets, listener, identity, cluster, limits,
+    ))
 }
