@@ -26,7 +26,9 @@ use bytes::Bytes;
 use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
-use sqlrep_replica::{CaptureCache, ChangeCapture, Replica, leader_stamp, request_seed};
+use sqlrep_replica::{
+    CaptureCache, Captured, ChangeCapture, LocalFailure, Replica, leader_stamp, request_seed,
+};
 use sqlrep_sql::{
     Counters, ExecutionContext, Reply, Request, SharedOutcome, SqlFailure, SqlSettings, Stop,
     Writer,
@@ -363,7 +365,7 @@ impl PageEpoch {
         let version = delta.version;
         self.sealing = Some(Sealing {
             header,
-            events: self.take_events(&delta.pages),
+            events: self.take_events(&delta.pages)?,
             delta,
             from: self.version,
             stamp: self.last_stamp,
@@ -384,16 +386,21 @@ impl PageEpoch {
     }
 
     /// Returns the events since the last set, divided among the parts of a set with `pages`. Only
-    /// the leader captures them, so even a gap that a local failure caused is the same on all
-    /// nodes.
-    fn take_events(&self, pages: &[PageNumber]) -> Option<Vec<Bytes>> {
-        let items = self.capture.as_ref()?.take().items;
+    /// the leader captures them, so a gap is the same on all nodes. An unreadable page fails the
+    /// set instead, because another leader or another attempt can find the events.
+    fn take_events(&self, pages: &[PageNumber]) -> Result<Option<Vec<Bytes>>, PageModeError> {
+        let Some(Captured { items, failure }) = self.capture.as_ref().map(|it| it.take()) else {
+            return Ok(None);
+        };
+        if let Some(LocalFailure::Store(error)) = failure {
+            return Err(error.into());
+        }
         let size = self.lead.replica.store().page_size();
         let bytes_max = self.lead.part_image_bytes_max;
         let parts = parts(pages, size, bytes_max);
         let last_pages = parts.last().map_or(0, |(_, pages)| pages.len());
         let room = bytes_max.saturating_sub(last_pages * size.bytes() as usize);
-        Some(events::split(&items, parts.len(), room, bytes_max))
+        Ok(Some(events::split(&items, parts.len(), room, bytes_max)))
     }
 
     /// Encodes the next part of the current page set. Returns `None` if there is none or the epoch

@@ -4,6 +4,7 @@ use super::fixture::{Fixture, PART_BYTES, Payload, change, id, parts};
 use super::page_commit::Cluster;
 use crate::body::Body;
 use sqlrep_core::{Applied, CommitStep, Epoch, Interactive, Step};
+use sqlrep_disk::{Disk, Loss, OpenMode};
 use sqlrep_sql::Request;
 
 impl Cluster {
@@ -39,6 +40,27 @@ impl Cluster {
         let (recorded, replica) = (self.follower.sink.recorded(), self.leader.machine.replica());
         recorded.check_reproduces(replica).unwrap();
     }
+}
+
+/// Rule 47: another leader can find the events, so a damaged page must not cause a gap.
+#[test]
+fn a_page_that_only_the_capture_reads_fails_the_set_if_it_is_damaged() {
+    let mut cluster = Cluster::capturing();
+    cluster.run_on_leader("INSERT INTO t VALUES (1, zeroblob(20000))");
+    cluster.leader.checkpoint();
+    let generation = cluster.leader.machine.replica().store().generation();
+    let path = format!("db/{generation}/main.db");
+    let file = cluster.leader.disk.open(&path, OpenMode::Existing).unwrap();
+    // SQLite frees the last overflow page without reading it.
+    file.write_at(file.size().unwrap() - 1, &[1]).unwrap();
+    file.sync().unwrap();
+    let leader = cluster.leader.crashed(Loss::Everything);
+    leader.machine.replica().set_change_feed(true);
+    let (mut epoch, _) = leader.lead(2, 1);
+    change(&mut epoch, "DELETE FROM t WHERE id = 1");
+    assert!(epoch.seal().is_none());
+    let ended = format!("{:?}", epoch.ended());
+    assert!(ended.contains("is damaged"), "{ended}");
 }
 
 /// Rule 47: every committed client transaction is one event, and nothing else is.
