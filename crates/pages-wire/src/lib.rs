@@ -41,7 +41,7 @@ pub use error::WireError;
 pub use marker::{BeginMode, MARKER_BYTES_MAX, MARKER_PREFIX, Marker};
 pub use message::{
     CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind, Hello, Level, OFFER_TIME, Pinned,
-    Request, Response, State, VERSION, Welcome,
+    Request, Response, State, VERSION, Welcome, commit_time,
 };
 pub use pages::{IMAGE_BYTES_MAX, Pages, is_page_size, page_digest};
 

@@ -14,6 +14,13 @@ pub const CHANGED_PAGES_MAX: usize = 16_384;
 /// doesn't tell the extension whether it will retry, so the offer has to expire.
 pub const OFFER_TIME: Duration = Duration::from_millis(25);
 
+/// Returns the time limit of a commit of `bytes`, for a client that waits `wait` for a leader.
+#[doc(hidden)]
+#[must_use]
+pub fn commit_time(wait: Duration, bytes: u64) -> Duration {
+    wait + Duration::from_secs(bytes >> 20)
+}
+
 /// An applied state of the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {

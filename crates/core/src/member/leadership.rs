@@ -34,6 +34,20 @@ impl<M: StateMachine> Member<M> {
         }
     }
 
+    /// Returns the newest term that this node knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn term(&self) -> Term {
+        self.inner.raft.view().term
+    }
+
+    /// Makes this node, whenever it becomes the leader, delay other writes for up to `time`, so
+    /// that the transaction that had the writer can reclaim it.
+    #[doc(hidden)]
+    pub fn allow_reclaims(&self, time: Duration) {
+        self.inner.writes.queue.set_reclaim_time(time);
+    }
+
     /// Waits until this node is the leader. Never returns once this member has stopped.
     pub async fn wait_for_leadership(&self) {
         if self.inner.raft.wait_until_leader().await.is_none() {

@@ -416,6 +416,9 @@ impl<M: StateMachine> Applier<M> {
 
     fn publish(&self, id: EntryId) {
         self.state.contact.applied(Some(id.index));
+        if (self.state.applied.borrow()).is_none_or(|applied| applied.term != id.term) {
+            (self.state.term_began).send_replace(tokio::time::Instant::now());
+        }
         self.state.applied.send_replace(Some(id));
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// The state machine's applied position, which may differ from openraft's (safety rule 16:
     /// repair below Raft).
     pub applied: watch::Sender<Option<EntryId>>,
+    /// When this node first applied an entry of that position's term.
+    pub term_began: watch::Sender<tokio::time::Instant>,
     /// The metadata at the applied entry.
     pub metadata: watch::Sender<Arc<Metadata>>,
     /// The idempotency keys at the applied entry.
@@ -108,6 +110,7 @@ impl<M: StateMachine> LocalState<M> {
             settings,
             in_flight: InFlight::new(Origin { node, boot }),
             applied: watch::channel(start.id).0,
+            term_began: watch::channel(tokio::time::Instant::now()).0,
             metadata: watch::channel(Arc::new(start.metadata.clone())).0,
             keys: watch::channel(start.keys.clone()).0,
             key_limits,

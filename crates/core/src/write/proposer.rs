@@ -265,6 +265,11 @@ impl<M: StateMachine> Proposer<M> {
         let own = |id: &Option<EntryId>| id.is_some_and(|id| id.term == wanted.term);
         // These waits cannot fail, because `state` owns both senders.
         applied.wait_for(own).await.ok();
+        // A node that is alone has no clients left from an earlier leader.
+        if self.state.metadata.borrow().members.peers.len() > 1 {
+            let term_began = *self.state.term_began.borrow();
+            self.queue.wait_for_reclaim(term_began).await;
+        }
         let mut in_flight = self.state.in_flight.count();
         in_flight.wait_for(|count| *count == 0).await.ok();
         self.state.wait_for_cluster_id().await;

@@ -44,6 +44,8 @@ struct Board {
     file: Arc<dyn BoardFile>,
     /// The counter in the file, or `None` if writing it has failed.
     written: Option<u64>,
+    /// Whether the node is stopping. The counter stays 0, and open transactions keep their pins.
+    is_retired: bool,
     /// The assigned slots, and the pins of their connections.
     slots: BTreeMap<u32, Option<Arc<Pin>>>,
 }
@@ -67,8 +69,14 @@ fn identity(pin: &Pin) -> (u64, Checksum) {
     (pin.generation(), pin.end().checksum)
 }
 
+fn is_idle(file: &dyn BoardFile, slot: u32) -> bool {
+    let mut word = [0; 8];
+    file.read_at(board::slot_offset(slot), &mut word).is_ok() && word == [0; 8]
+}
+
 impl Board {
     fn write_counter(&mut self, counter: u64) {
+        let counter = if self.is_retired { 0 } else { counter };
         if self.written != Some(counter) {
             // After a failure, clients notice a change only when their leases expire.
             let written = (self.file).write_at(board::COUNTER_OFFSET, &counter.to_le_bytes());
@@ -113,16 +121,24 @@ impl Boards {
         let board = Board {
             file,
             written: Some(0),
+            is_retired: false,
             slots: BTreeMap::new(),
         };
         self.state().boards.insert(id, board);
         Ok(id)
     }
 
-    fn detach(&self, id: BoardId) {
-        if let Some(mut board) = self.state().boards.remove(&id) {
+    /// Ensures that no transaction begins without a request any more.
+    pub(super) fn retire(&self, id: BoardId) {
+        if let Some(board) = self.state().boards.get_mut(&id) {
+            board.is_retired = true;
             board.write_counter(0);
         }
+    }
+
+    /// Returns whether the client of a slot is in a transaction.
+    pub(super) fn is_active(&self, board: BoardId, slot: u32) -> bool {
+        (self.state().boards.get(&board)).is_some_and(|board| !is_idle(&*board.file, slot))
     }
 
     /// Pins the newest state, and returns the counter that stands for it.
@@ -202,9 +218,7 @@ impl Boards {
                 .as_ref()
                 .is_some_and(|pin| Some(identity(pin)) != current)
             {
-                let mut word = [0; 8];
-                let read = file.read_at(board::slot_offset(*slot), &mut word);
-                pin.take_if(|_| read.is_ok() && word == [0; 8]);
+                pin.take_if(|_| is_idle(&**file, *slot));
                 remains |= pin.is_some();
             }
         }
@@ -225,7 +239,7 @@ pub(super) async fn maintain(
         () = follow_changes(&member, &boards, board) => {}
         () = follow_quarantines(&member, &boards, board) => {}
     }
-    boards.detach(board);
+    boards.retire(board);
 }
 
 async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {

@@ -1,28 +1,14 @@
-//! A connection's claim on the cluster's writer. It follows the leadership from node to node, keeps
-//! the leader's hold alive, and ends that hold when the client's time is up.
+//! A connection's claim on the cluster's writer, which ends when the client's time is up.
 
-use super::holds::LEASE;
+use super::seat::{HoldAt, Seat, Turn};
 use super::state::Mounts;
-use crate::WRITE_WAIT_MAX;
-use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
-use sqlrep_core::{LogIndex, NodeId, Retry, WriteError};
+use sqlrep_core::{NodeId, WriteError};
 use sqlrep_pages_wire::Hello;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
-
-/// Interval at which a hold that has the writer is renewed.
-const RENEW_INTERVAL: Duration = Duration::from_millis(750);
-
-/// Time after which a leader that is occupied with other work, such as a long statement or a
-/// compaction, counts as busy. The application's busy handler then decides how long to wait. A
-/// leadership transfer takes less time, and must not cause `SQLITE_BUSY`.
-const BUSY_AFTER: Duration = Duration::from_secs(2);
-
-/// Delay before the next attempt, while the leadership is changing.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of characters of a program's name in the status and the log.
 const PROGRAM_CHARS_MAX: usize = 64;
@@ -49,25 +35,10 @@ impl Client {
     }
 }
 
-/// A hold on a leader.
-#[derive(Clone, Copy)]
-pub(super) struct HoldAt {
-    pub(super) leader: NodeId,
-    pub(super) hold: HoldId,
-}
-
-/// The result of waiting for the writer.
-pub(super) enum Turn {
-    /// Another transaction is ahead, or the leader is occupied for a long time.
-    Queued,
-    /// The claim has the writer, on the state with this log index and checksum.
-    Granted { index: LogIndex, checksum: u64 },
-}
-
 pub(super) struct Claim {
     mounts: Arc<Mounts>,
     client: Arc<Client>,
-    at: Option<HoldAt>,
+    seat: Arc<Seat>,
     kept: Option<Kept>,
 }
 
@@ -80,32 +51,12 @@ struct Kept {
     _task: JoinSet<()>,
 }
 
-/// Returns whether a call that failed with `error` had no effect, and may soon succeed.
-pub(super) const fn is_transient(error: &WriteError) -> bool {
-    matches!(
-        error,
-        WriteError::NotLeader { .. }
-            | WriteError::NotDone
-            | WriteError::Overloaded
-            | WriteError::Stopped
-    )
-}
-
-/// Waits before another attempt. Returns `error` instead if there is no time for one.
-pub(super) async fn back_off(error: WriteError, deadline: Instant) -> Result<(), WriteError> {
-    if Instant::now() + RETRY_DELAY >= deadline {
-        return Err(error);
-    }
-    sleep(RETRY_DELAY).await;
-    Ok(())
-}
-
 impl Claim {
-    pub(super) const fn new(mounts: Arc<Mounts>, client: Arc<Client>) -> Self {
+    pub(super) fn new(mounts: Arc<Mounts>, client: Arc<Client>) -> Self {
         Self {
+            seat: Seat::new(mounts.clone(), client.description.clone()),
             mounts,
             client,
-            at: None,
             kept: None,
         }
     }
@@ -131,51 +82,13 @@ impl Claim {
         if self.kept.is_some() {
             self.abandon();
         }
-        let mut since = Instant::now();
-        loop {
-            let error = match self.call_for_writer(deadline).await {
-                Ok(Progress::Granted { index, checksum }) => {
-                    return Ok(Turn::Granted { index, checksum });
-                }
-                Ok(Progress::Queued) => return Ok(Turn::Queued),
-                Ok(_) if since.elapsed() >= BUSY_AFTER => return Ok(Turn::Queued),
-                Ok(_) if Instant::now() < deadline => continue,
-                Ok(_) => WriteError::Expired {
-                    waited: since.elapsed(),
-                },
-                // Waiting for the writer changes nothing, so a lost response is harmless.
-                Err(WriteError::Unknown { .. }) => WriteError::NotLeader { leader: None },
-                Err(error) => error,
-            };
-            self.abandon();
-            if !is_transient(&error) {
-                return Err(error);
-            }
-            back_off(error, deadline).await?;
-            since = Instant::now();
-        }
-    }
-
-    async fn call_for_writer(&mut self, deadline: Instant) -> WriterResult {
-        let mounts = &self.mounts;
-        if let Some(HoldAt { leader, hold }) = self.at {
-            return mounts.call_writer(leader, WriterCall::Renew { hold }).await;
-        }
-        let wait_max = deadline.saturating_duration_since(Instant::now());
-        let leader = mounts.peers.member.leader(wait_max).await?;
-        let (hold, client) = (
-            mounts.storage.env().entropy.next(),
-            self.client.description.clone(),
-        );
-        self.at = Some(HoldAt { leader, hold });
-        let call = WriterCall::Reserve { hold, client };
-        mounts.call_writer(leader, call).await
+        self.seat.wait(deadline).await
     }
 
     /// Keeps the writer for `limit` from now on. If `is_in_use`, the client has been told that it
     /// has the writer, and reaching the limit is reported.
     pub(super) fn keep(&mut self, limit: Duration, is_in_use: bool) {
-        let Some(at) = self.at else { return };
+        let seat = self.seat.clone();
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
@@ -183,7 +96,7 @@ impl Claim {
         let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
         let was_extended = is_decided.clone();
         task.spawn(async move {
-            let has_ended = timeout_at(until, renew(&mounts, at)).await.is_ok();
+            let has_ended = timeout_at(until, seat.keep(until)).await.is_ok();
             if was_extended.swap(true, Ordering::AcqRel) {
                 return;
             }
@@ -201,7 +114,9 @@ impl Claim {
                 );
             }
             mounts.forget_writer_process(&client);
-            mounts.release_hold(at).await;
+            if let Some(at) = seat.take() {
+                mounts.release_hold(at).await;
+            }
         });
         self.kept = Some(Kept {
             until,
@@ -210,92 +125,50 @@ impl Claim {
         });
     }
 
-    /// Stops renewing the hold, and returns it.
-    pub(super) fn take(&mut self) -> Option<HoldAt> {
+    /// Obtains the writer unless the claim has it, and returns the hold, which is no longer renewed.
+    /// If the commit fails, the next call reclaims the writer.
+    pub(super) async fn take_for_commit(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<HoldAt, WriteError> {
+        if self.kept.is_some() && !self.has_writer() {
+            self.abandon();
+        }
+        self.stop_keeping();
+        self.seat.take_granted(deadline).await
+    }
+
+    fn stop_keeping(&mut self) {
         if self.has_writer() {
             self.mounts.forget_writer_process(&self.client);
         }
         self.kept = None;
-        self.at.take()
+    }
+
+    /// Ends the transaction's turn, and returns its hold.
+    fn leave(&mut self) -> Option<HoldAt> {
+        self.stop_keeping();
+        // The aborted task may still be running on another thread, so it keeps the old seat.
+        let seat = Seat::new(self.mounts.clone(), self.client.description.clone());
+        std::mem::replace(&mut self.seat, seat).take()
     }
 
     /// Leaves the queue or releases the writer, and waits until the leader has done so.
     pub(super) async fn release(&mut self) {
-        if let Some(at) = self.take() {
+        if let Some(at) = self.leave() {
             self.mounts.release_hold(at).await;
         }
     }
 
     /// Like [`release`](Self::release), but doesn't wait.
     fn abandon(&mut self) {
-        if let Some(at) = self.take() {
+        if let Some(at) = self.leave() {
             self.mounts.abandon_hold(at);
         }
     }
 }
 
-/// Renews a hold, and returns when the leader reports that the hold has ended.
-async fn renew(mounts: &Mounts, HoldAt { leader, hold }: HoldAt) {
-    loop {
-        sleep(RENEW_INTERVAL).await;
-        let renewed = mounts.call_writer(leader, WriterCall::Renew { hold });
-        if renewed.await == Err(WriteError::NotDone) {
-            return;
-        }
-    }
-}
-
 impl Mounts {
-    /// Sends a call to `leader`, which may be this node.
-    pub(super) async fn call_writer(&self, leader: NodeId, call: WriterCall) -> WriterResult {
-        if leader == self.peers.node {
-            return Box::pin(self.holds.serve(call)).await;
-        }
-        let wait_max = match call {
-            WriterCall::Commit { .. } | WriterCall::Stage { .. } => WRITE_WAIT_MAX + LEASE,
-            _ => LEASE,
-        };
-        let request = PeerRequest::Writer(call);
-        match Box::pin(peer::call_leader(
-            &self.peers.member,
-            leader,
-            &request,
-            wait_max,
-        ))
-        .await
-        {
-            Ok(PeerResponse::Writer(result)) => result,
-            // The leader couldn't decode the call.
-            Ok(PeerResponse::Rejected(_)) => Err(WriteError::Unsupported {
-                what: format!(
-                    "the leader, node {}, runs an earlier release that doesn't accept writes from \
-                     a mount; upgrade it, or transfer the leadership",
-                    leader.name()
-                ),
-            }),
-            Ok(_) => Err(WriteError::Unknown {
-                cause: "the leader sent an unexpected response".to_owned(),
-            }),
-            Err(error) if error.retry() == Retry::Safe => {
-                Err(WriteError::NotLeader { leader: None })
-            }
-            Err(error) => Err(WriteError::Unknown {
-                cause: error.to_string(),
-            }),
-        }
-    }
-
-    pub(super) async fn release_hold(&self, HoldAt { leader, hold }: HoldAt) {
-        // If the call fails, the hold ends with its lease.
-        drop(self.call_writer(leader, WriterCall::Release { hold }).await);
-    }
-
-    /// Releases a hold in the background, because its leader may not respond.
-    pub(super) fn abandon_hold(self: &Arc<Self>, at: HoldAt) {
-        let mounts = self.clone();
-        tokio::spawn(async move { mounts.release_hold(at).await });
-    }
-
     fn forget_writer_process(&self, client: &Client) {
         let (process, order) = (&self.writer_process, Ordering::Relaxed);
         // The exchange fails if another client has obtained the writer in the meantime.

@@ -1,20 +1,23 @@
 //! Collects the pages of a commit, sends them to the leader, and determines the outcome of a commit
 //! whose response was lost.
 
-use super::claim::{Claim, HoldAt, Turn, back_off, is_transient};
+use super::claim::Claim;
+use super::seat::{HoldAt, back_off, is_transient};
 use super::state::Mounts;
 use super::unavailable;
 use super::workers::PageWorkers;
 use crate::peer::{Chunk, CommitHeader, Progress, WriterCall, commit_key};
 use crate::session::{Recorded, settle};
 use sqlrep_core::{EntryId, LogIndex, WriteError};
-use sqlrep_pages_wire::{Commit, CommitKey, Failure, FailureKind, Pages, Response, State};
+use sqlrep_pages_wire::{
+    Commit, CommitKey, Failure, FailureKind, Pages, Response, State, commit_time,
+};
 use sqlrep_wal_sm::{PageChunk, StagedPages};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of chunks in one call to the leader, which makes at most 2 MiB.
 const CHUNKS_PER_CALL: usize = 8;
@@ -93,46 +96,53 @@ impl Mounts {
             base_checksum: commit.base.checksum,
             size: commit.size,
         };
+        let bytes = written.count * u64::from(self.storage.store().page_size().bytes());
+        let deadline = Instant::now() + commit_time(wait_max, bytes);
         let committed = async {
             let pages = Arc::new(written.verify(&commit)?);
-            self.replicate_pages(claim, header, &pages, wait_max).await
+            self.replicate_pages(claim, header, &pages, deadline).await
         };
         let at = committed.await.map_err(|error| write_failure(&error))?;
         self.commits.fetch_add(1, Ordering::Relaxed);
-        self.expose_commit(at.index, wait_max).await;
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        self.expose_commit(at.index, time_left.min(wait_max)).await;
         Ok(Response::Committed(
             self.reader.state_after(at, commit.size),
         ))
     }
 
-    /// Makes attempts until one of them may have taken effect, or fails for a lasting reason.
+    /// Makes attempts until one of them succeeds, or fails for a lasting reason (invariant 2).
     async fn replicate_pages(
         self: &Arc<Self>,
         claim: &mut Claim,
         header: CommitHeader,
         pages: &Arc<StagedPages>,
-        wait_max: Duration,
+        deadline: Instant,
     ) -> Result<EntryId, WriteError> {
-        let deadline = Instant::now() + wait_max;
-        loop {
-            if !claim.has_writer() {
-                while let Turn::Queued = claim.wait(deadline).await? {
-                    if Instant::now() >= deadline {
-                        return Err(WriteError::Expired { waited: wait_max });
-                    }
+        let mut unknown = None;
+        let attempts = async {
+            loop {
+                let at = claim.take_for_commit(deadline).await?;
+                let sent = timeout_at(deadline, self.send_commit(at, header, pages)).await;
+                let error = match sent {
+                    Ok(Ok(entry)) => return Ok(entry),
+                    Ok(Err(error)) => error,
+                    Err(_) => WriteError::Unknown {
+                        cause: "a majority of the nodes didn't confirm the commit in time".into(),
+                    },
+                };
+                self.abandon_hold(at);
+                match error {
+                    // If the client had to settle this attempt, it would lose its turn.
+                    WriteError::Unknown { .. } => unknown = Some(error.clone()),
+                    _ if is_transient(&error) => {}
+                    _ => return Err(error),
                 }
+                back_off(error, deadline).await?;
             }
-            let at = claim.take().ok_or(WriteError::NotDone)?;
-            let error = match self.send_commit(at, header, pages).await {
-                Ok(entry) => return Ok(entry),
-                Err(error) => error,
-            };
-            self.abandon_hold(at);
-            if !is_transient(&error) {
-                return Err(error);
-            }
-            back_off(error, deadline).await?;
-        }
+        };
+        let result = attempts.await;
+        result.map_err(|error| unknown.unwrap_or(error))
     }
 
     async fn send_commit(
@@ -202,7 +212,10 @@ impl Mounts {
         let key = commit_key(key.0, LogIndex(base.index));
         // The look-up doesn't wait for the writer, and a commit that is found needs no fence.
         let recorded = match Box::pin(self.peers.member.find_key(&key)).await {
-            Ok(Some((at, None))) => Ok(Some(Recorded::Committed(at.index))),
+            Ok(Some((at, None))) => {
+                self.expose_commit(at.index, wait_max).await;
+                return Ok(Response::Committed(self.reader.state_if_newest(at)));
+            }
             Ok(_) => settle(&self.peers.member, &key, wait_max).await,
             Err(error) => return Err(unavailable(error)),
         };

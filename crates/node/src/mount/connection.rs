@@ -2,10 +2,11 @@
 //! writer and its written pages.
 
 use super::boards::BoardId;
-use super::claim::{Claim, Client, Turn};
+use super::claim::{Claim, Client};
 use super::commit::{Written, write_failure};
 use super::frames::Frames;
 use super::reading::snapshot_lost;
+use super::seat::Turn;
 use super::socket::Mount;
 use super::state::Mounts;
 use super::{GRACE, stopped};
@@ -63,16 +64,17 @@ fn incompatible(message: impl Into<String>) -> Halt {
     Halt::Failed(Failure::new(FailureKind::Incompatible, message))
 }
 
-/// Runs `work`. If the node is stopping, `work` is cancelled after `grace`.
+/// Runs `work`. If the node is stopping, `work` is cancelled, after [`GRACE`] if a transaction
+/// `is_open` at that time.
 async fn unless_stopped<T>(
     stopping: &mut watch::Receiver<bool>,
-    grace: Duration,
+    is_open: impl FnOnce() -> bool,
     work: impl Future<Output = Result<T, Halt>>,
 ) -> Result<T, Halt> {
     let is_over = async {
         stopped(stopping).await;
-        if !grace.is_zero() {
-            sleep(grace).await;
+        if is_open() {
+            sleep(GRACE).await;
         }
     };
     tokio::select! {
@@ -105,7 +107,7 @@ impl Connection {
         mut frames: Frames,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let first = unless_stopped(&mut stopping, Duration::ZERO, receive(&mut frames));
+        let first = unless_stopped(&mut stopping, || false, receive(&mut frames));
         let opened = match timeout(HELLO_WAIT_MAX, first).await {
             Ok(Ok(Request::Hello(hello))) => Ok(Self::open(mount, hello)),
             Ok(Ok(_)) => Err(incompatible("the first request must be Hello")),
@@ -191,9 +193,8 @@ impl Connection {
         stopping: &mut watch::Receiver<bool>,
     ) -> Result<Option<Response>, Halt> {
         let wait_max = self.client.wait_max;
-        let is_open = self.claim.has_writer() || matches!(self.pin, PinOwner::Connection(Some(_)));
-        let grace = if is_open { GRACE } else { Duration::ZERO };
-        match unless_stopped(stopping, grace, receive(frames)).await? {
+        let (is_open, has_writer) = (self.transaction_test(), self.claim.has_writer());
+        match unless_stopped(stopping, &is_open, receive(frames)).await? {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
             Request::Write(_) if self.mount.options.read_only => {}
@@ -202,7 +203,9 @@ impl Connection {
             Request::Status => return Ok(Some(self.status())),
             Request::Begin { level, since } => {
                 let begin = self.begin(level, since);
-                return unless_stopped(stopping, grace, begin).await.map(Some);
+                return unless_stopped(stopping, || has_writer, begin)
+                    .await
+                    .map(Some);
             }
             Request::Read {
                 state,
@@ -210,11 +213,11 @@ impl Connection {
                 count,
             } => {
                 let read = self.read(state, first, count);
-                return unless_stopped(stopping, grace, read).await.map(Some);
+                return unless_stopped(stopping, is_open, read).await.map(Some);
             }
             Request::Reserve { base, offer } => {
                 let reserve = Box::pin(self.reserve(frames, base, offer));
-                return unless_stopped(stopping, grace, reserve).await.map(Some);
+                return unless_stopped(stopping, is_open, reserve).await.map(Some);
             }
             // A stopping node completes a commit, so that the client learns the outcome.
             Request::Commit(commit) => {
@@ -235,6 +238,23 @@ impl Connection {
             }
         }
         Ok(None)
+    }
+
+    /// Returns a test of whether a transaction is open, for a node that has begun to stop. A client
+    /// with a slot begins and ends transactions without a request.
+    fn transaction_test(&self) -> impl Fn() -> bool + use<> {
+        let is_known = self.claim.has_writer() || matches!(self.pin, PinOwner::Connection(Some(_)));
+        let slot = match self.pin {
+            PinOwner::Slot(board, slot) => Some((self.mounts.reader.boards.clone(), board, slot)),
+            PinOwner::Connection(_) => None,
+        };
+        move || {
+            is_known
+                || slot.as_ref().is_some_and(|(boards, board, slot)| {
+                    boards.retire(*board);
+                    boards.is_active(*board, *slot)
+                })
+        }
     }
 
     fn check_writable(&mut self) -> Result<(), Halt> {

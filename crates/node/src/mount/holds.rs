@@ -62,6 +62,7 @@ impl Holds {
 struct HoldTask {
     id: HoldId,
     client: String,
+    reclaims: bool,
     holds: Weak<Holds>,
     member: Member,
     store: Arc<Store>,
@@ -94,6 +95,7 @@ impl HoldTask {
         // The client's reads have their own permits, and its commit confirms the leadership.
         options.trusts_lease = true;
         options.grace = GRACE;
+        options.reclaims = self.reclaims;
         options.client.clone_from(&self.client);
         let on_busy = || self.progress.send_modify(|now| *now = Ok(Progress::Queued));
         let mut writer = self.member.reserve_notifying(options, on_busy).await?;
@@ -136,9 +138,10 @@ impl HoldService {
 
     /// Serves a call as the leader.
     pub(crate) async fn serve(&self, call: WriterCall) -> WriterResult {
+        let reclaims = matches!(call, WriterCall::Reclaim { .. });
         match call {
-            WriterCall::Reserve { hold, client } => {
-                self.start_hold(hold, client);
+            WriterCall::Reserve { hold, client } | WriterCall::Reclaim { hold, client } => {
+                self.start_hold(hold, client, reclaims);
                 self.wait_for_hold(hold, |now| now != Progress::Waiting)
                     .await
             }
@@ -171,11 +174,12 @@ impl HoldService {
         }
     }
 
-    fn start_hold(&self, id: HoldId, client: String) {
+    fn start_hold(&self, id: HoldId, client: String, reclaims: bool) {
         let (sender, progress) = watch::channel(Ok(Progress::Waiting));
         let task = HoldTask {
             id,
             client,
+            reclaims,
             holds: Arc::downgrade(&self.holds),
             member: self.member.clone(),
             store: self.store.clone(),

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   application ─► connection ─┬─ read:   permit ─► pin ─► pages          (reading, boards)
-//!                              └─ write:  claim ──► hold on the leader    (claim, holds)
+//!                              └─ write:  claim ──► hold on the leader    (claim, seat, holds)
 //!                                         commit ─► one log entry ─► applied here ─► response
 //! ```
 //!
@@ -12,7 +12,8 @@
 //!
 //! 1. Safety never depends on who has the writer, because the leader compares the base of every
 //!    commit with its newest state. The writer only makes that comparison succeed.
-//! 2. A commit is retried only after an attempt that definitely had no effect.
+//! 2. All attempts of a commit have the same key, so at most one takes effect. After an attempt
+//!    with an unknown outcome, no failure is reported as a rejection.
 //! 3. Once a connection has seen a state or has been told of a commit, no transaction that begins
 //!    later on this node sees an older state.
 
@@ -23,6 +24,7 @@ mod connection;
 mod frames;
 mod holds;
 mod reading;
+mod seat;
 mod service;
 mod socket;
 mod state;
@@ -38,8 +40,8 @@ use sqlrep_pages_wire::{Failure, FailureKind};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Time that an open transaction has to finish, or to send its next request, before a leadership
-/// transfer or a shutdown interrupts it. If another write came first, it would fail.
+/// Time that an open transaction has to finish before a leadership transfer, and to send its next
+/// request during a shutdown.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Waits until the node is stopping.

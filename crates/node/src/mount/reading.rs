@@ -105,6 +105,13 @@ impl PageReader {
         (store.generation() == generation).then_some(state)
     }
 
+    /// Like [`state_after`](Self::state_after), if no page has changed since `at`. Only then is the
+    /// number of pages known, and only then can a client write on that state.
+    pub(super) fn state_if_newest(&self, at: EntryId) -> Option<State> {
+        let newest = self.newest_state();
+        (self.state_after(at, newest.pages)).filter(|state| state.has_same_pages(&newest))
+    }
+
     /// Waits until this node has applied `index`. Fails if the node is quarantined.
     pub(super) async fn wait_for_index(
         &self,

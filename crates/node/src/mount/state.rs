@@ -2,6 +2,7 @@
 
 use super::holds::HoldService;
 use super::reading::PageReader;
+use super::seat::RECLAIM_TIME;
 use super::workers::PageWorkers;
 use crate::peer::Peers;
 use crate::requests::Gate;
@@ -43,6 +44,7 @@ impl Mounts {
 
     pub(super) fn mark_mounted(&self) {
         self.is_mounted.get_or_init(|| ());
+        self.peers.member.allow_reclaims(RECLAIM_TIME);
     }
 
     /// Returns the metric values by name. A node without a mount has none.

@@ -27,6 +27,8 @@ pub(crate) enum WriterCall {
         chunks: Vec<Chunk>,
         commit: CommitHeader,
     },
+    /// Like `Reserve`, but at the front of the queue, for a client that has had the writer.
+    Reclaim { hold: HoldId, client: String },
 }
 
 /// Everything about a commit except its pages.
@@ -83,8 +85,13 @@ mod tests {
             size: 5,
         };
         let committing = [&b"\x04\x09\x00"[..], &[7; 16], &[3, 4, 5]].concat();
+        let reclaim = WriterCall::Reclaim {
+            hold,
+            client: client.clone(),
+        };
         for (call, expected) in [
-            (WriterCall::Reserve { hold, client }, &b"\x00\x09\x01x"[..]),
+            (reclaim, &b"\x05\x09\x01x"[..]),
+            (WriterCall::Reserve { hold, client }, b"\x00\x09\x01x"),
             (WriterCall::Renew { hold }, b"\x01\x09"),
             (WriterCall::Release { hold }, b"\x02\x09"),
             (

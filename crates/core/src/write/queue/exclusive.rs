@@ -4,7 +4,7 @@ use super::{Position, Queue, State, Waited, Waiting};
 use crate::WriteError;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// What a transaction asks for when it queues for the writer.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,8 @@ pub(crate) struct ExclusiveRequest {
     pub pipelined: bool,
     /// Time that the transaction has to finish once the queue is paused.
     pub grace: Duration,
+    /// Whether the transaction had the writer before, and goes to the front of the queue.
+    pub reclaims: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -69,6 +71,20 @@ impl<Q, R, G> Queue<Q, R, G> {
         let (to, response) = oneshot::channel();
         let position = self.enter(Waiting::Exclusive(Exclusive { request, to }))?;
         Ok(ExclusiveTicket { position, response })
+    }
+
+    pub(crate) fn set_reclaim_time(&self, time: Duration) {
+        self.state().reclaim_time = time;
+    }
+
+    /// Waits until a transaction reclaims the writer, or its time to do so has passed. Only the
+    /// proposer may call this.
+    pub(crate) async fn wait_for_reclaim(&self, term_began: Instant) {
+        let end = term_began + self.state().reclaim_time;
+        while Instant::now() < end && !self.is_exclusive_next(|request| request.reclaims) {
+            // The loop's condition tells the two results apart.
+            timeout_at(end, self.filled.notified()).await.ok();
+        }
     }
 
     /// Returns whether the oldest item is a request for exclusive use that is `wanted`.

@@ -6,7 +6,8 @@
 //! requests immediately. While the queue is paused (safety rule 20: leadership transfer), requests
 //! are accepted but none is taken out.
 //!
-//! Invariant: items leave the queue in FIFO order (safety rule 41: sessions).
+//! Invariant: items leave the queue in FIFO order (safety rule 41: sessions). Only a transaction
+//! that reclaims the writer after a change of the leader goes to the front.
 
 mod exclusive;
 #[cfg(test)]
@@ -24,6 +25,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
+
+/// The sequence numbers up to this one belong to the transactions that reclaim the writer.
+const LAST_RECLAIM: u64 = u64::MAX / 2;
 
 enum Waiting<Q, R, G> {
     Request {
@@ -63,8 +67,11 @@ struct State<Q, R, G> {
     exclusive: BTreeSet<u64>,
     /// The transaction that has exclusive use of the writer.
     holder: Option<Holder>,
-    next: u64,
+    /// Number of items that have been queued.
+    count: u64,
     bytes: usize,
+    /// How long a new leader keeps the writer free for a transaction that reclaims it.
+    reclaim_time: Duration,
     /// The error for new requests once the queue is closed.
     closed: Option<WriteError>,
     /// Number of active pauses. Nothing is taken out while it is nonzero.
@@ -100,8 +107,9 @@ impl<Q, R, G> Queue<Q, R, G> {
             waiting: BTreeMap::new(),
             exclusive: BTreeSet::new(),
             holder: None,
-            next: 0,
+            count: 0,
             bytes: 0,
+            reclaim_time: Duration::ZERO,
             closed: None,
             pauses: 0,
         };
@@ -327,13 +335,17 @@ impl<Q, R, G> State<Q, R, G> {
     }
 
     fn insert(&mut self, waiting: Waiting<Q, R, G>) -> u64 {
-        self.next += 1;
+        self.count += 1;
         self.bytes += waiting.bytes().unwrap_or(0);
+        let number = match &waiting {
+            Waiting::Exclusive(exclusive) if exclusive.request.reclaims => self.count,
+            _ => LAST_RECLAIM + self.count,
+        };
         if matches!(waiting, Waiting::Exclusive(_)) {
-            self.exclusive.insert(self.next);
+            self.exclusive.insert(number);
         }
-        self.waiting.insert(self.next, waiting);
-        self.next
+        self.waiting.insert(number, waiting);
+        number
     }
 
     /// Returns the sequence number and size of the oldest item, if it is an ordinary request.
@@ -410,7 +422,7 @@ enum Waited<T> {
 
 impl<Q, R, G> Position<'_, Q, R, G> {
     /// Waits for `response` until `deadline`. After `busy_max`, gives up early if an interactive
-    /// transaction is ahead. One check is enough, because no later item can overtake this item.
+    /// transaction is ahead. One check is enough, because only a reclaim can overtake this item.
     async fn wait<T>(
         &self,
         response: &mut oneshot::Receiver<T>,

@@ -59,6 +59,10 @@ pub struct ReserveOptions {
     /// Time that the transaction has to finish when a leadership transfer, a load or a settings
     /// change needs the writer. It should be well below [`drain_ms`](crate::Settings::drain_ms).
     pub grace: Duration,
+    /// Whether the transaction had the writer under the previous leader, and goes to the front of
+    /// the queue.
+    #[doc(hidden)]
+    pub reclaims: bool,
     /// A description of the client, for the status and the log.
     pub client: String,
 }
@@ -75,6 +79,7 @@ impl ReserveOptions {
             trusts_lease: false,
             pipelined: false,
             grace: Duration::ZERO,
+            reclaims: false,
             client: String::new(),
         }
     }
@@ -163,6 +168,7 @@ impl<M: StateMachine> Writes<M> {
             interactive: options.interactive,
             pipelined,
             grace: options.grace,
+            reclaims: options.reclaims,
             client: options.client,
         })?;
         if ticket.follows_transaction() {

@@ -1,35 +1,126 @@
 //! Leader changes, crashes and lost responses during a transaction.
 
-use super::{COUNTER, INCREMENT, SECOND, assert_fails, connect, counter, new_key, prepare, start};
+use super::{
+    COUNTER, INCREMENT, SECOND, assert_fails, connect, counter, execute, mount, new_key, prepare,
+    start,
+};
 use crate::simulated::mode::test_in_mode;
-use crate::simulated::sessions::{self, query_integer};
+use crate::simulated::sessions::query_integer;
 use crate::simulated::world::{LIMIT, World, simulated, write};
 use sqlrep_disk::Loss;
+use sqlrep_node::Node;
 use sqlrep_page_client::ClientError;
-use sqlrep_pages_wire::{FailureKind, Level, Request, Response};
+use sqlrep_pages_wire::{CommitKey, FailureKind, Level, Request, Response};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-fn leader_change_is_invisible_unless_another_write_comes_first() {
+/// Gives every node a mount, as the manual asks for.
+fn mount_all(nodes: &[Node]) {
+    for node in nodes {
+        mount(node, |_| {});
+    }
+}
+
+/// The machine disappears without closing its connections.
+fn lose_machine(world: &mut World, nodes: &mut [Option<Node>], victim: usize) {
+    let node = nodes[victim].take().unwrap();
+    world.network.isolate(node.id());
+    world.power_loss(victim, Loss::Everything);
+}
+
+fn holder_keeps_the_writer_across_transfers() {
     simulated(async || {
-        let mut world = World::new(221);
-        let (nodes, ..) = start(&mut world).await;
-        for node in &nodes {
-            let mut client = connect(node).await;
+        let (nodes, ..) = start(&mut World::new(221)).await;
+        mount_all(&nodes);
+        for (holder, other) in [(0, 1), (1, 2), (2, 0), (0, 2)] {
+            let mut client = connect(&nodes[holder]).await;
             let change = prepare(&mut client, INCREMENT).await;
-            node.admin().step_down(None, LIMIT).await.unwrap();
-            client.commit(&change, new_key()).await.unwrap();
+            let commit = async {
+                for _ in 0..2 {
+                    nodes[0].admin().step_down(None, LIMIT).await.unwrap();
+                    sleep(4 * SECOND).await;
+                }
+                client.commit(&change, new_key()).await.unwrap();
+            };
+            tokio::join!(write(&nodes[other], INCREMENT.to_owned()), commit);
         }
-        let leader = sessions::leader(&nodes);
-        let follower = &nodes[(leader + 1) % 3];
-        let mut client = connect(follower).await;
+        assert_eq!(query_integer(&nodes[0], COUNTER).await, 18);
+    });
+}
+
+/// The commit is sent before the leader fails, during the election or after it. Either survivor can
+/// win the election.
+fn holder_keeps_the_writer_across_a_failover() {
+    for commit_ms in [0, 93, 88, 150, 400, 550, 5000] {
+        for step in [1, 2] {
+            simulated(async || fail_over(step, commit_ms).await);
+        }
+    }
+}
+
+async fn fail_over(step: usize, commit_ms: u64) {
+    let mut world = World::new(227);
+    let (nodes, leader, _) = start(&mut world).await;
+    mount_all(&nodes);
+    world.network.set_latency(Duration::from_millis(5));
+    let mut nodes = Vec::from_iter(nodes.into_iter().map(Some));
+    let [local, other] = [step, 3 - step].map(|step| nodes[(leader + step) % 3].take().unwrap());
+    let (mut holder, mut waiter) = (connect(&local).await, connect(&other).await);
+    let (change, key) = (prepare(&mut holder, INCREMENT).await, new_key());
+    let fail = async {
+        sleep(Duration::from_millis(100)).await;
+        lose_machine(&mut world, &mut nodes, leader);
+    };
+    let commit = async {
+        sleep(Duration::from_millis(commit_ms)).await;
+        let base = holder.state;
+        if let Err(error) = holder.commit(&change, key).await {
+            assert_fails::<()>(Err(error), FailureKind::Unknown, "");
+            assert!(holder.settle(key, base).await.unwrap(), "{commit_ms} ms");
+        }
+    };
+    let others = async {
+        sleep(Duration::from_millis(120)).await;
+        let sql = write(&other, INCREMENT.to_owned());
+        tokio::join!(sql, execute(&mut waiter, INCREMENT))
+    };
+    tokio::join!(fail, commit, others);
+    assert_eq!(query_integer(&local, COUNTER).await, 13);
+}
+
+/// A connection with an open cursor can write again only if it knows the state after its commit.
+fn settled_commit_reports_its_state_while_that_is_the_newest() {
+    simulated(async || {
+        let (nodes, _, follower) = start(&mut World::new(228)).await;
+        let (mut client, key) = (connect(&nodes[follower]).await, new_key());
+        let (change, base) = (prepare(&mut client, INCREMENT).await, client.state);
+        let after = client.commit(&change, key).await.unwrap().unwrap();
+        nodes[follower]
+            .admin()
+            .step_down(None, LIMIT)
+            .await
+            .unwrap();
+        let key = CommitKey(key.to_be_bytes());
+        let settled = client.call(&Request::Settle { key, base }).await.unwrap();
+        assert_eq!(settled, Response::Committed(Some(after)));
+        write(&nodes[follower], INCREMENT.to_owned()).await;
+        let settled = client.call(&Request::Settle { key, base }).await.unwrap();
+        assert_eq!(settled, Response::Committed(None));
+    });
+}
+
+fn commit_without_a_quorum_ends_with_the_clients_wait() {
+    simulated(async || {
+        let mut world = World::new(229);
+        let (nodes, leader, _) = start(&mut world).await;
+        let mut client = connect(&nodes[leader]).await;
         let change = prepare(&mut client, INCREMENT).await;
-        follower.admin().step_down(None, LIMIT).await.unwrap();
-        write(follower, INCREMENT.to_owned()).await;
-        let late = client.commit(&change, new_key()).await;
-        assert_fails(late, FailureKind::Conflict, "nothing was written");
-        assert_eq!(query_integer(follower, COUNTER).await, 14);
+        world.network.isolate(nodes[leader].id());
+        let since = Instant::now();
+        let result = client.commit(&change, new_key()).await;
+        assert_fails(result, FailureKind::Unknown, "");
+        assert!(since.elapsed() < 16 * SECOND, "{:?}", since.elapsed());
     });
 }
 
@@ -66,6 +157,7 @@ fn queued_client_follows_the_leadership() {
         let response = waiter.call(&Request::Reserve { base, offer }).await;
         assert_eq!(response.unwrap(), Response::Queued);
         nodes[leader].admin().step_down(None, LIMIT).await.unwrap();
+        drop(holder);
         assert_eq!(waiter.receive().await.unwrap(), Response::Granted);
     });
 }
@@ -160,7 +252,10 @@ fn transaction_continues_after_its_node_has_restarted() {
 }
 
 test_in_mode!(page, Page:
-    leader_change_is_invisible_unless_another_write_comes_first,
+    holder_keeps_the_writer_across_transfers,
+    holder_keeps_the_writer_across_a_failover,
+    settled_commit_reports_its_state_while_that_is_the_newest,
+    commit_without_a_quorum_ends_with_the_clients_wait,
     short_transaction_finishes_before_a_transfer_or_a_shutdown,
     queued_client_follows_the_leadership,
     node_that_is_cut_off_loses_the_writer_with_its_lease,

@@ -154,6 +154,26 @@ fn board_announces_changes_and_idle_connections_lose_their_pins() {
     });
 }
 
+fn local_read_finishes_before_a_shutdown_and_no_other_begins() {
+    simulated(async || {
+        let (mut nodes, leader, follower) = start(&mut World::new(216)).await;
+        let (board, service) = Board::mount(&nodes[follower]);
+        let mut client = connect_with_slot(&service).await;
+        client.begin(Level::Local).await.unwrap();
+        // The transaction reuses that pin, so the node receives no request.
+        sleep(SECOND / 10).await;
+        board.set_active(&client, true);
+        write(&nodes[leader], INCREMENT.to_owned()).await;
+        let read = async {
+            sleep(SECOND / 4).await;
+            assert_eq!(board.counter(), 0);
+            client.read(client.state, 1).await.unwrap();
+            assert!(client.begin(Level::Local).await.is_err());
+        };
+        tokio::join!(Box::pin(nodes.remove(follower).stop()), read);
+    });
+}
+
 /// Rule 16: a node with a corrupt page serves no pages until it has been repaired, and its clients
 /// then discard their caches.
 fn quarantined_node_serves_nothing_until_it_is_repaired() {
@@ -263,6 +283,7 @@ test_in_mode!(page, Page:
     transaction_keeps_its_snapshot_and_the_next_one_gets_the_changed_pages,
     isolated_node_serves_only_local_reads,
     board_announces_changes_and_idle_connections_lose_their_pins,
+    local_read_finishes_before_a_shutdown_and_no_other_begins,
     quarantined_node_serves_nothing_until_it_is_repaired,
     snapshot_install_keeps_open_reads_and_invalidates_caches,
     connections_are_limited_and_checked,
