@@ -26,6 +26,11 @@ static PROGRAM: LazyLock<String> = LazyLock::new(|| {
     name.to_string_lossy().into_owned()
 });
 
+/// Returns the limit for a request to which the node responds without waiting for a leader.
+pub(crate) fn soon() -> Instant {
+    Instant::now() + RESPONSE_MARGIN
+}
+
 /// The time limit and the pauses of a series of attempts.
 pub(crate) struct Backoff {
     deadline: Instant,
@@ -33,6 +38,18 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
+    pub(crate) fn new(wait: Duration) -> Self {
+        Self {
+            deadline: Instant::now() + wait.max(PAUSE_MAX),
+            pause: Duration::ZERO,
+        }
+    }
+
+    /// Returns the time by which every attempt must have its response.
+    pub(crate) fn limit(&self) -> Instant {
+        self.deadline + RESPONSE_MARGIN
+    }
+
     /// Pauses if `error` is temporary and time remains, and otherwise returns the error.
     pub(crate) fn pause_after(&mut self, error: Error) -> Result<()> {
         let is_temporary = matches!(error, Error::Unavailable(_) | Error::Unknown(_));
@@ -71,14 +88,7 @@ impl Client {
     }
 
     pub(crate) fn backoff(&self) -> Backoff {
-        Backoff {
-            deadline: Instant::now() + self.marker.wait.max(PAUSE_MAX),
-            pause: Duration::ZERO,
-        }
-    }
-
-    pub(crate) fn timeout(&self) -> Duration {
-        self.marker.wait + RESPONSE_MARGIN
+        Backoff::new(self.marker.wait)
     }
 
     /// Returns the link, unless there is none or it belongs to the parent process.
@@ -88,29 +98,29 @@ impl Client {
     }
 
     /// Makes one attempt to connect, unless the client is connected.
-    pub(crate) fn connect(&mut self) -> Result<()> {
+    pub(crate) fn connect(&mut self, limit: Instant) -> Result<()> {
         if self.link().is_some() {
             return Ok(());
         }
         let wants_slot = self.marker.level == Level::Local;
-        let mut greeted = self.greet(wants_slot);
+        let mut greeted = self.greet(wants_slot, limit);
         // Only a connection that has seen no data may follow the marker to another cluster.
         if matches!(greeted, Err(Error::Rejected(_)))
             && self.welcome.is_none()
             && crate::markers::refresh_cluster(&mut self.marker)
         {
-            greeted = self.greet(wants_slot);
+            greeted = self.greet(wants_slot, limit);
         }
         // The board is only an optimization, and the process may lack permission to write to it.
         if !greeted? {
-            self.greet(false)?;
+            self.greet(false, limit)?;
         }
         Ok(())
     }
 
     /// Opens a link. Returns false if the link is unusable because the board can't be mapped.
-    fn greet(&mut self, wants_slot: bool) -> Result<bool> {
-        let link = Link::connect(&self.marker.socket, self.timeout());
+    fn greet(&mut self, wants_slot: bool, limit: Instant) -> Result<bool> {
+        let link = Link::connect(&self.marker.socket, self.marker.wait + RESPONSE_MARGIN);
         self.link = Some(link.map_err(|error| self.disconnect(&error))?);
         let hello = Request::Hello(Hello {
             cluster: self.marker.cluster.clone(),
@@ -120,7 +130,7 @@ impl Client {
             wait_ms: u32::try_from(self.marker.wait.as_millis()).unwrap_or(u32::MAX),
             wants_slot,
         });
-        let response = self.send(&hello).and_then(|()| self.receive());
+        let response = self.send(&hello).and_then(|()| self.receive(limit));
         let (welcome, mut link) = match (response, self.link.take()) {
             (Ok(Response::Welcome(welcome)), Some(link)) => (welcome, link),
             (response, _) => return Err(self.failure(response)),
@@ -181,19 +191,15 @@ impl Client {
         self.with_link(|link| link.send(request))
     }
 
-    fn receive(&mut self) -> Result<Response> {
-        self.receive_within(self.timeout())
-    }
-
-    pub(crate) fn receive_within(&mut self, timeout: Duration) -> Result<Response> {
-        self.with_link(|link| link.receive(timeout))
+    pub(crate) fn receive(&mut self, limit: Instant) -> Result<Response> {
+        self.with_link(|link| link.receive(limit))
     }
 
     /// Makes one attempt at a request.
-    pub(crate) fn call(&mut self, request: &Request) -> Result<Response> {
-        self.connect()?;
+    pub(crate) fn call(&mut self, request: &Request, limit: Instant) -> Result<Response> {
+        self.connect(limit)?;
         self.send(request)?;
-        self.receive()
+        self.receive(limit)
     }
 
     /// Begins a transaction, and returns its state and any pages that the node sent with it.
@@ -209,7 +215,7 @@ impl Client {
         loop {
             let requested = Instant::now();
             let since = self.database.with(|database| database.cache.state());
-            let pinned = match self.call(&Request::Begin { level, since }) {
+            let pinned = match self.call(&Request::Begin { level, since }, backoff.limit()) {
                 Ok(Response::Pinned(pinned)) if has_page_size(&pinned.pages, &pinned.state) => {
                     pinned
                 }
@@ -259,7 +265,7 @@ impl Client {
         };
         let mut backoff = self.backoff();
         loop {
-            match self.call(&request) {
+            match self.call(&request, backoff.limit()) {
                 Ok(Response::Pages(pages))
                     if pages.get(first).is_some() && has_page_size(&pages, &state) =>
                 {
@@ -287,7 +293,7 @@ impl Client {
         let offer = busy_handler.is_some();
         let mut backoff = self.backoff();
         loop {
-            let mut response = self.call(&Request::Reserve { base, offer });
+            let mut response = self.call(&Request::Reserve { base, offer }, backoff.limit());
             while matches!(response, Ok(Response::Queued)) {
                 while let Some(link) = self.link().filter(|link| !link.is_readable()) {
                     let socket = link.descriptor();
@@ -298,7 +304,7 @@ impl Client {
                 }
                 // Time in the queue doesn't count as time without a node.
                 backoff = self.backoff();
-                response = self.receive();
+                response = self.receive(backoff.limit());
             }
             match response {
                 Ok(Response::Granted) => return Ok(()),
@@ -319,7 +325,8 @@ impl Client {
     pub(crate) fn release(&mut self) {
         let sent = self.send(&Request::Release).is_ok();
         // `Queued` and the final response to a pending request may come first.
-        let is_released = sent && (0..3).any(|_| matches!(self.receive(), Ok(Response::Released)));
+        let is_released =
+            sent && (0..3).any(|_| matches!(self.receive(soon()), Ok(Response::Released)));
         if !is_released {
             self.link = None;
         }
@@ -334,7 +341,7 @@ impl Client {
         if exceeded(self).is_some() {
             // The limit may have been raised. This link has the writer, so it must stay open.
             let mut other = Self::new(self.marker.clone(), self.sqlite_version);
-            other.connect()?;
+            other.connect(self.backoff().limit())?;
             self.welcome = other.welcome;
         }
         exceeded(self).map_or(Ok(()), |limit| {
@@ -350,8 +357,9 @@ impl Client {
     /// Returns the node's status, without waiting for a node that is down.
     pub(crate) fn status(&mut self) -> Result<String> {
         // The first attempt may find a socket that has been stale since a restart.
-        let response = self.call(&Request::Status);
-        match response.or_else(|_| self.call(&Request::Status)) {
+        let limit = soon();
+        let response = self.call(&Request::Status, limit);
+        match response.or_else(|_| self.call(&Request::Status, limit)) {
             Ok(Response::Status(text)) => Ok(text),
             other => Err(self.failure(other)),
         }

@@ -1,16 +1,13 @@
 //! Sends a transaction's pages to the node, and determines the outcome of the commit.
 
-use std::time::Duration;
+use sqlrep_pages_wire::{
+    Commit, CommitKey, IMAGE_BYTES_MAX, Pages, Request, Response, State, commit_time,
+};
 
-use sqlrep_pages_wire::{Commit, CommitKey, IMAGE_BYTES_MAX, Pages, Request, Response, State};
-
-use crate::client::Client;
+use crate::client::{Backoff, Client};
 use crate::error::{Error, Result};
 use crate::ffi::os;
 use crate::overlay::Overlay;
-
-/// Additional time for the response to a commit, which may have to replicate many pages.
-const REPLICATION_TIME: Duration = Duration::from_secs(60);
 
 /// Maximum number of attempts whose outcome has to be settled, in case the commit itself is what
 /// makes the node fail.
@@ -26,13 +23,16 @@ pub(crate) fn commit(
     base: State,
     size: u32,
 ) -> Result<Option<State>> {
-    let mut backoff = client.backoff();
+    let bytes = overlay.written_count() as u64 * u64::from(base.page_size);
+    let mut backoff = Backoff::new(commit_time(client.marker.wait, bytes));
     let mut settlements = 0;
     loop {
         let key = os::random().map(CommitKey);
         let key =
             key.map_err(|error| Error::Rejected(format!("failed to create a key: {error}")))?;
-        let written = match send_pages(client, overlay, base.page_size as usize) {
+        let connected = client.connect(backoff.limit());
+        let sent = connected.and_then(|()| send_pages(client, overlay, base.page_size as usize));
+        let written = match sent {
             Ok(written) => written,
             Err(error) => {
                 backoff.pause_after(error)?;
@@ -46,13 +46,12 @@ pub(crate) fn commit(
             written,
             digest: overlay.digest(),
         });
-        let timeout = client.timeout() + REPLICATION_TIME;
         // After a failed send the request is incomplete, so the node can't have acted on it.
         if let Err(error) = client.send(&request) {
             backoff.pause_after(error)?;
             continue;
         }
-        let response = client.receive_within(timeout);
+        let response = client.receive(backoff.limit());
         let is_reported = matches!(response, Ok(Response::Failed(_)));
         let error = match response {
             Ok(Response::Committed(state)) => return Ok(state),
@@ -62,7 +61,7 @@ pub(crate) fn commit(
             backoff.pause_after(error)?;
             continue;
         }
-        if let Outcome::Committed(state) = settle(client, key, base)? {
+        if let Outcome::Committed(state) = settle(client, key, base, &mut backoff)? {
             return Ok(state);
         }
         settlements += 1;
@@ -71,13 +70,13 @@ pub(crate) fn commit(
                 "the commit was interrupted {SETTLEMENTS_MAX} times and had no effect"
             )));
         }
-        backoff = client.backoff();
+        let why = "the commit was interrupted and had no effect";
+        backoff.pause_after(Error::Unavailable(why.into()))?;
     }
 }
 
 /// Sends the written pages on one link, and returns their number.
 fn send_pages(client: &mut Client, overlay: &mut Overlay, page_size: usize) -> Result<u32> {
-    client.connect()?;
     let numbers = overlay.written_numbers();
     // Reusing the buffer avoids a page fault for each image.
     let mut images = Vec::new();
@@ -102,10 +101,14 @@ enum Outcome {
     NotCommitted,
 }
 
-fn settle(client: &mut Client, key: CommitKey, base: State) -> Result<Outcome> {
-    let mut backoff = client.backoff();
+fn settle(
+    client: &mut Client,
+    key: CommitKey,
+    base: State,
+    backoff: &mut Backoff,
+) -> Result<Outcome> {
     loop {
-        let error = match client.call(&Request::Settle { key, base }) {
+        let error = match client.call(&Request::Settle { key, base }, backoff.limit()) {
             Ok(Response::Committed(state)) => return Ok(Outcome::Committed(state)),
             Ok(Response::NotCommitted) => return Ok(Outcome::NotCommitted),
             other => client.failure(other),

@@ -44,7 +44,7 @@ impl Connection {
     /// Returns the properties of the mount, and waits for a node that is starting.
     pub fn welcome(&mut self) -> Result<Welcome> {
         let mut backoff = self.client.backoff();
-        while let Err(error) = self.client.connect() {
+        while let Err(error) = self.client.connect(backoff.limit()) {
             backoff.pause_after(error)?;
         }
         Ok((self.client.welcome.clone()).expect("a connected client has a welcome"))

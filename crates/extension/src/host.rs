@@ -31,6 +31,13 @@ pub(crate) trait Host {
     /// Returns whether a running statement appears to be `PRAGMA journal_mode`.
     fn is_setting_journal_mode(&self) -> bool;
 
+    /// Returns a hash of the text of the statements that are running.
+    fn running_statements(&self) -> u64;
+
+    /// Has the writer released when the explicit transaction ends. If that transaction has only
+    /// read and a cursor is open, SQLite itself makes no call to the file.
+    fn watch_for_end(&self);
+
     fn commit_order(&self) -> CommitOrder;
 
     /// Calls the application's busy handler, and returns whether to keep waiting.

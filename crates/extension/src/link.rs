@@ -125,8 +125,8 @@ impl Link {
         self.socket.get_ref().stream().write_all(&self.buffer)
     }
 
-    pub(crate) fn receive(&mut self, timeout: Duration) -> io::Result<Response> {
-        self.socket.get_mut().deadline = Instant::now() + timeout;
+    pub(crate) fn receive(&mut self, deadline: Instant) -> io::Result<Response> {
+        self.socket.get_mut().deadline = deadline;
         read_message(&mut self.socket, &mut self.buffer)
     }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{env, fs, io};
@@ -102,10 +102,26 @@ pub(crate) fn refresh_cluster(marker: &mut Marker) -> bool {
     }
 }
 
+/// Returns whether `path` is the marker `original`, in a volume that has another path here than on
+/// the node. In the copy of a directory, the original is still at its path.
+fn is_in_same_volume(path: &Path, original: &Path) -> bool {
+    let directory = |path: &Path| {
+        let found = fs::metadata(path.parent()?).ok()?;
+        Some((found.dev(), found.ino()))
+    };
+    path.file_name() == original.file_name()
+        && match original.exists() {
+            true => directory(path) == directory(original),
+            false => Marker::guard_path(path).exists(),
+        }
+}
+
 /// Parses the marker at `path`.
 pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
-    let marker = Marker::parse(contents).map_err(|error| Error::Rejected(error.to_string()))?;
-    if marker.path != path && resolve(&marker.path) != resolve(path) {
+    let mut marker = Marker::parse(contents).map_err(|error| Error::Rejected(error.to_string()))?;
+    let elsewhere = (marker.path != path).then(|| resolve(path));
+    let elsewhere = elsewhere.filter(|path| *path != resolve(&marker.path));
+    if (elsewhere.as_ref()).is_some_and(|path| !is_in_same_volume(path, &marker.path)) {
         return Err(Error::Rejected(format!(
             "the file is a copy of the marker {}, and contains no data; use `sqlrep backup` or \
              SQLite's backup API to copy the database",
@@ -116,6 +132,10 @@ pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
     if marker.socket.parent() != marker.path.parent() {
         let message = "the marker's socket must be in the same directory as the marker";
         return Err(Error::Rejected(message.into()));
+    }
+    if let Some(path) = elsewhere {
+        marker.socket = path.with_file_name(marker.socket.file_name().unwrap_or_default());
+        marker.path = path;
     }
     Ok(marker)
 }

@@ -3,7 +3,7 @@
 use sqlrep_file_format::header;
 use sqlrep_pages_wire::{BeginMode, Level, Marker};
 
-use crate::client::Client;
+use crate::client::{Client, soon};
 use crate::error::{Error, Result};
 use crate::header::{CACHE_TEST_BYTES, CacheValidity, DEFAULT_PAGE_SIZE};
 use crate::host::{CommitOrder, Host};
@@ -26,6 +26,8 @@ pub(crate) struct Session {
     snapshot: Option<Snapshot>,
     validity: CacheValidity,
     holds_writer: bool,
+    /// The statements that were running when the connection last lost its turn at the writer.
+    outdated: Option<u64>,
     /// The process that began the write transaction.
     writing_process: Owner,
     /// Whether the last commit preceded SQLite's own commit point, which SQLite has yet to reach.
@@ -43,7 +45,7 @@ impl Session {
     /// connection on which `PRAGMA sqlrep_status` can explain why its statements fail.
     pub(crate) fn open(marker: Marker, sqlite_version: u32, is_read_only: bool) -> Self {
         let mut client = Client::new(marker, sqlite_version);
-        let last_error = client.connect().err().map(|error| error.to_string());
+        let last_error = client.connect(soon()).err().map(|error| error.to_string());
         let welcome = client.welcome.as_ref();
         Self {
             is_read_only: is_read_only || welcome.is_some_and(|welcome| welcome.read_only),
@@ -52,6 +54,7 @@ impl Session {
             snapshot: None,
             validity: CacheValidity::default(),
             holds_writer: false,
+            outdated: None,
             writing_process: Owner::current(),
             is_commit_early: false,
             is_opening: true,
@@ -100,15 +103,20 @@ impl Session {
     pub(crate) fn lock(&mut self, lock: Lock, host: &dyn Host) -> Result<()> {
         let busy_handler = || host.call_busy_handler();
         if self.snapshot.is_none() {
-            if self.client.marker.begin == BeginMode::Immediate
+            let is_immediate = self.client.marker.begin == BeginMode::Immediate
                 && !self.is_read_only
-                && host.is_in_explicit_transaction()
-            {
+                && host.is_in_explicit_transaction();
+            // A retry that read first would be outdated again at its next turn.
+            let is_retry = (self.outdated.take()).is_some_and(|it| it == host.running_statements());
+            if is_immediate || is_retry {
                 self.client.reserve(None, Some(&busy_handler))?;
                 self.client.end_lease();
                 self.start_writing();
             }
             self.begin()?;
+            if is_immediate {
+                host.watch_for_end();
+            }
         }
         if lock == Lock::Read {
             self.wal_mode.begin();
@@ -120,7 +128,11 @@ impl Session {
             // Waiting is futile after a read, because the transaction ahead will outdate it.
             let is_futile = host.has_read() && host.knows_schema();
             let handler = (!is_futile).then_some(&busy_handler as &dyn Fn() -> bool);
-            (self.client).reserve(Some(base.ok_or(Error::Outdated)?), handler)?;
+            let reserved = (self.client).reserve(Some(base.ok_or(Error::Outdated)?), handler);
+            if matches!(reserved, Err(Error::Outdated)) && !is_futile {
+                self.outdated = Some(host.running_statements());
+            }
+            reserved?;
             self.start_writing();
         }
         Ok(())
@@ -190,7 +202,7 @@ impl Session {
         }
     }
 
-    fn release_writer(&mut self) {
+    pub(crate) fn release_writer(&mut self) {
         if std::mem::take(&mut self.holds_writer) {
             self.client.release();
         }

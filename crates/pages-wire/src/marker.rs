@@ -29,8 +29,8 @@ pub enum BeginMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Marker {
-    /// `path`: the marker's own absolute path. The extension rejects a marker at any other
-    /// location, because a copy would be another name for the live database instead of a backup.
+    /// `path`: the marker's own absolute path. The extension rejects a copy at another
+    /// location, because it would be another name for the live database instead of a backup.
     pub path: PathBuf,
     /// `socket`: the absolute path of the node's socket. The extension requires it to be in the
     /// marker's directory.

@@ -4,7 +4,7 @@
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::path::Path;
 
-use super::types::{self, Db, Pointer, RowCallback, Text, Vfs};
+use super::types::{self, Db, Pointer, ProfileCallback, RowCallback, Text, Vfs};
 use crate::error::{Error, Result};
 use crate::warnings;
 
@@ -32,6 +32,8 @@ pub(super) struct Api {
     pub sql: unsafe extern "C" fn(Pointer) -> Text,
     pub stmt_busy: unsafe extern "C" fn(Pointer) -> c_int,
     pub db_name: Option<unsafe extern "C" fn(*mut Db, c_int) -> Text>,
+    /// It is absent if SQLite was built without its deprecated functions.
+    pub profile: Option<unsafe extern "C" fn(*mut Db, Option<ProfileCallback>, Pointer) -> Pointer>,
 }
 
 pub(super) fn check_version(version: c_int) -> Result<()> {
@@ -90,7 +92,26 @@ impl Api {
                 DB_NAME_VERSION.. => Some(function!(c"sqlite3_db_name", 264)),
                 _ => None,
             },
+            profile: match find(c"sqlite3_profile", 74).is_null() {
+                true => None,
+                false => Some(function!(c"sqlite3_profile", 74)),
+            },
         })
+    }
+
+    /// Returns the names of a connection's databases. Before SQLite 3.39, only `main` is known.
+    ///
+    /// # Safety
+    ///
+    /// The connection must be open, and this thread must stay inside one of its calls.
+    pub(super) unsafe fn schemas(&self, db: *mut Db) -> impl Iterator<Item = Text> {
+        let names = (0..).map(move |index| match (index, self.db_name) {
+            (0, _) => c"main".as_ptr(),
+            // SAFETY: Guaranteed by the caller.
+            (_, Some(db_name)) => unsafe { db_name(db, index) },
+            (_, None) => std::ptr::null(),
+        });
+        names.take_while(|name| !name.is_null())
     }
 
     /// Copies `text` to memory that SQLite frees.

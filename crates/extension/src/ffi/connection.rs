@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_int};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::ptr;
 
 use super::api::Api;
-use super::file;
 use super::types::{self, Db, File, IoMethods, Pointer, Text};
+use super::{file, transaction_end};
 use crate::host::{CommitOrder, Host};
 use sqlrep_file_format::header;
 use sqlrep_lexer::quote;
@@ -50,15 +51,24 @@ impl Connection {
         unsafe { self.db.get().as_ref() }.copied()
     }
 
-    /// Returns the names of the connection's databases. Before SQLite 3.39, only `main` is known.
     fn schemas(&self, db: *mut Db) -> impl Iterator<Item = Text> {
-        let names = (0..).map(move |index| match (index, self.api.db_name) {
-            (0, _) => c"main".as_ptr(),
-            // SAFETY: The connection is open, and this thread is inside one of its calls.
-            (_, Some(db_name)) => unsafe { db_name(db, index) },
-            (_, None) => ptr::null(),
-        });
-        names.take_while(|name| !name.is_null())
+        // SAFETY: The connection is open, and this thread is inside one of its calls.
+        unsafe { self.api.schemas(db) }
+    }
+
+    /// Returns the text of each running statement, which is empty if SQLite hasn't kept it.
+    fn running(&self, db: *mut Db) -> impl Iterator<Item = &CStr> {
+        // SAFETY: The connection is open, and the statement is null or belongs to it.
+        let next = move |statement: &Pointer| Some(unsafe { (self.api.next_stmt)(db, *statement) });
+        std::iter::successors(next(&ptr::null_mut()), next)
+            .take_while(|statement| !statement.is_null())
+            // SAFETY: The statement is valid.
+            .filter(|statement| unsafe { (self.api.stmt_busy)(*statement) } != 0)
+            // SAFETY: As above.
+            .map(|statement| unsafe { (self.api.sql)(statement) })
+            .map(|sql| if sql.is_null() { c"".as_ptr() } else { sql })
+            // SAFETY: The text is a C string, which lasts while its statement runs.
+            .map(|sql| unsafe { CStr::from_ptr(sql) })
     }
 
     /// Returns whether the connection runs VACUUM, which attaches its output under a name of its
@@ -82,6 +92,13 @@ impl Connection {
     pub(super) fn is_attached(&self) -> bool {
         self.db()
             .is_some_and(|db| !self.is_own(db, c"main".as_ptr()))
+    }
+
+    /// Returns whether SQLite has a write transaction on this file.
+    pub(super) fn is_writing(&self) -> bool {
+        // SAFETY: The connection is open. A null schema selects all of its files.
+        let state = |db| unsafe { (self.api.txn_state)(db, self.schema(db)) };
+        self.db().is_none_or(|db| state(db) == TXN_WRITE)
     }
 
     /// Has SQLite send `operation`, which has no argument, to this file. Returns `None` if the
@@ -175,24 +192,28 @@ impl Host for Connection {
         let Some(db) = self.db().filter(|_| is_possible) else {
             return false;
         };
-        // SAFETY: The connection is open, and the statement is null or belongs to it.
-        let next = |statement: &Pointer| Some(unsafe { (self.api.next_stmt)(db, *statement) });
-        let mut running = std::iter::successors(next(&ptr::null_mut()), next)
-            .take_while(|statement| !statement.is_null())
-            // SAFETY: The statement is valid.
-            .filter(|statement| unsafe { (self.api.stmt_busy)(*statement) } != 0)
-            // SAFETY: As above.
-            .map(|statement| unsafe { (self.api.sql)(statement) });
+        let mut running = self.running(db);
         // SQLite enters WAL mode only if no other statement is running.
-        let (Some(sql), None) = (running.next().filter(|sql| !sql.is_null()), running.next())
-        else {
+        let (Some(sql), None) = (running.next(), running.next()) else {
             return false;
         };
-        // SAFETY: The text is a C string.
-        let sql = unsafe { CStr::from_ptr(sql) }
-            .to_string_lossy()
-            .to_ascii_lowercase();
+        let sql = sql.to_string_lossy().to_ascii_lowercase();
         sql.contains("pragma") && sql.contains("journal_mode")
+    }
+
+    fn running_statements(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for sql in self.db().into_iter().flat_map(|db| self.running(db)) {
+            sql.hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    fn watch_for_end(&self) {
+        if let Some(db) = self.db() {
+            // SAFETY: The connection is open.
+            unsafe { transaction_end::watch(self.api, db) };
+        }
     }
 
     fn commit_order(&self) -> CommitOrder {

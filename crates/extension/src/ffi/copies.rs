@@ -28,10 +28,25 @@ const STANDARD_ERROR: c_int = 2;
 const O_ACCMODE: c_int = 0o3;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
+const O_NOFOLLOW: c_int = match cfg!(any(
+    target_arch = "arm",
+    target_arch = "aarch64",
+    target_arch = "powerpc64"
+)) {
+    true => 0o100_000,
+    false => 0o400_000,
+};
+
+/// The flags with which SQLite opens a database by default. A copy has no use for them.
+const SQLITE_FLAGS: c_int = 0o2 | O_CREAT | O_NOFOLLOW;
 
 const WARNING: &str = ": the program opened this marker as an ordinary file, but a copy of a \
                        marker contains no data; use `sqlrep backup` or SQLite's backup API to \
                        copy the database\n";
+
+const BYPASS_WARNING: &str = ": the program's SQLite opened this marker without libsqlrep; use \
+                              `sqlrep mount`, or load the library in $SQLREP_LIBRARY as an \
+                              extension\n";
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -78,7 +93,7 @@ fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
 /// # Safety
 ///
 /// `path` must be a C string if the descriptor isn't negative.
-unsafe fn check(descriptor: c_int, path: Text) {
+unsafe fn check((descriptor, warning): (c_int, &str), path: Text) {
     let (is_enabled, is_shell) = (IS_ENABLED.load(Relaxed), IS_SHELL.load(Relaxed));
     if descriptor < 0 || !(is_enabled || is_shell) {
         return;
@@ -94,7 +109,7 @@ unsafe fn check(descriptor: c_int, path: Text) {
     } else if may_be_marker && is_enabled && is_marker(&file) && !IS_IN_EXTENSION.get() {
         // SAFETY: Guaranteed by the caller.
         let path = unsafe { CStr::from_ptr(path) }.to_bytes();
-        let parts = [b"libsqlrep: warning: ", path, WARNING.as_bytes()].map(IoSlice::new);
+        let parts = [b"libsqlrep: warning: ", path, warning.as_bytes()].map(IoSlice::new);
         // There is nowhere to report a failure to write a log message.
         drop(borrow(STANDARD_ERROR).write_vectored(&parts));
     }
@@ -102,20 +117,24 @@ unsafe fn check(descriptor: c_int, path: Text) {
     unsafe { __errno_location().write(errno) };
 }
 
-/// Returns the descriptor to check. Many programs ensure with `O_CREAT` that their database exists,
-/// even in the mode `a+`, so only the node can tell whether such a descriptor is read.
-fn unless_exempt(descriptor: c_int, flags: c_int) -> c_int {
+/// Returns the descriptor to check, and the warning if it is a marker. Many programs ensure with
+/// `O_CREAT` that their database exists, even in the mode `a+`, so only the node can tell whether
+/// such a descriptor is read.
+fn unless_exempt(descriptor: c_int, flags: c_int) -> (c_int, &'static str) {
+    if flags & SQLITE_FLAGS == SQLITE_FLAGS && !IS_SHELL.load(Relaxed) {
+        return (descriptor, BYPASS_WARNING);
+    }
     match flags & O_CREAT != 0 || flags & (O_ACCMODE | O_APPEND) == os::OWN_OPEN_FLAGS {
-        true => -1,
-        false => descriptor,
+        true => (-1, WARNING),
+        false => (descriptor, WARNING),
     }
 }
 
-fn descriptor_of(stream: Pointer) -> c_int {
+fn descriptor_of(stream: Pointer) -> (c_int, &'static str) {
     match stream.is_null() {
-        true => -1,
+        true => (-1, WARNING),
         // SAFETY: The wrappers pass only a stream that they have just opened.
-        false => unsafe { fileno(stream) },
+        false => (unsafe { fileno(stream) }, WARNING),
     }
 }
 
@@ -174,13 +193,13 @@ wrappers!(fopen, #[cfg(target_env = "gnu")] fopen64: {
 wrappers!(__open_2, __open64_2: {
     (path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int) -> c_int,
-    path, std::convert::identity
+    path, |result| (result, WARNING)
 });
 #[cfg(target_env = "gnu")]
 wrappers!(__openat_2, __openat64_2: {
     (directory: c_int, path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int) -> c_int,
-    path, std::convert::identity
+    path, |result| (result, WARNING)
 });
 
 extern "C" fn enable() {

@@ -10,6 +10,7 @@ use sqlrep_pages_wire::Level;
 use super::api::Api;
 use super::connection::{BusyHandler, Connection};
 use super::file::Methods;
+use super::transaction_end::FCNTL_TRANSACTION_END;
 use super::types::{self, Text};
 use crate::error::{self, Error};
 use crate::markers::OpenMarker;
@@ -195,6 +196,12 @@ impl Methods for Database {
                 })?;
             }
             FCNTL_BEFORE_LOCK => self.pragmas.before_lock(host)?,
+            FCNTL_TRANSACTION_END if !host.is_writing() => {
+                self.with_session(types::IOERR, |session| {
+                    session.release_writer();
+                    Ok(())
+                })?;
+            }
             FCNTL_PDB => host.db.set(argument.cast()),
             FCNTL_BUSYHANDLER => {
                 // SAFETY: The argument has this type.

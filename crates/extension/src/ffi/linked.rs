@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 
 use super::api::{self, Api};
-use super::types::{Db, Pointer, RowCallback, Text, Vfs};
+use super::types::{Db, Pointer, ProfileCallback, RowCallback, Text, Vfs};
 use crate::Error;
 
 unsafe extern "C" {
@@ -28,6 +28,7 @@ unsafe extern "C" {
     fn sqlite3_sql(statement: Pointer) -> Text;
     fn sqlite3_stmt_busy(statement: Pointer) -> c_int;
     fn sqlite3_db_name(db: *mut Db, index: c_int) -> Text;
+    fn sqlite3_profile(db: *mut Db, callback: Option<ProfileCallback>, data: Pointer) -> Pointer;
 }
 
 /// Makes the extension the default VFS of the SQLite that the program is linked with, for example
@@ -56,5 +57,6 @@ pub fn register() -> Result<(), Error> {
         sql: sqlite3_sql,
         stmt_busy: sqlite3_stmt_busy,
         db_name: Some(sqlite3_db_name),
+        profile: Some(sqlite3_profile),
     })
 }

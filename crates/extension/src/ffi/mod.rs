@@ -9,6 +9,9 @@ mod copies;
 mod database;
 mod file;
 mod first_write;
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+#[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+mod initialization;
 mod journal;
 #[cfg(not(shared_library))]
 pub(crate) mod linked;
@@ -19,6 +22,7 @@ pub(crate) mod os;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod preload;
+mod transaction_end;
 mod types;
 mod vfs;
 

@@ -19,6 +19,9 @@ const RTLD_NEXT: Pointer = ptr::without_provenance_mut(usize::MAX);
 /// The system's shared SQLite.
 const SYSTEM_SQLITE: &CStr = c"libsqlite3.so.0";
 
+/// The beginnings of the names of PHP's own programs, and of Apache, which has it as a module.
+const RUNS_PHP: [&[u8]; 3] = [b"php", b"apache2", b"httpd"];
+
 /// Maximum number of stack frames in which to look for the caller.
 const FRAMES_MAX: usize = 16;
 
@@ -140,6 +143,17 @@ pub(super) fn is_outside_system_sqlite() -> bool {
     })
 }
 
+/// Registers the VFS with the system's SQLite, if the current call comes from it.
+pub(super) fn register_with_calling_system_sqlite() {
+    if let Some(sqlite) = Library::system_sqlite(RTLD_NOLOAD)
+        && !is_outside_system_sqlite()
+    {
+        sqlite.register();
+    }
+    // The application must not see the errors of these lookups.
+    dlerror();
+}
+
 /// Makes PHP's `ZipArchive` call the wrappers of the open functions.
 ///
 /// PHP loads its modules with `RTLD_DEEPBIND`, so the libraries that they bring in bypass a
@@ -233,7 +247,8 @@ extern "C" fn register_eagerly() {
         let is_eager = match std::env::var_os("SQLREP_LIBRARY_EAGER") {
             Some(value) => value == "1",
             None => std::env::current_exe().is_ok_and(|program| {
-                (program.file_name()).is_some_and(|name| name.as_bytes().starts_with(b"php"))
+                let name = program.file_name().unwrap_or_default().as_bytes();
+                (RUNS_PHP.iter()).any(|prefix| name.starts_with(prefix))
             }),
         };
         if let Some(sqlite) = is_eager.then(|| Library::system_sqlite(0)).flatten() {

@@ -90,3 +90,6 @@ pub(super) struct Vfs {
     pub get_system_call: Option<unsafe extern "C" fn(*mut Vfs, Text) -> Pointer>,
     pub next_system_call: Option<unsafe extern "C" fn(*mut Vfs, Text) -> Text>,
 }
+
+/// The callback of `sqlite3_profile`, which receives a statement's text and its running time.
+pub(super) type ProfileCallback = unsafe extern "C" fn(Pointer, Text, u64);

@@ -6,7 +6,7 @@ use rusqlite::ffi::{
     SQLITE_CANTOPEN, SQLITE_FULL, SQLITE_IOERR_FSYNC, SQLITE_IOERR_LOCK, SQLITE_IOERR_READ,
     SQLITE_IOERR_WRITE, SQLITE_READONLY,
 };
-use sqlrep_pages_wire::{Level, board};
+use sqlrep_pages_wire::{Level, Marker, board};
 
 use crate::application::Application::Bundled;
 use crate::application::Connection;
@@ -45,7 +45,8 @@ fn failed_and_unknown_commits_have_different_codes() {
     let node = Node::start();
     let connection = impatient(&node, Level::Linearizable);
     node.shared().faults.extend([Fault::DisconnectBefore; 3]);
-    let failed = connection.try_run("INSERT INTO t VALUES ('failed')");
+    let patient = Bundled.open(node.marker("app.db", |_| {}));
+    let failed = patient.try_run("INSERT INTO t VALUES ('failed')");
     assert_eq!(failed, Err(SQLITE_IOERR_WRITE));
 
     connection.run("BEGIN; INSERT INTO t VALUES ('unsent')");
@@ -167,6 +168,32 @@ fn local_reads_work_without_the_board() {
         .open(marker)
         .run("CREATE TABLE t AS SELECT 1; SELECT * FROM t");
     assert_eq!(rows, "1");
+}
+
+/// The marker names the directory as the node sees it, which doesn't exist for the application.
+#[test]
+fn volume_can_have_another_path_than_on_the_node() {
+    let node = Node::start();
+    let path = node.marker("app.db", |_| {});
+    let marker = Marker::new("/absent-volume/app.db", "/absent-volume/socket");
+    for name in ["app.db", "copy.db"] {
+        std::fs::write(path.with_file_name(name), marker.to_text().unwrap()).unwrap();
+    }
+    assert_eq!(Bundled.try_open(&path).err(), Some(SQLITE_CANTOPEN));
+    std::fs::write(Marker::guard_path(&path), "").unwrap();
+    let rows = (Bundled.open(&path)).run("CREATE TABLE t AS SELECT 1; SELECT * FROM t");
+    assert_eq!(rows, "1");
+    let copy = Bundled.try_open(path.with_file_name("copy.db"));
+    assert_eq!(copy.err(), Some(SQLITE_CANTOPEN));
+}
+
+#[test]
+fn copy_of_the_whole_directory_is_rejected() {
+    let (node, copy) = (Node::start(), tempfile::tempdir().unwrap());
+    let copy = copy.path().join("app.db");
+    std::fs::copy(node.marker("app.db", |_| {}), &copy).unwrap();
+    std::fs::write(Marker::guard_path(&copy), "").unwrap();
+    assert_eq!(Bundled.try_open(&copy).err(), Some(SQLITE_CANTOPEN));
 }
 
 #[test]

@@ -61,6 +61,19 @@ fn listed_path_must_be_a_marker() {
     assert!(!directory.join("absent.db").exists());
 }
 
+/// A function that `dlsym` finds in SQLite itself bypasses the preloaded wrappers.
+#[test]
+fn system_sqlite_can_be_loaded_with_dlopen() {
+    let (node, library) = (Node::start(), Library::new());
+    let program = "import ctypes, sys\n\
+                   c, db = ctypes.CDLL('libsqlite3.so.0'), ctypes.c_void_p()\n\
+                   c.sqlite3_open(sys.argv[1].encode(), ctypes.byref(db))\n\
+                   print(c.sqlite3_exec(db, b'CREATE TABLE t (v)', None, None, None))";
+    let mut python = library.preloaded("python3");
+    python.args(["-c", program]).arg(node.marker("a", |_| {}));
+    assert_eq!(output(&mut python), "0\n");
+}
+
 /// Python isn't always built with `load_extension`, so the program calls SQLite through `ctypes`.
 /// It restores the default action of SIGPIPE, which a write to a closed socket must not raise.
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::ffi::{SQLITE_BUSY, SQLITE_BUSY_SNAPSHOT};
-use sqlrep_pages_wire::{BeginMode, Level};
+use sqlrep_pages_wire::{BeginMode, Level, OFFER_TIME};
 
 use crate::application::Application::Bundled;
 use crate::application::Connection;
@@ -66,6 +66,54 @@ fn writers_wait_in_the_applications_handler_and_keep_their_turn() {
         holder.run("COMMIT");
     });
     assert_eq!(holder.run("SELECT v FROM t"), "holder;waiter");
+}
+
+/// Another client is always queued, and the handler sleeps past the end of the node's offer.
+#[test]
+fn slow_busy_handler_gets_the_writer_at_its_second_turn() {
+    let node = Node::start();
+    let marker = node.marker("app.db", |_| {});
+    let other = Bundled.open(&marker);
+    other.run("PRAGMA busy_timeout = 60000; CREATE TABLE t (v)");
+    let mut turns = 0;
+    other.run("BEGIN; INSERT INTO t VALUES ('other')");
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut waiter = rusqlite::Connection::open(&marker).unwrap();
+            let handler = |_| {
+                std::thread::sleep(8 * OFFER_TIME);
+                true
+            };
+            waiter.busy_handler(Some(handler)).unwrap();
+            Connection::Bundled(waiter).run("INSERT INTO t VALUES ('waiter')");
+        });
+        while turns < 5 && other.run("SELECT count(*) FROM t WHERE v = 'waiter'") == "0" {
+            node.wait_until(|shared| shared.claims() == 2);
+            other.run("COMMIT; BEGIN; INSERT INTO t VALUES ('other')");
+            turns += 1;
+        }
+        other.run("COMMIT");
+    });
+    assert!(turns <= 2, "{turns} turns");
+}
+
+#[test]
+fn immediate_mode_releases_the_writer_although_a_cursor_is_open() {
+    let node = Node::start();
+    let marker = node.marker("app.db", |marker| marker.begin = BeginMode::Immediate);
+    let connection = Bundled.open(&marker);
+    connection.run("CREATE TABLE t (v); INSERT INTO t VALUES (1), (2)");
+    for end in ["COMMIT", "ROLLBACK"] {
+        connection.run("BEGIN");
+        let mut statement = raw(&connection).prepare("SELECT v FROM t").unwrap();
+        let mut cursor = statement.query([]).unwrap();
+        cursor.next().unwrap();
+        connection.run("SELECT count(*) FROM t");
+        assert_eq!(node.shared().claims(), 1);
+        connection.run(end);
+        assert_eq!(node.shared().claims(), 0);
+        assert!(cursor.next().unwrap().is_some());
+    }
 }
 
 #[test]

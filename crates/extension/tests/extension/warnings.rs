@@ -45,6 +45,14 @@ fn copy_of_a_marker_names_the_backup_command() {
 }
 
 #[test]
+fn sqlite_that_bypasses_the_library_names_the_mount_command() {
+    let script = "import sqlite3; sqlite3.connect('file:app.db?vfs=unix', uri=True)";
+    let lines = warnings("python3", script);
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(lines[0].contains("`sqlrep mount`"), "{lines:?}");
+}
+
+#[test]
 fn ordinary_use_prints_nothing() {
     let script = "import os, shutil, sqlite3\n\
                   open('app.db', 'a').close()\n\

@@ -115,7 +115,8 @@ impl WatchedMarker {
             tracing::warn!(
                 path = %self.mount.path.display(),
                 "a program read a mount's marker as an ordinary file, but a copy of a marker \
-                 contains no data; use `sqlrep backup` or SQLite's backup API to copy the database"
+                 contains no data; use `sqlrep backup` or SQLite's backup API to copy the database, \
+                 and `sqlrep mount` for a program that can't load libsqlrep"
             );
         }
     }
