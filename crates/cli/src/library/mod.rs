@@ -19,7 +19,7 @@ const FILE_NAME: &str = if cfg!(target_os = "macos") {
     "libsqlrep.so"
 };
 
-/// A module that loads the library into better-sqlite3, whose static SQLite can't be preloaded.
+/// A module that loads the library into Node's bindings, whose static SQLite can't be preloaded.
 const NODE_HOOK: &str = include_str!("node_hook.cjs");
 const NODE_HOOK_NAME: &str = "node_hook.cjs";
 
@@ -111,14 +111,10 @@ fn appended(variable: &str, word: &OsStr) -> OsString {
 /// library's path. Each build has its own subdirectory, so running programs keep their version.
 fn install_in_cache() -> io::Result<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
-    let variable = |name| env::var_os(name).map(PathBuf::from);
-    let candidates = [
-        variable("XDG_CACHE_HOME").map(|cache| cache.join("sqlrep")),
-        variable("HOME").map(|home| home.join(".cache/sqlrep")),
-        Some(env::temp_dir().join(format!("sqlrep-{user}"))),
-    ];
+    let [cache_home, home] =
+        ["XDG_CACHE_HOME", "HOME"].map(|name| env::var_os(name).map(PathBuf::from));
     let mut causes = Vec::new();
-    for cache in candidates.into_iter().flatten() {
+    for cache in cache_candidates(user, cache_home, home) {
         match install_in(&cache, user) {
             Ok(library) => return Ok(library),
             Err(error) => causes.push(format!("{}: {error}", cache.display())),
@@ -128,6 +124,18 @@ fn install_in_cache() -> io::Result<PathBuf> {
         "failed to store libsqlrep ({}); set XDG_CACHE_HOME to a writable directory",
         causes.join("; ")
     )))
+}
+
+/// Returns the possible cache directories, in the order of preference.
+fn cache_candidates(user: u32, cache_home: Option<PathBuf>, home: Option<PathBuf>) -> Vec<PathBuf> {
+    let in_home = home.map(|home| home.join(".cache"));
+    let is_private = |path| fs::metadata(path).is_ok_and(|found| found.mode() & 0o001 == 0);
+    // Root's programs often change to a user who can't enter root's home directory.
+    let is_hidden = user == 0 && in_home.iter().flat_map(|it| it.ancestors()).any(is_private);
+    let parents = [cache_home, is_hidden.then(|| "/var/cache".into()), in_home];
+    let caches = parents.into_iter().flatten().map(|it| it.join("sqlrep"));
+    let temporary = env::temp_dir().join(format!("sqlrep-{user}"));
+    caches.chain([temporary]).collect()
 }
 
 fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
@@ -147,6 +155,12 @@ fn install_in(cache: &Path, user: u32) -> io::Result<PathBuf> {
     (LIBRARY, NODE_HOOK).hash(&mut hasher);
     let directory = cache.join(format!("{:016x}", hasher.finish()));
     directories.create(&directory)?;
+    // The umask must not hide the library from a program that changes its user.
+    for path in [cache, &directory] {
+        if fs::metadata(path)?.mode() & 0o055 != 0o055 {
+            fs::set_permissions(path, Permissions::from_mode(0o755))?;
+        }
+    }
     write_file(&directory.join(NODE_HOOK_NAME), NODE_HOOK.as_bytes())?;
     let library = directory.join(FILE_NAME);
     write_file(&library, LIBRARY)?;
@@ -172,4 +186,28 @@ fn write_file(path: &Path, contents: &[u8]) -> io::Result<()> {
     };
     let describe = |error| io::Error::other(format!("failed to write {}: {error}", path.display()));
     write().map_err(describe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn root_avoids_a_home_that_other_users_cannot_enter() {
+        let home = tempfile::tempdir().unwrap();
+        fs::set_permissions(&home, Permissions::from_mode(0o700)).unwrap();
+        let first = |user| cache_candidates(user, None, Some(home.path().into())).remove(0);
+        assert_eq!(first(0), Path::new("/var/cache/sqlrep"));
+        assert_eq!(first(1000), home.path().join(".cache/sqlrep"));
+    }
+
+    #[test]
+    fn other_users_can_reach_the_library_in_the_cache() {
+        let cache = tempfile::tempdir().unwrap();
+        fs::set_permissions(&cache, Permissions::from_mode(0o700)).unwrap();
+        let library = install_in(cache.path(), rustix::process::geteuid().as_raw()).unwrap();
+        for path in library.ancestors().take(3) {
+            assert_eq!(fs::metadata(path).unwrap().mode() & 0o777, 0o755);
+        }
+    }
 }
