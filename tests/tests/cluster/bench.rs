@@ -55,7 +55,7 @@ fn targets(run: &Run) -> Vec<String> {
 
 #[test]
 #[ignore = "benchmark; run by `cargo xtask e2e`"]
-fn the_library_is_compared_with_plain_sqlite() {
+fn the_library_is_compared_with_plain_sqlite_and_with_fuse() {
     let wanted = [
         "point read, local / plain SQLite >= 1",
         "cold scan / plain SQLite <= 3",
@@ -63,6 +63,14 @@ fn the_library_is_compared_with_plain_sqlite() {
         "8 writers / 1 writer >= 0.6",
         "8 writers: slowest writer / mean >= 0.5",
         "10,000 rows / plain SQLite >= 0.5",
+        #[cfg(target_os = "linux")]
+        "cold scan of 50 MB, FUSE / library <= 4",
+        #[cfg(target_os = "linux")]
+        "point read, local, FUSE / library <= 6",
+        #[cfg(target_os = "linux")]
+        "INSERT, FUSE / library <= 1.4",
+        #[cfg(target_os = "linux")]
+        "10,000 rows, FUSE / library <= 2.2",
     ];
     assert_eq!(targets(&bench(&["library", "--json"])), wanted);
 }

@@ -1,9 +1,11 @@
 //! An application that opens the cluster's database through `libsqlrep`, compared with plain SQLite
-//! in WAL mode.
+//! in WAL mode and with `sqlrep mount`.
 //!
 //! The application is this process. It runs the same code on both kinds of database, with the same
 //! SQLite.
 
+#[cfg(target_os = "linux")]
+mod fuse;
 mod reads;
 mod writes;
 
@@ -28,6 +30,8 @@ pub fn library(bench: &HttpBench, on_result: &mut dyn FnMut(Report)) -> Result<(
     let runtime = super::runtime()?;
     on_result(reads::reads(bench, &runtime)?);
     on_result(writes::writes(bench, &runtime)?);
+    #[cfg(target_os = "linux")]
+    on_result(fuse::fuse(bench, &runtime)?);
     Ok(())
 }
 
@@ -47,13 +51,18 @@ struct Mounted {
 
 impl Mounted {
     /// Starts a cluster whose mounts use the consistency level `reads`.
-    fn start(bench: &HttpBench, runtime: &Runtime, reads: &str) -> Result<Self, BenchError> {
-        let path = |node: &str| bench.folder.join(format!("{reads}-{node}.db"));
+    fn start(
+        bench: &HttpBench,
+        runtime: &Runtime,
+        name: &str,
+        reads: &str,
+    ) -> Result<Self, BenchError> {
+        let path = |node: &str| bench.folder.join(format!("{name}-{node}.db"));
         let flags = vec![
             format!("--mount={}", path(NODE_NUMBER).display()),
             format!("--mount-reads={reads}"),
         ];
-        let nodes = runtime.block_on(bench.nodes_with(reads, bench.sync_floor, flags))?;
+        let nodes = runtime.block_on(bench.nodes_with(name, bench.sync_floor, flags))?;
         let leader = runtime.block_on(nodes.leader())?;
         let follower = usize::from(leader == 0);
         Ok(Self {

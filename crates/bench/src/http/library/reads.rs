@@ -7,13 +7,14 @@ use crate::slice::Slice;
 use crate::{BenchError, plain};
 use sqlrep_env::Clock;
 use sqlrep_pages_wire::{Level, Marker};
+use sqlrep_vfs::rusqlite::Connection;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Runtime;
 
-const NO_WRITES: &str = "no writes";
+pub(super) const NO_WRITES: &str = "no writes";
 
 /// Creates a table of 50 MB.
-const FILL_LARGE: &str = "CREATE TABLE large AS
+pub(super) const FILL_LARGE: &str = "CREATE TABLE large AS
     WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 250000)
     SELECT x, hex(randomblob(95)) AS text FROM n";
 
@@ -28,7 +29,7 @@ struct Round {
 }
 
 pub(super) fn reads(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
-    let cluster = Mounted::start(bench, runtime, "local")?;
+    let cluster = Mounted::start(bench, runtime, "reads", "local")?;
     let mount = &cluster.on_follower;
     let plain_path = bench.folder.join("plain-reads.db");
     let (plain, local) = (plain::open(&plain_path, "FULL")?, open(mount)?);
@@ -44,8 +45,8 @@ pub(super) fn reads(bench: &HttpBench, runtime: &Runtime) -> Result<Report, Benc
         // Opening a marker with a smaller cache empties the process's cache.
         drop(open(&uncached)?);
         let round = Round {
-            scan_ms: scan_ms(clock, mount)?,
-            plain_scan_ms: scan_ms(clock, &plain_path)?,
+            scan_ms: scan_ms(clock, &|| open(mount))?,
+            plain_scan_ms: scan_ms(clock, &|| open(&plain_path))?,
             plain: plain::reads(&plain, clock, slice)?,
             local: plain::reads(&local, clock, slice)?,
             linearizable: plain::reads(&linearizable, clock, slice)?,
@@ -57,7 +58,11 @@ pub(super) fn reads(bench: &HttpBench, runtime: &Runtime) -> Result<Report, Benc
 }
 
 /// Writes another marker for the socket of `mount`, with different options.
-fn vary_marker(mount: &Path, name: &str, change: fn(&mut Marker)) -> Result<PathBuf, BenchError> {
+pub(super) fn vary_marker(
+    mount: &Path,
+    name: &str,
+    change: fn(&mut Marker),
+) -> Result<PathBuf, BenchError> {
     let contents = std::fs::read(mount).map_err(BenchError::Runtime)?;
     let mut marker = Marker::parse(&contents).map_err(other)?;
     marker.path = mount.with_extension(name);
@@ -68,9 +73,12 @@ fn vary_marker(mount: &Path, name: &str, change: fn(&mut Marker)) -> Result<Path
 
 /// Returns the time that a new connection takes to scan the large table. The files of both kinds of
 /// database are in the operating system's cache.
-fn scan_ms(clock: &dyn Clock, path: &Path) -> Result<f64, BenchError> {
+pub(super) fn scan_ms(
+    clock: &dyn Clock,
+    open: &dyn Fn() -> Result<Connection, BenchError>,
+) -> Result<f64, BenchError> {
     let began = clock.now();
-    let _sum: i64 = open(path)?.query_row(SCAN, [], |row| row.get(0))?;
+    let _sum: i64 = open()?.query_row(SCAN, [], |row| row.get(0))?;
     Ok(clock.now().since(began).as_secs_f64() * 1e3)
 }
 

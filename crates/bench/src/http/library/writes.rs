@@ -29,7 +29,7 @@ struct Round {
 }
 
 pub(super) fn writes(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
-    let cluster = Mounted::start(bench, runtime, "linearizable")?;
+    let cluster = Mounted::start(bench, runtime, "writes", "linearizable")?;
     let mut plain = plain::create(&bench.folder.join("plain-writes.db"), "FULL")?;
     let (mut on_leader, on_follower) = (open(&cluster.on_leader)?, open(&cluster.on_follower)?);
     on_leader.execute_batch(plain::CREATE)?;
@@ -73,7 +73,10 @@ fn concurrent_writes(bench: &HttpBench, path: &Path) -> Result<Vec<Slice>, Bench
     })
 }
 
-fn rows_per_second(clock: &dyn Clock, connection: &mut Connection) -> Result<f64, BenchError> {
+pub(super) fn rows_per_second(
+    clock: &dyn Clock,
+    connection: &mut Connection,
+) -> Result<f64, BenchError> {
     let began = clock.now();
     insert_rows(connection, LARGE_TRANSACTION_ROWS.into())?;
     Ok(f64::from(LARGE_TRANSACTION_ROWS) / clock.now().since(began).as_secs_f64())
