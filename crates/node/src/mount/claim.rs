@@ -125,8 +125,8 @@ impl Claim {
         });
     }
 
-    /// Obtains the writer unless the claim has it, and returns the hold, which is no longer renewed.
-    /// If the commit fails, the next call reclaims the writer.
+    /// Obtains the writer unless the claim has it, and returns the hold, which is no longer
+    /// renewed. If the commit fails, the next call reclaims the writer.
     pub(super) async fn take_for_commit(
         &mut self,
         deadline: Instant,

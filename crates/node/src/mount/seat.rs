@@ -2,7 +2,7 @@
 //! leadership from node to node.
 //!
 //! A transaction that has had the writer *reclaims* it from a new leader, which delays all other
-//! writes for [`RECLAIM_TIME`]. Any write that came first would make the transaction's commit fail.
+//! writes for a moment. Any write that came first would make the transaction's commit fail.
 
 use super::holds::LEASE;
 use super::state::Mounts;
@@ -12,10 +12,6 @@ use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// Time for which a new leader keeps the writer free. It covers a new connection with TLS at the
-/// longest supported round-trip time.
-pub(super) const RECLAIM_TIME: Duration = Duration::from_millis(300);
 
 /// Interval at which a hold that has the writer is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_millis(750);

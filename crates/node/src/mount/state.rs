@@ -2,13 +2,17 @@
 
 use super::holds::HoldService;
 use super::reading::PageReader;
-use super::seat::RECLAIM_TIME;
 use super::workers::PageWorkers;
 use crate::peer::Peers;
 use crate::requests::Gate;
 use crate::storage::Storage;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Time for which a new leader keeps the writer free. It covers a new connection with TLS at the
+/// longest supported round-trip time.
+const RECLAIM_TIME: Duration = Duration::from_millis(300);
 
 /// The mounts of the database.
 pub(crate) struct Mounts {
