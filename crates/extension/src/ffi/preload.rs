@@ -7,10 +7,11 @@
 use std::ffi::{CStr, c_int};
 use std::os::unix::ffi::OsStrExt;
 use std::ptr;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::api::Api;
 use super::types::{self, Db, Pointer, Text};
-use super::{catching, os, vfs};
+use super::{IS_IN_EXTENSION, catching, os, transaction_end, vfs};
 
 const RTLD_LAZY: c_int = 1;
 const RTLD_NOLOAD: c_int = 4;
@@ -237,6 +238,27 @@ macro_rules! wrapper {
 wrapper!(sqlite3_open, c"sqlite3_open");
 wrapper!(sqlite3_open16, c"sqlite3_open16");
 wrapper!(sqlite3_open_v2, c"sqlite3_open_v2", flags: c_int, vfs_name: Text);
+
+/// Defines a wrapper that notes that the application sets one of the deprecated callbacks.
+macro_rules! callback_wrapper {
+    ($function:ident, $symbol:literal) => {
+        #[cfg_attr(shared_library, unsafe(no_mangle))]
+        unsafe extern "C" fn $function(db: *mut Db, callback: Pointer, data: Pointer) -> Pointer {
+            if !callback.is_null() && !IS_IN_EXTENSION.get() {
+                transaction_end::IS_TAKEN.store(true, Relaxed);
+            }
+            type Set = unsafe extern "C" fn(*mut Db, Pointer, Pointer) -> Pointer;
+            catching(None, || prepare($symbol)).map_or(ptr::null_mut(), |address| {
+                // SAFETY: The function has the same type as its wrapper.
+                let real = unsafe { os::function_at::<Set>(address) };
+                // SAFETY: The arguments are the application's own.
+                unsafe { real(db, callback, data) }
+            })
+        }
+    };
+}
+callback_wrapper!(sqlite3_trace, c"sqlite3_trace");
+callback_wrapper!(sqlite3_profile, c"sqlite3_profile");
 
 /// Registers the VFS at startup for programs whose modules bypass preloaded functions, as PHP's do.
 /// It isn't the default, because it loads the system's SQLite in place of a program's own, and

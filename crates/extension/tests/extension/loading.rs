@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use sqlrep_pages_wire::Level;
+use sqlrep_pages_wire::{BeginMode, Level};
 
 use crate::application::{Application, Library};
 use crate::stand_in::Node;
@@ -72,6 +72,26 @@ fn system_sqlite_can_be_loaded_with_dlopen() {
     let mut python = library.preloaded("python3");
     python.args(["-c", program]).arg(node.marker("a", |_| {}));
     assert_eq!(output(&mut python), "0\n");
+}
+
+/// The drivers of Ruby, Perl and Tcl use these functions.
+#[test]
+fn immediate_mode_leaves_the_deprecated_callbacks_to_an_application_that_uses_them() {
+    let (node, library) = (Node::start(), Library::new());
+    let marker = node.marker("a", |marker| marker.begin = BeginMode::Immediate);
+    let program = "import ctypes, sys\n\
+                   ctypes.CDLL('libsqlite3.so.0', ctypes.RTLD_GLOBAL)\n\
+                   c, db, seen = ctypes.CDLL(None), ctypes.c_void_p(), []\n\
+                   c.sqlite3_open(sys.argv[1].encode(), ctypes.byref(db))\n\
+                   note = ctypes.CFUNCTYPE(None)(lambda: seen.append(1))\n\
+                   getattr(c, sys.argv[2])(db, note, None)\n\
+                   sql = b'BEGIN; SELECT * FROM sqlite_schema; COMMIT; SELECT 1'\n\
+                   print(c.sqlite3_exec(db, sql, None, None, None), len(seen))";
+    for function in ["sqlite3_trace", "sqlite3_profile"] {
+        let mut python = library.preloaded("python3");
+        python.args(["-c", program]).arg(&marker).arg(function);
+        assert_eq!(output(&mut python), "0 4\n", "{function}");
+    }
 }
 
 /// Python isn't always built with `load_extension`, so the program calls SQLite through `ctypes`.
