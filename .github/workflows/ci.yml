@@ -43,6 +43,7 @@ jobs:
           - lint advisories test sim-short
           - e2e
           - clients console litestream apps dqlite drivers replicas django
+          - packages
           - pods
           - upgrade
           - planted
@@ -50,8 +51,8 @@ jobs:
           - install install-git
     container:
       image: rust:1.95.0-trixie
-      # `pods` creates network namespaces.
-      options: --init ${{ matrix.suites == 'pods' && '--privileged' || '' }}
+      # `packages` mounts FUSE file systems, and `pods` creates network namespaces.
+      options: --init ${{ (matrix.suites == 'packages' || matrix.suites == 'pods') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:
@@ -64,5 +65,9 @@ jobs:
           go-version: "1.26"
           cache: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.suites == 'packages'
+        with:
+          init-shell: none
       - run: .ci/install ${{ matrix.suites }}
       - run: cargo xtask full ${{ matrix.suites }}

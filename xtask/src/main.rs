@@ -74,6 +74,8 @@ Tests:
   replicas --local        the same test without the emulators of storage services
   console [SCREENSHOT]    test the web console in Chromium
   apps [--django-suite]   test applications that use libsqlrep, or run Django's own tests on it
+  apps --packages [--program BINARY] [PART...]
+                          test published bindings and applications, also through sqlrep mount
   pods                    test the Kubernetes manifest in network namespaces
   upgrade [BINARY...]     test rolling upgrades from earlier releases, oldest first
   planted [WORD]          verify that the tests catch planted bugs

@@ -26,6 +26,10 @@ pub(super) fn check(setup: &Setup) -> TaskResult<()> {
         "php -l counter.php",
         "node --check counter.cjs",
         "sh -n counter.sh",
+        "ruby -wc packages/clients/insert.rb",
+        "php -l packages/clients/insert.php",
+        "node --check packages/clients/insert.mjs",
+        "sh -n packages/clients/insert.sh",
     ] {
         run(line)?;
     }

@@ -6,13 +6,15 @@
 //! ```
 //!
 //! `--django-suite` runs Django's own tests instead, and `--measure` measures a Django page. The
-//! packages are installed in a temporary directory.
+//! packages are installed in a temporary directory. `--packages` tests published bindings and
+//! applications instead, also through `sqlrep mount`.
 
 mod copies;
 mod django;
 mod django_suite;
 mod languages;
 mod lint;
+mod packages;
 mod spatialite;
 
 use crate::clients::nodes::Nodes;
@@ -23,6 +25,9 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use tempfile::TempDir;
+
+const USAGE: &str = "usage: cargo xtask apps \
+    [--django-suite | --measure BINARY | --packages [--program BINARY] [PART...]]";
 
 /// The file name of the database in a new Django project.
 const DATABASE: &str = "db.sqlite3";
@@ -42,7 +47,13 @@ pub(crate) fn run(tree: &Tree, words: &[&str]) -> ExitCode {
         [] => setup(None).and_then(|setup| test_applications(&setup)),
         ["--django-suite"] => setup(None).and_then(|setup| django_suite::compare(&setup)),
         ["--measure", program] => setup(Some(program)).and_then(|setup| django::measure(&setup)),
-        _ => Err("usage: cargo xtask apps [--django-suite | --measure BINARY]".to_owned()),
+        ["--packages", "--program", program, ref parts @ ..] => {
+            setup(Some(program)).and_then(|setup| packages::test(&setup, parts))
+        }
+        ["--packages", ref parts @ ..] => {
+            setup(None).and_then(|setup| packages::test(&setup, parts))
+        }
+        _ => Err(USAGE.to_owned()),
     };
     exit_code("apps", result.inspect(|()| println!("apps: ok")))
 }

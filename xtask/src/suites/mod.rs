@@ -129,6 +129,11 @@ const SUITES: &[Suite] = &[
     ),
     Suite::new("replicas", "cargo xtask replicas"),
     Suite::new("django", "cargo xtask apps --django-suite"),
+    Suite::new("packages", "cargo xtask apps --packages").requires(
+        "root, FUSE, micromamba and x86-64",
+        r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
+           command -v micromamba"#,
+    ),
     Suite::new("pods", "cargo xtask pods").requires(
         "root and Rust's musl target",
         r#"[ "$(id -u)" = 0 ] &&

@@ -1,8 +1,11 @@
 """Runs the same statements on a plain database and on the mounts of two nodes, and compares them.
 
-usage: fuse_differential.py sqlite3|apsw PATH_ON_ONE_NODE PATH_ON_ANOTHER_NODE
+usage: fuse_differential.py BINDING PATH_ON_ONE_NODE PATH_ON_ANOTHER_NODE
+
+The binding is `sqlite3`, `apsw`, or another module with a function `connect(uri)`.
 """
 
+import importlib
 import random
 import sys
 
@@ -16,6 +19,8 @@ def connect(path, options=""):
         import sqlite3
 
         return sqlite3.connect(uri, uri=True, isolation_level=None, timeout=60)
+    if BINDING != "apsw":
+        return importlib.import_module(BINDING).connect(uri)
     import apsw
 
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
