@@ -135,6 +135,26 @@ fn dump_is_loaded_in_common_encodings() {
     assert!(cluster.leader() < 3);
 }
 
+#[test]
+fn backup_rejects_a_path_whose_journal_sqlite_would_apply() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1);
+    let address = format!("--addr=http://{}", cluster.nodes[0].http);
+    for (mode, suffix) in [("WAL", "-wal"), ("PERSIST", "-journal")] {
+        let path = temp_dir.path().join(mode).display().to_string();
+        let old = Connection::open(&path).unwrap();
+        let begin = "PRAGMA synchronous=OFF; CREATE TABLE t (x); BEGIN; DROP TABLE t";
+        old.execute_batch(&format!("PRAGMA journal_mode={mode}; {begin}"))
+            .unwrap();
+        let rejected = sqlrep(&["backup", &path, &address], "");
+        assert_eq!(rejected.code, Some(1), "{rejected:?}");
+        assert!(rejected.err.contains(&format!("{path}{suffix}")));
+        // In PERSIST mode, the journal remains, with a zeroed header.
+        old.close().unwrap();
+        assert_eq!(sqlrep(&["backup", &path, &address], "").code, Some(0));
+    }
+}
+
 fn commands_load_back_up_and_import_common_formats() {
     let temp_dir = tempfile::tempdir().unwrap();
     let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();

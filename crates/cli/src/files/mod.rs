@@ -116,6 +116,7 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     if file == Path::new(STDIO) {
         return download(client, &path, &mut terminal::stdout(), file).map(drop);
     }
+    check_no_journal(file)?;
     let directory = file
         .parent()
         .filter(|directory| *directory != Path::new(""));
@@ -130,6 +131,28 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     // Replacing a marker moves the database out of its cluster.
     Mount::remove_guard(file).map_err(file_error(file))?;
     sync_directory(directory).map_err(file_error(directory))
+}
+
+/// Fails if SQLite would apply the WAL or journal of an earlier database to a new one at `file`.
+/// Deleting it could lose the last commits of a database that is open or was moved away.
+fn check_no_journal(file: &Path) -> Result<(), FileError> {
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = file.as_os_str().to_owned();
+        journal.push(suffix);
+        // SQLite ignores a file that is empty or has a zeroed header.
+        let mut first = [0];
+        let error = match File::open(&journal).and_then(|mut it| it.read(&mut first)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => error,
+            Ok(_) if first == [0] => continue,
+            Ok(_) => io::Error::other(
+                "SQLite would apply this file to the backup; stop the programs that use the \
+                 database, and move the file away if it remains",
+            ),
+        };
+        return Err(file_error(Path::new(&journal))(error));
+    }
+    Ok(())
 }
 
 /// Syncs a directory, so that a rename in it is durable. A permission error is ignored: Windows
