@@ -227,7 +227,8 @@ async fn serve<E: From<ServerError>>(
     maintenance::register_tasks(&node, &options);
     // Health checks are served from here on, while requests for the database wait.
     let is_loading = options.seed.is_some() || import.is_some();
-    node.initial_data().hold_clients(is_loading);
+    node.initial_data()
+        .hold_clients(is_loading || !options.mounts.is_empty());
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let load = async {
@@ -250,7 +251,8 @@ async fn serve<E: From<ServerError>>(
         return Ok(reset.or(loaded).unwrap_or(stopped)?);
     }
     mounts.serve(node, clients)?;
-    node.initial_data().hold_clients(false);
+    // The node may still reject its own cluster and exit, so it must not acknowledge writes yet.
+    node.initial_data().hold_clients(mounts.are_waiting());
     let (http, raft) = (&options.http_address, node.raft_address());
     tracing::info!(node = %node.id(), %http, raft, "serving");
     let result = tokio::select! {

@@ -105,6 +105,11 @@ impl Mounts {
         Ok(())
     }
 
+    /// Returns whether a marker names a cluster that the node isn't yet known to continue.
+    pub(crate) fn are_waiting(&self) -> bool {
+        (self.markers.iter()).any(|marker| marker.obstacle().borrow().is_some())
+    }
+
     /// Watches the markers. Returns only if the server must stop.
     pub(crate) async fn watch(&mut self, node: &Node, options: &ServerOptions) -> ServerError {
         watcher::run(&mut self.markers, node, &options.node.directory).await

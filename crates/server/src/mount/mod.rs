@@ -117,6 +117,10 @@ impl Mounts {
         checked.map(|()| Self)
     }
 
+    pub(crate) fn are_waiting(&self) -> bool {
+        false
+    }
+
     pub(crate) async fn watch(&mut self, _: &sqlrep_node::Node, _: &ServerOptions) -> ServerError {
         std::future::pending().await
     }

@@ -132,9 +132,9 @@ impl WatchedMarker {
     }
 }
 
-/// Watches the markers of the node in `directory`. Returns only if a marker belongs to another
-/// cluster and the node is alone. Other members may need this node's vote, for example to restore
-/// the marker's cluster.
+/// Watches the markers of the node in `directory`, and admits the node's clients once its cluster is
+/// known. Returns only if a marker belongs to another cluster and the node is alone. Other members
+/// may need this node's vote, for example to restore the marker's cluster.
 pub(super) async fn run(
     markers: &mut [WatchedMarker],
     node: &Node,
@@ -153,6 +153,9 @@ pub(super) async fn run(
                 Err(error) => Err(error.to_string()),
             };
             marker.log_change(checked.err());
+        }
+        if cluster.is_some() {
+            node.initial_data().hold_clients(false);
         }
         let problem = markers.iter().find_map(|marker| marker.problem.clone());
         let outcome = problem.map_or(TaskOutcome::Succeeded, TaskOutcome::Failed);

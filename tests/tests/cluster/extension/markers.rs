@@ -163,6 +163,25 @@ fn new_cluster_takes_a_marker_only_after_it_is_deleted() {
 }
 
 #[test]
+fn node_that_will_reject_its_marker_acknowledges_no_write() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    start(node, &[]);
+    node.kill();
+    for _ in 0..3 {
+        fs::remove_dir_all(&node.directory).unwrap();
+        spawn(node, &[]);
+        node.expect_exit();
+        while node.is_running() {
+            let response = node.post("/db/execute", &json!([CREATE]));
+            assert!(!matches!(response, Ok((200, _))), "{response:?}");
+        }
+        assert!(!node.wait_for_exit().success());
+        assert!(node.stderr().lines().last().unwrap().contains(REMEDY));
+    }
+}
+
+#[test]
 fn new_cluster_of_several_nodes_serves_no_application() {
     let mut cluster = Mounted::start(&[]);
     cluster.nodes.iter_mut().for_each(wait_until_mounted);
