@@ -67,6 +67,9 @@ pub(crate) struct Client {
     pub database: DatabaseId,
     /// The node's most recent welcome.
     pub welcome: Option<Welcome>,
+    /// Whether the client accepts a new cluster ID in the marker. That ends with its first welcome,
+    /// after which it may have seen data.
+    pub follows_marker: bool,
     sqlite_version: u32,
     link: Option<Link>,
     is_in_transaction: bool,
@@ -81,6 +84,7 @@ impl Client {
             marker,
             database,
             welcome: None,
+            follows_marker: true,
             sqlite_version,
             link: None,
             is_in_transaction: false,
@@ -104,9 +108,8 @@ impl Client {
         }
         let wants_slot = self.marker.level == Level::Local;
         let mut greeted = self.greet(wants_slot, limit);
-        // Only a connection that has seen no data may follow the marker to another cluster.
         if matches!(greeted, Err(Error::Rejected(_)))
-            && self.welcome.is_none()
+            && self.follows_marker
             && crate::markers::refresh_cluster(&mut self.marker)
         {
             greeted = self.greet(wants_slot, limit);
@@ -139,7 +142,7 @@ impl Client {
         if self.is_in_transaction {
             link.activate();
         }
-        self.welcome = Some(welcome);
+        (self.welcome, self.follows_marker) = (Some(welcome), false);
         self.link = joined.is_ok().then_some(link);
         Ok(self.link.is_some())
     }

@@ -22,7 +22,28 @@ pub fn read_marker(path: &Path) -> Result<Marker> {
     markers::parse(path, &contents)
 }
 
-/// One connection to the node. It connects when it is first used, and again after a failure.
+/// Waits for a node that is starting, updates the cluster ID in `marker`, and returns the properties
+/// of the mount.
+pub fn greet(marker: &mut Marker) -> Result<Welcome> {
+    let mut client = Client::new(marker.clone(), 0);
+    let mut backoff = client.backoff();
+    loop {
+        markers::refresh_cluster(&mut client.marker);
+        let connected = match client.marker.cluster.is_empty() {
+            true => Err(Error::Unavailable("the node has no cluster yet".into())),
+            false => client.connect(backoff.limit()),
+        };
+        match connected {
+            Ok(()) => break,
+            Err(error) => backoff.pause_after(error)?,
+        }
+    }
+    marker.cluster.clone_from(&client.marker.cluster);
+    Ok((client.welcome.take()).expect("a connected client has a welcome"))
+}
+
+/// One connection to the node. It connects when it is first used, and again after a failure. It
+/// never follows the marker to another cluster.
 pub struct Connection {
     client: Client,
     snapshot: Option<Snapshot>,
@@ -32,22 +53,15 @@ pub struct Connection {
 
 impl Connection {
     pub fn new(marker: Marker) -> Self {
+        // The version of the application's SQLite is unknown.
+        let mut client = Client::new(marker, 0);
+        client.follows_marker = false;
         Self {
-            // The version of the application's SQLite is unknown.
-            client: Client::new(marker, 0),
+            client,
             snapshot: None,
             validity: CacheValidity::default(),
             holds_writer: false,
         }
-    }
-
-    /// Returns the properties of the mount, and waits for a node that is starting.
-    pub fn welcome(&mut self) -> Result<Welcome> {
-        let mut backoff = self.client.backoff();
-        while let Err(error) = self.client.connect(backoff.limit()) {
-            backoff.pause_after(error)?;
-        }
-        Ok((self.client.welcome.clone()).expect("a connected client has a welcome"))
     }
 
     /// Pins a state in place of the previous one. A failure also releases the writer.

@@ -31,6 +31,7 @@ mod mount;
 mod move_in;
 mod names;
 mod open_views;
+mod owner;
 mod place;
 mod probe;
 mod sizes;

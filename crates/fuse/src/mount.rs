@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::{fs, io};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use sqlrep_extension::direct::{Connection, read_marker};
+use sqlrep_extension::direct::{Connection, greet, read_marker};
 use sqlrep_pages_wire::{BeginMode, Marker, Welcome};
 
 use crate::attributes::Access;
@@ -17,16 +17,18 @@ use crate::filesystem::ViewFilesystem;
 use crate::move_in::move_in;
 use crate::names::VIEWS;
 use crate::open_views::OpenViews;
+use crate::owner::Owner;
 use crate::place::Place;
 use crate::probe::Probe;
 use crate::sizes::Sizes;
 use crate::view::Shared;
 
-/// A mounted file system. The process must not open the database itself.
+/// A mounted file system, which serves one cluster. The process must not open the database itself.
 pub struct Mount {
     unmounter: SessionUnmounter,
     session: JoinHandle<io::Result<()>>,
     place: Place,
+    marker: Marker,
 }
 
 impl Mount {
@@ -41,7 +43,7 @@ impl Mount {
             path: marker.to_owned(),
             cause,
         };
-        let marker = read_marker(marker).map_err(failed)?;
+        let mut marker = read_marker(marker).map_err(failed)?;
         if marker.begin == BeginMode::Immediate {
             tracing::warn!(
                 "--mount-begin=immediate has no effect here, because FUSE doesn't see BEGIN"
@@ -50,11 +52,13 @@ impl Mount {
         let place = Place::claim(path)?;
         // The thread keeps a copy of every descriptor that is open now.
         let probe = Probe::start(place.mount_point().join(VIEWS)).map_err(MountError::Fuse)?;
-        let mut pages = Connection::new(marker.clone());
-        let welcome = pages.welcome().map_err(failed)?;
+        let welcome = greet(&mut marker).map_err(failed)?;
+        place
+            .assign(&Owner::of(&marker).map_err(|error| MountError::path(&marker.path, error))?)?;
         // FUSE must be known to work before the application's file is moved.
         let mount = Self::serve(place, marker, &welcome, probe)?;
         if !mount.place.is_linked() {
+            let mut pages = Connection::new(mount.marker.clone());
             let moved = move_in(mount.place.path(), &mut pages, &welcome);
             moved.map_err(|cause| MountError::MoveIn {
                 path: path.to_owned(),
@@ -81,7 +85,7 @@ impl Mount {
         ];
         let sizes = Sizes::new(marker.clone(), welcome.page_size);
         let notifier = Arc::new(OnceLock::new());
-        let views = OpenViews::new(Shared::new(marker), probe, notifier.clone());
+        let views = OpenViews::new(Shared::new(marker.clone()), probe, notifier.clone());
         let filesystem = ViewFilesystem::new(access, views, sizes);
         let session = Session::new(filesystem, place.mount_point(), &config);
         let mut session = session.map_err(MountError::Fuse)?;
@@ -92,6 +96,7 @@ impl Mount {
             unmounter,
             session: session.map_err(MountError::Fuse)?,
             place,
+            marker,
         })
     }
 
@@ -102,9 +107,17 @@ impl Mount {
             Some("the file system was unmounted")
         } else if !self.place.is_linked() {
             Some("a program has deleted or replaced the link; a file at its path isn't replicated")
+        } else if self.has_other_cluster() {
+            Some("the node now belongs to another cluster, so the program must start again")
         } else {
             None
         }
+    }
+
+    /// A marker that is missing or names no cluster belongs to a node that is stopped or starting.
+    fn has_other_cluster(&self) -> bool {
+        read_marker(&self.marker.path)
+            .is_ok_and(|now| !now.cluster.is_empty() && now.cluster != self.marker.cluster)
     }
 }
 

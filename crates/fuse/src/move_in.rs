@@ -20,7 +20,8 @@ use crate::place::with_suffix;
 /// The suffix of the name under which the original file is kept, as for a node's own mount.
 const SUFFIX: &str = ".before-sqlrep";
 
-const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away";
+const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away, \
+                    together with any -wal or -journal file";
 
 /// Frees `path` for the link. A database at that path becomes the cluster's database.
 pub(crate) fn move_in(

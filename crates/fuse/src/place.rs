@@ -16,8 +16,10 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
+use crate::owner::Owner;
 
 const MOUNT_POINT: &str = "mount";
+const OWNER: &str = "owner";
 
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
@@ -98,6 +100,25 @@ impl Place {
 
     pub(crate) fn is_linked(&self) -> bool {
         fs::read_link(&self.path).is_ok_and(|target| target == self.target())
+    }
+
+    /// Assigns the path to `owner`, unless its link stands for an unrelated cluster.
+    pub(crate) fn assign(&self, owner: &Owner) -> Result<(), MountError> {
+        let record = self.home.join(OWNER);
+        let failed = |error| MountError::path(&record, error);
+        match Owner::load(&record).map_err(failed)? {
+            Some(former) if former == *owner => Ok(()),
+            Some(former) if self.is_linked() && !owner.succeeds(&former) => {
+                let why = format!(
+                    "the link belongs to cluster {}, but the node belongs to cluster {}; start the \
+                     node with its former --data-dir, or with an empty one and --join; to give \
+                     the program this cluster's database, as after a restore, delete the link",
+                    former.cluster, owner.cluster
+                );
+                Err(MountError::path(&self.path, why))
+            }
+            _ => owner.store(&record).map_err(failed),
+        }
     }
 
     /// Creates the link. No other file may be at its path.

@@ -7,6 +7,7 @@ use crate::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
 use sqlrep_launcher::{Process, Signal};
+use sqlrep_pages_wire::Marker;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -290,6 +291,37 @@ fn a_database_moves_in_and_out() {
         number(&local, "UPDATE t SET x = x + 1 RETURNING x").unwrap(),
         8
     );
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_link_passes_to_another_cluster_only_with_its_marker() {
+    let mut cluster = Mounted::start(&[]);
+    let replace_cluster = |cluster: &mut Mounted, keeps_directory: bool| {
+        for node in 0..3 {
+            cluster.nodes[node].kill();
+            fs::remove_dir_all(&cluster.nodes[node].directory).unwrap();
+            fs::remove_file(cluster.marker(node)).unwrap();
+            if !keeps_directory {
+                fs::remove_file(Marker::guard_path(&cluster.marker(node))).unwrap();
+            }
+        }
+        (0..3).for_each(|node| cluster.spawn(node));
+        cluster.wait_until_ready();
+    };
+    let mut daemon = Daemon::start(&cluster, 0);
+    replace_cluster(&mut cluster, false);
+    let create = |connection: Connection| connection.execute_batch("CREATE TABLE t (x)");
+    assert!(open(&daemon.path).and_then(create).is_err());
+    assert_eq!(daemon.process.wait().unwrap().code(), Some(1));
+    assert!(daemon.log().contains("another cluster"), "{}", daemon.log());
+    let rejected = run_under_mount(&cluster, 0, "true");
+    assert!(rejected.err.contains("delete the link"), "{rejected:?}");
+
+    fs::remove_file(&daemon.path).unwrap();
+    assert_eq!(run_under_mount(&cluster, 0, "true").code, Some(0));
+    replace_cluster(&mut cluster, true);
+    create(Daemon::start(&cluster, 0).open()).unwrap();
 }
 
 #[test]
