@@ -115,7 +115,8 @@ impl Claim {
             }
             mounts.forget_writer_process(&client);
             if let Some(at) = seat.take() {
-                mounts.release_hold(at).await;
+                // The client's next request aborts this task, and would withdraw the call.
+                mounts.abandon_hold(at);
             }
         });
         self.kept = Some(Kept {

@@ -182,7 +182,9 @@ fn outcome_of_an_interrupted_commit_is_settled() {
         let outcome =
             |delay_ms| simulated(async || interrupt(on_leader, kills_leader, delay_ms).await);
         let outcomes = BTreeSet::from([0, 7, 12, 40].map(outcome));
-        assert_eq!(outcomes.len(), 2, "both outcomes should occur");
+        // A node that survives the leader repeats the commit itself.
+        let survives = kills_leader && !on_leader;
+        assert_eq!(outcomes, BTreeSet::from([survives, true]));
     }
 }
 

@@ -108,6 +108,34 @@ fn queue_reports_other_transactions_and_an_offer_expires() {
     });
 }
 
+fn expired_offer_is_released_although_its_client_continues() {
+    simulated(async || {
+        let mut world = World::new(209);
+        let (nodes, leader, follower) = start(&mut world).await;
+        let mut clients = Vec::new();
+        for _ in 0..100 {
+            clients.push(connect(&nodes[follower]).await);
+        }
+        let mut late = connect(&nodes[follower]).await;
+        let base = Some(late.begin(Level::Linearizable).await.unwrap().state);
+        write(&nodes[leader], INCREMENT.to_owned()).await;
+        world.network.set_latency(4 * OFFER_TIME);
+        let response = late.call(&Request::Reserve { base, offer: true }).await;
+        assert_eq!(response.unwrap(), Response::Outdated);
+        // These requests fill the link, so the release is still waiting when the client continues.
+        let (base, offer) = (None, false);
+        for client in &mut clients {
+            let request = Request::Reserve { base, offer };
+            client.send(&request).await.unwrap();
+        }
+        sleep(2 * OFFER_TIME).await;
+        late.call(&Request::Release).await.unwrap();
+        drop(clients);
+        sleep(SECOND).await;
+        assert_eq!(nodes[leader].admin().writer_holder(), None);
+    });
+}
+
 fn leader_that_is_occupied_for_long_counts_as_busy() {
     thread_local! {
         static WRITER_COST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -232,6 +260,7 @@ test_in_mode!(page, Page:
     writers_on_every_node_take_turns,
     first_commit_creates_the_database_and_reports_the_state_after_it,
     queue_reports_other_transactions_and_an_offer_expires,
+    expired_offer_is_released_although_its_client_continues,
     leader_that_is_occupied_for_long_counts_as_busy,
     stopped_client_loses_the_writer_at_the_limit,
     large_transactions_are_forwarded_in_parts_up_to_the_page_limit,
