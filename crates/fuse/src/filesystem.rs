@@ -424,7 +424,10 @@ impl Filesystem for ViewFilesystem {
         }
         let change = move |view: &mut View, kind| match kind {
             Kind::Index => view.lock_index(handle.0, start..=end, lock, Instant::now),
-            Kind::Database => view.lock_database(start, lock),
+            Kind::Database => {
+                view.process = owner.0;
+                view.lock_database(start, lock)
+            }
             _ => Err(view::unknown("a lock on a journal")),
         };
         self.with_view(node, change, answer!(reply, () => reply.ok()));

@@ -2,12 +2,14 @@
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Instant;
 
 use sqlrep_extension::Error;
 use sqlrep_pages_wire::Level;
 
 use super::{Index, Result, View, unknown};
+use crate::open_views::lock;
 
 pub(super) const WRITE: u64 = 120;
 pub(super) const CHECKPOINT: u64 = 121;
@@ -173,7 +175,9 @@ impl<I: Index> View<I> {
         self.check_enabled()?;
         let patience = self.turn.patience(now, is_writing);
         self.pin(self.shared.marker.level)?;
-        if let Some(patience) = patience {
+        // The waiting thread may have an interpreter's global lock, which the writer needs.
+        let is_own = lock(&self.shared.writing_process).upgrade().as_deref() == Some(&self.process);
+        if let Some(patience) = patience.filter(|_| !is_own) {
             let is_granted = match self.pages.queue(patience) {
                 Err(Error::Busy) => false,
                 queued => queued.map(|()| true)?,
@@ -207,6 +211,10 @@ impl<I: Index> View<I> {
         if is_first {
             self.reset_unless_cached();
         }
+        if self.pages.holds_writer() {
+            let process = self.writing_process.insert(Arc::new(self.process));
+            *lock(&self.shared.writing_process) = Arc::downgrade(process);
+        }
         self.held.is_writing = true;
         Ok(())
     }
@@ -216,6 +224,7 @@ impl<I: Index> View<I> {
             return;
         }
         self.pages.release();
+        self.writing_process = None;
         if let Err(error) = self.wal.discard().and_then(|()| self.compare_with_index()) {
             self.fail(&error);
             self.cached = None;

@@ -20,7 +20,7 @@ mod wal;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex, Once, Weak};
 
 use sqlrep_extension::Error;
 use sqlrep_extension::direct::{Connection, Scratch};
@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     /// lose further commits on its other connections.
     is_disabled: AtomicBool,
     exclusive_warning: Once,
+    /// The process that has SQLite's write lock. The view that took the lock owns the value.
+    writing_process: Mutex<Weak<u64>>,
 }
 
 impl Shared {
@@ -58,6 +60,7 @@ impl Shared {
             marker,
             is_disabled: AtomicBool::new(false),
             exclusive_warning: Once::new(),
+            writing_process: Mutex::default(),
         }
     }
 }
@@ -81,6 +84,10 @@ pub(crate) struct View<I> {
     journal: Option<Scratch>,
     held: locks::Held,
     turn: Turn,
+    /// The kernel's ID for the owner of the locks.
+    pub process: u64,
+    /// Keeps [`Shared::writing_process`] alive.
+    writing_process: Option<Arc<u64>>,
     /// The last pinned state. Its number of pages includes this connection's later commits.
     shape: State,
     /// The state that SQLite has cached, if it is known.
@@ -117,6 +124,8 @@ impl<I: Index> View<I> {
             journal: None,
             held: locks::Held::default(),
             turn: Turn::default(),
+            process: 0,
+            writing_process: None,
             shape,
             cached: None,
             peeked: None,
@@ -145,6 +154,7 @@ impl<I: Index> View<I> {
     /// Releases the writer and the pin.
     fn end(&mut self) {
         self.pages.end();
+        self.writing_process = None;
         (self.has_failed, self.size_error) = (false, None);
     }
 

@@ -308,6 +308,24 @@ fn a_process_that_loses_its_locks_frees_the_writer_and_commits_nothing() {
 }
 
 #[test]
+fn a_retry_queues_only_behind_another_process() {
+    let (node, shared) = start();
+    let mut writer = Sqlite::open(&shared);
+    writer.begin_write();
+    // A view that has queued pins a second state.
+    for (process, pins) in [(0, 1), (1, 2)] {
+        let mut waiter = Sqlite::open(&shared);
+        waiter.view.process = process;
+        waiter.begin();
+        assert!(waiter.lock(WRITE, Lock::Exclusive).is_err());
+        waiter.lock(READ_FIRST, Lock::None).unwrap();
+        let before = node.shared().begins;
+        waiter.begin();
+        assert_eq!(node.shared().begins - before, pins, "process {process}");
+    }
+}
+
+#[test]
 fn a_copy_has_one_state_or_fails() {
     let (_node, shared) = start();
     let mut writer = Sqlite::open(&shared);
