@@ -22,8 +22,8 @@ pub fn read_marker(path: &Path) -> Result<Marker> {
     markers::parse(path, &contents)
 }
 
-/// Waits for a node that is starting, updates the cluster ID in `marker`, and returns the properties
-/// of the mount.
+/// Waits for a node that is starting, updates the cluster ID in `marker`, and returns the
+/// properties of the mount.
 pub fn greet(marker: &mut Marker) -> Result<Welcome> {
     let mut client = Client::new(marker.clone(), 0);
     let mut backoff = client.backoff();

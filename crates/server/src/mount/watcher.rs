@@ -132,9 +132,9 @@ impl WatchedMarker {
     }
 }
 
-/// Watches the markers of the node in `directory`, and admits the node's clients once its cluster is
-/// known. Returns only if a marker belongs to another cluster and the node is alone. Other members
-/// may need this node's vote, for example to restore the marker's cluster.
+/// Watches the markers of the node in `directory`, and admits the node's clients once its cluster
+/// is known. Returns only if a marker belongs to another cluster and the node is alone. Other
+/// members may need this node's vote, for example to restore the marker's cluster.
 pub(super) async fn run(
     markers: &mut [WatchedMarker],
     node: &Node,
