@@ -60,7 +60,7 @@ fn a_page_that_only_the_capture_reads_fails_the_set_if_it_is_damaged() {
     change(&mut epoch, "DELETE FROM t WHERE id = 1");
     assert!(epoch.seal().is_none());
     let ended = format!("{:?}", epoch.ended());
-    assert!(ended.contains("is damaged"), "{ended}");
+    assert!(ended.contains("DamagedPage"), "{ended}");
 }
 
 /// Rule 47: every committed client transaction is one event, and nothing else is.
