@@ -151,5 +151,8 @@ def test_differential(cluster: Cluster, installer: Installer) -> None:
     for driver in "sqlite", "sqlite3":
         client = json.dumps([str(installer.go("session.go")), driver])
         variables = [f"SESSION_CLIENT={client}", f"PYTHONPATH={Path(__file__).parent}"]
+        # Unlike SQLite's own VFS, that of ncruces fails if the file can't be mapped.
+        if driver == "sqlite3":
+            variables.append("MMAP_SIZE=0")
         output_of(["env", *variables, installer.python(), "-B", script, "session", *paths])
     cluster.check_integrity()

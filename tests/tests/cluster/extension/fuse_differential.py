@@ -6,11 +6,13 @@ The binding is `sqlite3`, `apsw`, or another module with a function `connect(uri
 """
 
 import importlib
+import os
 import random
 import sys
 
 BINDING, HERE, THERE = sys.argv[1:]
 RANDOM = random.Random(1)
+MMAP_SIZE = os.environ.get("MMAP_SIZE", "100000000")
 
 
 def connect(path, options=""):
@@ -82,7 +84,7 @@ for options in "", "psow=0":
 # A small cache spills into the WAL.
 connections = [connect(HERE), connect(HERE, "psow=0"), connect(THERE)]
 for connection in connections:
-    configure(connection, "cache_size = 5", "mmap_size = 100000000", "wal_autocheckpoint = 100")
+    configure(connection, "cache_size = 5", f"mmap_size = {MMAP_SIZE}", "wal_autocheckpoint = 100")
 for _ in range(60):
     run(RANDOM.choice(connections), *transaction())
 
