@@ -314,6 +314,9 @@ async fn run_repair(disks: &[SimulatedDisk], call: u64, injection: Injection) ->
     }
     wait_until_converged(&nodes).await;
     assert_rows_intact(&nodes, ROWS).await;
+    // Simulated workers end with the runtime, and a job that is still queued would leak its node.
+    drop(nodes);
+    tokio::time::sleep(Duration::from_secs(1)).await;
     (calls, was_injected)
 }
 
