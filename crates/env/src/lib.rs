@@ -94,6 +94,12 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> Moment;
     /// Returns the wall-clock time.
     fn wall(&self) -> UnixMillis;
+    /// Returns a monotonic time that also advances while the machine is suspended, for leases. A
+    /// clock that has none always returns `None`, and tokio's time is used instead.
+    #[doc(hidden)]
+    fn continuous(&self) -> Option<Moment> {
+        None
+    }
     /// Returns a future that completes after the given time, or `None` if this clock has no timer
     /// that is cheaper than tokio's for an idle thread. It is meant for periodic background work.
     fn alarm(&self, _after: Duration) -> Option<Alarm> {

@@ -37,6 +37,12 @@ impl Clock for SystemClock {
             .unwrap_or(Duration::ZERO);
         UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
+
+    #[cfg(target_os = "linux")]
+    fn continuous(&self) -> Option<Moment> {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Duration::try_from(now).ok().map(Moment)
+    }
 }
 
 /// The operating system's random number generator.

@@ -86,6 +86,10 @@ impl Clock for TimerfdClock {
         self.clock.wall()
     }
 
+    fn continuous(&self) -> Option<Moment> {
+        self.clock.continuous()
+    }
+
     fn alarm(&self, after: Duration) -> Option<Alarm> {
         let pool = self.pool.clone();
         Some(Box::pin(async move {
