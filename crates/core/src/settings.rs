@@ -95,6 +95,10 @@ pub struct Settings {
     /// Time in milliseconds allowed for the new leader to take over in a transfer (safety rule 20:
     /// leadership transfer).
     pub transfer_ms: u64,
+    /// This node's preference for being the leader. A leader transfers leadership to a healthy
+    /// voter whose transport announces a higher value.
+    #[doc(hidden)]
+    pub leader_priority: i32,
 }
 
 impl Default for Settings {
@@ -128,6 +132,7 @@ impl Default for Settings {
             rejoin_after_removal: false,
             drain_ms: 2_000,
             transfer_ms: 2_000,
+            leader_priority: 0,
         }
     }
 }
@@ -186,6 +191,8 @@ impl Settings {
             backoff: "100ms 200ms 400ms 800ms ...2s".to_owned(),
             // Elections are enabled later, once the node is known not to be quarantined.
             enable_elect: false,
+            // See `raft::timers`.
+            enable_tick: false,
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| MemberError::Settings {

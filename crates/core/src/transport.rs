@@ -149,6 +149,18 @@ pub trait Transport: Send + Sync {
         Vec::new()
     }
 
+    /// Returns false if `node` has announced a release that doesn't support read leases.
+    #[doc(hidden)]
+    fn supports_leases(&self, _node: NodeId) -> bool {
+        true
+    }
+
+    /// Returns the preference for being the leader that `node` has announced.
+    #[doc(hidden)]
+    fn leader_priority(&self, _node: NodeId) -> i32 {
+        0
+    }
+
     /// Rejects new links and closes existing links.
     fn close(&self);
 }

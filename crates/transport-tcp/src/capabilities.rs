@@ -13,6 +13,10 @@ pub struct Capabilities {
     pub loads: bool,
     /// Whether the node accepts a voucher, instead of closing the connection.
     pub vouchers: bool,
+    /// Whether the node grants read leases, and keeps the promises that they need.
+    pub leases: bool,
+    /// The node's preference for being the leader.
+    pub leader_priority: i32,
     /// The memory that the node can provide for a write.
     pub sql_memory_bytes: Option<u64>,
     /// The newest version of the execution rules that the node supports.
@@ -37,6 +41,8 @@ impl Capabilities {
             extensions: find("extensions").is_some(),
             loads: find("loads").is_some(),
             vouchers: find("vouchers").is_some(),
+            leases: find("leases").is_some(),
+            leader_priority: (find("priority").and_then(|value| value.parse().ok())).unwrap_or(0),
             sql_memory_bytes: find("memory").and_then(|value| value.parse().ok()),
             rules: find("rules").and_then(|value| value.parse().ok()),
         }
@@ -58,6 +64,8 @@ impl Capabilities {
             self.extensions.then(|| "+extensions".to_owned()),
             self.loads.then(|| "+loads".to_owned()),
             self.vouchers.then(|| "+vouchers".to_owned()),
+            self.leases.then(|| "+leases".to_owned()),
+            (self.leader_priority != 0).then(|| format!("+priority.{}", self.leader_priority)),
             self.sql_memory_bytes
                 .map(|bytes| format!("+memory.{bytes}")),
             // Earlier releases parse everything after `+rules.` as a number, so it must come last.
@@ -78,10 +86,13 @@ mod tests {
             extensions: true,
             loads: true,
             vouchers: true,
+            leases: true,
+            leader_priority: -2,
             sql_memory_bytes: Some(32),
             rules: Some(8),
         };
-        let text = "v1+origin.a1+seed+extensions+loads+vouchers+memory.32+rules.8";
+        let text =
+            "v1+origin.a1+seed+extensions+loads+vouchers+leases+priority.-2+memory.32+rules.8";
         assert_eq!(all.encode("v1", Some("a1")), text);
         assert_eq!(Capabilities::decode(text), all);
         assert_eq!(Capabilities::decode_origin(text), Some("a1"));

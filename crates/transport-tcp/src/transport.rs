@@ -472,6 +472,14 @@ impl Transport for TcpTransport {
         self.shared.state().callers.calls()
     }
 
+    fn supports_leases(&self, node: NodeId) -> bool {
+        self.capabilities_of(node).is_none_or(|peer| peer.leases)
+    }
+
+    fn leader_priority(&self, node: NodeId) -> i32 {
+        (self.capabilities_of(node)).map_or(0, |peer| peer.leader_priority)
+    }
+
     fn close(&self) {
         self.shared.close();
     }

@@ -309,6 +309,8 @@ impl<M: StateMachine> Membership<M> {
         if !members.peers.contains_key(&node) {
             return Ok(());
         }
+        // A removed node gets no more entries, so its lease would stall writes.
+        let _grants = self.raft.shared.gate.end_leases().await;
         if !members.votes(node) {
             return self.commit(Change::RemoveLearner(node), lock).await;
         }

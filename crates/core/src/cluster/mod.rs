@@ -14,6 +14,8 @@
 //! | `force_new_cluster` | recovery from quorum loss |
 //! | `disk_full` | transferring leadership when the leader's disk is full |
 //! | `check_quorum` | allowing an election when the leader reaches only a minority |
+//! | `failover` | starting an election early when the leader's process has ended |
+//! | `priority` | transferring leadership to a preferred voter |
 
 mod address_book;
 mod bootstrap;
@@ -21,12 +23,14 @@ mod change;
 mod check_quorum;
 mod diagnostics;
 mod disk_full;
+mod failover;
 mod failure_detector;
 mod force_new_cluster;
 mod genesis;
 mod join;
 mod leader_search;
 mod membership;
+mod priority;
 mod probe;
 mod rejoin;
 mod settings;
@@ -99,6 +103,8 @@ impl<M: StateMachine> Membership<M> {
         });
         tasks.spawn(membership.clone().run_disk_full_handler(step_down_requests));
         tasks.spawn(membership.clone().run_quorum_check());
+        tasks.spawn(membership.clone().run_early_elections());
+        tasks.spawn(membership.clone().run_priorities());
         let watcher = membership.clone();
         tasks.spawn(async move {
             tokio::join!(

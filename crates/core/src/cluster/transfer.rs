@@ -53,6 +53,8 @@ impl<M: StateMachine> Membership<M> {
         let late = |_| ChangeError::Timeout {
             waited: begun.elapsed(),
         };
+        // The transfer would wait for the leases anyway, but with the queue paused.
+        let _grants = self.raft.shared.gate.end_leases().await;
         let _pause = self.writes.queue.pause();
         let drain = Duration::from_millis(self.state.settings.drain_ms);
         let ready = tokio::time::timeout(drain, self.prepare_transfer(to));

@@ -261,6 +261,27 @@ impl<M: StateMachine> Member<M> {
         Ok(permit)
     }
 
+    /// Waits like a linearizable [`permit`](Self::permit), but without a round trip while this node
+    /// has a read lease, which the call also requests. Returns the time that the lease had left
+    /// when the call began, or zero if there was none. For that time, a state stays up to date
+    /// unless it lacks an entry that is passed to the [observer](Self::observe_frontier).
+    ///
+    /// # Errors
+    ///
+    /// Can return any [`ReadError`].
+    #[doc(hidden)]
+    pub async fn permit_by_lease(&self, bound: ReadBound) -> Result<Duration, ReadError> {
+        self.inner.reads.permit_by_lease(bound).await
+    }
+
+    /// Sets the function that is called with an entry before any node can expose it, as long as
+    /// this node has a lease. The function must not call the member. It returns how long readers
+    /// may still use an older state, and the entry is delayed by that time.
+    #[doc(hidden)]
+    pub fn observe_frontier(&self, observer: impl Fn(EntryId) -> Duration + Send + 'static) {
+        self.inner.state.frontier.set_observer(Box::new(observer));
+    }
+
     /// Checks, after a read has run, whether its results may be returned (safety rule 42: leases).
     /// Returns `None` if the results are valid. Returns a new permit if the lease of a weak read
     /// has expired or been replaced and newer entries have been committed. The read must then run

@@ -41,11 +41,24 @@ impl<M: StateMachine> Member<M> {
         self.inner.raft.view().term
     }
 
+    /// Returns [`Status::removed`](crate::Status::removed), without the cost of a whole status.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.inner.membership.is_removed()
+    }
+
     /// Makes this node, whenever it becomes the leader, delay other writes for up to `time`, so
     /// that the transaction that had the writer can reclaim it.
     #[doc(hidden)]
     pub fn allow_reclaims(&self, time: Duration) {
         self.inner.writes.queue.set_reclaim_time(time);
+    }
+
+    /// Ends that delay for `leadership`, because no transaction had the writer.
+    #[doc(hidden)]
+    pub fn skip_reclaims(&self, leadership: &Leadership<M>) {
+        self.inner.writes.queue.skip_reclaims(leadership.term);
     }
 
     /// Waits until this node is the leader. Never returns once this member has stopped.

@@ -243,6 +243,7 @@ async fn handle_request<M: StateMachine>(
         }
         PeerRequest::ReadIndex => PeerResponse::Index(inner.reads.confirmations().join().await),
         PeerRequest::Barrier => PeerResponse::Index(inner.reads.barriers().join().await),
+        PeerRequest::Lease => PeerResponse::Lease(inner.reads.grants.grant(from).await),
         PeerRequest::Opaque(bytes) if is_restricted => PeerResponse::Opaque(
             inner
                 .service

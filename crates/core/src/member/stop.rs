@@ -1,8 +1,8 @@
 //! Graceful shutdown of a member (safety rule 20: leadership transfer).
 //!
 //! ```text
-//!   transfer leadership ─► reject new writes ─► wait for pending writes ─► close the queue
-//!     ─► stop Raft ─► close the writer ─► close the transport
+//!   transfer leadership ─► reject new writes ─► wait for pending writes ─► let the read lease
+//!     expire ─► close the queue ─► stop Raft ─► close the writer ─► close the transport
 //! ```
 
 use crate::member::{Inner, Member};
@@ -24,7 +24,9 @@ impl<M: StateMachine> Member<M> {
         if std::mem::replace(&mut *stopped, true) {
             return;
         }
+        inner.reads.holder.stop_renewing();
         Box::pin(inner.drain_writes()).await;
+        inner.reads.holder.wait_until_expired().await;
         inner.writes.queue.close(&WriteError::Stopped);
         inner.raft.stop().await;
         inner.abandon_work();

@@ -213,7 +213,7 @@ impl MemoryNetwork {
         };
         let plug = found.ok_or_else(|| TransportError::Unreachable {
             address: peer.raft.clone(),
-            source: io::ErrorKind::NotFound.into(),
+            source: io::ErrorKind::ConnectionRefused.into(),
         })?;
         let right_node = node.is_none_or(|node| node == plug.node);
         let zero = DirectoryId::default();

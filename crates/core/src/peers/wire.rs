@@ -73,6 +73,8 @@ pub(crate) enum PeerRequest {
     },
     /// The caller's credentials for the following calls on this link. Has no response.
     Voucher(Credentials),
+    /// Asks the leader for a read lease.
+    Lease,
 }
 
 /// A response to a [`PeerRequest`].
@@ -106,6 +108,8 @@ pub(crate) enum PeerResponse {
     Announced(ElectionState),
     /// The results for a prefix of a batch's writes, each in the format of `Written`.
     BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
+    /// The entry that reads under the lease must wait for, or `None` if no lease is granted.
+    Lease(Option<EntryId>),
 }
 
 /// A member's report about its state in a checksum comparison.
@@ -141,7 +145,7 @@ impl PeerRequest {
             | Self::GetNodeInfo
             | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
-            Self::Space | Self::Announce { .. } | Self::Voucher(_) => 0,
+            Self::Space | Self::Announce { .. } | Self::Voucher(_) | Self::Lease => 0,
             Self::WriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
@@ -160,7 +164,7 @@ impl PeerRequest {
                 false
             }
             Self::Compare { .. } | Self::Withdraw { .. } | Self::Space => false,
-            Self::Announce { .. } | Self::Voucher(_) => false,
+            Self::Announce { .. } | Self::Voucher(_) | Self::Lease => false,
         }
     }
 
@@ -235,6 +239,9 @@ mod tests {
         let request = Bytes::from_static(b"ab");
         let opaque = PeerRequest::Opaque(request.clone());
         assert_eq!(encode_request(PeerRequest::Echo), b"\x01\x09\x00");
+        assert_eq!(encode_request(PeerRequest::Lease), b"\x01\x09\x0e");
+        let refusal = encode_response(PeerResponse::Lease(None));
+        assert_eq!(refusal, b"\x01\x09\x0e\x00");
         let write = |key| {
             encode_request(PeerRequest::Write {
                 request: request.clone(),

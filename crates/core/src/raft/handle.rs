@@ -5,7 +5,7 @@ use crate::raft::machine::MachineAdapter;
 use crate::raft::network::Network;
 use crate::raft::{OpenRaft, RaftShared, entry_id, scoped};
 use crate::state::LocalState;
-use crate::{EntryId, LogIndex, MemberError, NodeId, Peer, StateMachine};
+use crate::{EntryId, LogIndex, MemberError, NodeId, Peer, StateMachine, Term};
 use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,12 +35,17 @@ impl<M: StateMachine> Raft<M> {
     pub(crate) async fn start(shared: Arc<RaftShared<M>>) -> Result<Self, MemberError> {
         let state = &shared.state;
         let config = Arc::new(state.settings.raft()?);
+        if state.log.state().last.is_some() {
+            // The previous process may have made a promise or granted a lease just before it ended.
+            shared.vote_guard.promise(Term(0));
+        }
         let log = LogAdapter::new(
             state.log.clone(),
             state.settings.replication_bytes_max,
             state.log_size.clone(),
             state.applied.borrow().map(|id| id.index),
         );
+        let log = log.with_gate(shared.gate.clone());
         let machine = MachineAdapter::new(shared.clone());
         let network = Network::new(shared.clone());
         let node = state.node;
@@ -78,11 +83,14 @@ impl<M: StateMachine> Raft<M> {
 
     /// Sets whether this node may start elections.
     pub(crate) fn enable_elections(&self, enabled: bool) {
+        self.shared.timers.set_may_campaign(enabled);
         self.openraft.runtime_config().elect(enabled);
     }
 
-    /// Starts a leadership transfer to `to`. Returns `false` if Raft has stopped.
+    /// Starts a leadership transfer to `to`, once all read leases have ended. Returns `false` if
+    /// Raft has stopped.
     pub(crate) async fn transfer(&self, to: NodeId) -> bool {
+        let _grants = self.shared.gate.end_leases().await;
         let trigger = self.openraft.trigger();
         trigger.transfer_leader(to.get()).await.is_ok()
     }

@@ -48,8 +48,8 @@
 //! this term, the term's first entry is committed, so any later leader must have that entry, but no
 //! other node has received it. A single-node cluster therefore does not depend on a clock.
 //!
-//! Like openraft's own lease, this does not protect against clock drift, or against voters that
-//! forget their lease in a restart. If no lease is known here, the caller queries Raft's task.
+//! `vote_guard` keeps the members' promises across a restart, and adds a margin for clock drift. If
+//! no lease is known here, the caller queries Raft's task.
 
 use crate::raft::TypeConfig;
 use crate::{EntryId, NodeId, Term};

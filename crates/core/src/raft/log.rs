@@ -1,6 +1,7 @@
 //! Implements openraft's `RaftLogStorage` on top of [`LogStore`], converting callbacks to futures
 //! and entries to openraft's type.
 
+use super::gate::Gate;
 use super::wire::{entry_in, entry_out};
 use super::{LogId, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, vote_in, vote_out};
 use crate::state::LogSize;
@@ -14,6 +15,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::runtime::Handle;
 
 /// Adapts a [`LogStore`] for openraft. Clones share the log.
 #[derive(Clone)]
@@ -27,6 +29,7 @@ pub(crate) struct LogAdapter {
     applied: Option<LogIndex>,
     /// One past the last entry that is replayed at startup. Set by `read_committed`.
     replayed: Arc<AtomicU64>,
+    gate: Option<Arc<Gate>>,
 }
 
 /// Maximum number of bytes in one read when openraft requests a whole range.
@@ -50,7 +53,14 @@ impl LogAdapter {
             size,
             applied,
             replayed: Arc::new(AtomicU64::new(u64::MAX)),
+            gate: None,
         }
+    }
+
+    /// Makes the news of a sync pass through `gate`.
+    pub(super) fn with_gate(self, gate: Arc<Gate>) -> Self {
+        let gate = Some(gate);
+        Self { gate, ..self }
     }
 
     /// Reads entries from the start of `range` and advances it. Returns `None` if the log has no
@@ -245,7 +255,17 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     {
         let entries: Vec<Entry> = entries.into_iter().map(entry_out).collect();
         self.size.appended(&entries);
-        let done: Done<()> = Box::new(move |result| callback.io_completed(result.map_err(into_io)));
+        let gated = self.gate.clone().zip(entries.last().map(|last| last.id));
+        let runtime = Handle::current();
+        let done: Done<()> = Box::new(move |result| {
+            match gated.filter(|(gate, last)| result.is_ok() && !gate.try_pass(*last)) {
+                None => callback.io_completed(result.map_err(into_io)),
+                Some((gate, last)) => drop(runtime.spawn(async move {
+                    gate.pass(last).await;
+                    callback.io_completed(Ok(()));
+                })),
+            }
+        });
         self.log.append(entries, done);
         Ok(())
     }

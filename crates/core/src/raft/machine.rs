@@ -60,7 +60,9 @@ impl<M: StateMachine> MachineAdapter<M> {
         };
         let (state, term) = (&self.shared.state, first.id.term);
         state.epochs.keep_only(term).await;
-        state.record_delivered(entries.back().map(|last| last.id));
+        let last = entries.back().map(|last| last.id);
+        state.frontier.raise(last).await;
+        state.record_delivered(last);
         let mut last_failed = None;
         while state.trust.borrow().applies() {
             let applied = self.shared.worker.call(|applier| applier.apply(entries));

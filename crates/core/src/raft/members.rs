@@ -135,6 +135,12 @@ impl<M: StateMachine> Raft<M> {
         voters.iter().any(|set| set.contains(&node.get()))
     }
 
+    pub(super) fn is_only_member(&self) -> bool {
+        let metrics = self.openraft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().count() == 1
+    }
+
     /// Returns the current addresses of the member `node`.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {
         let known = self.stored().membership().get_node(&node.get()).cloned()?;
@@ -173,12 +179,21 @@ impl<M: StateMachine> Raft<M> {
         voters.filter(is_responsive).collect()
     }
 
-    /// Chooses the next leader: the most up-to-date of the other responsive voters that satisfy
-    /// `wanted`.
+    /// Chooses the next leader among the other responsive voters that satisfy `wanted`: the one
+    /// with the highest priority that has all committed entries, or else the most up-to-date one.
     pub(crate) fn successor(&self, wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let others = self.responsive_voters().into_iter();
         let others = others.filter(|voter| *voter != self.node() && wanted(*voter));
-        others.max_by_key(|voter| (self.follower(*voter).matched, Reverse(*voter)))
+        let committed = self.committed();
+        others.max_by_key(|voter| {
+            let matched = self.follower(*voter).matched;
+            let priority = self.shared.transport.leader_priority(*voter);
+            (
+                (matched >= committed).then_some(priority),
+                matched,
+                Reverse(*voter),
+            )
+        })
     }
 
     /// Returns `false` if the newest membership in the log has a different data directory under

@@ -11,8 +11,9 @@
 //!                                    wire                       message types
 //! ```
 //!
-//! `lease` checks the leader lease, `addresses` holds address overrides, and `timers` drives
-//! heartbeats and elections. `commit_notify` and `standby` reduce the number of messages to
+//! `lease` checks the leader lease, `vote_guard` delays votes until leases have ended, and `gate`
+//! delays commits for the holders of read leases. `addresses` holds address overrides, and `timers`
+//! drives heartbeats and elections. `commit_notify` and `standby` reduce the number of messages to
 //! followers. `shared` holds the state that all of these share.
 //!
 //! Node ids are plain `u64` inside openraft and [`NodeId`] outside. An out-of-range id from a peer
@@ -24,6 +25,9 @@
 //!   purge waits for the installation.
 //! - A leader counts itself toward a quorum only after its own flush, and a follower responds only
 //!   after its flush. Only entries of the current term are committed directly.
+//! - Only the responses on append streams and the callbacks of the log advance the commit position,
+//!   and either may be delayed.
+//! - A transfer request that names a third node only ends the receiver's lease for that term.
 //! - The state machine may lag: the log is replayed from `applied_state`. Openraft asserts
 //!   `purged <= snapshot <= applied`.
 //! - `ForwardToLeader` means that the entry was never appended, and `LogEntryDiscarded` means that
@@ -33,6 +37,7 @@ mod addresses;
 mod client;
 mod commit_notify;
 mod describe;
+mod gate;
 mod handle;
 mod lease;
 mod log;
@@ -50,10 +55,12 @@ mod stream;
 mod tasks;
 mod timers;
 mod view;
+mod vote_guard;
 mod wire;
 
 pub(crate) use addresses::Addresses;
 pub(crate) use describe::{describe, entry as describe_entry};
+pub(crate) use gate::HOLDER_DELAY_MAX;
 pub(crate) use handle::Raft;
 pub(crate) use log::LogAdapter;
 pub(crate) use members::{Change, ChangeOutcome};

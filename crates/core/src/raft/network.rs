@@ -5,7 +5,7 @@ use super::client::{Client, Purpose, Rpc, failed};
 use super::snapshot::{self, SnapshotPayload};
 use super::stream::stream;
 use super::wire::{AppendRequest, Ballot, ControlRequest, ControlResponse, ballot_in, transfer_in};
-use super::{RaftShared, RaftVote, TypeConfig};
+use super::{RaftShared, RaftVote, TypeConfig, vote_out};
 use crate::codec::CodecError;
 use crate::{Peer, StateMachine};
 use futures_util::Stream;
@@ -70,7 +70,9 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let request = ControlRequest::Heartbeat(AppendRequest::out(request, &self.shared().lease));
+        let shared = self.shared();
+        let request = AppendRequest::out(request, &shared.lease, &shared.state.frontier).await;
+        let request = ControlRequest::Heartbeat(request);
         match self.heartbeat(request, option.soft_ttl()).await? {
             ControlResponse::Heartbeat(beat) => convert(beat.into_raft()),
             _ => mismatch("a heartbeat"),
@@ -96,6 +98,10 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        let (guard, term) = (&self.shared().vote_guard, vote_out(&request.vote).term);
+        if !guard.allow_vote(term, request.leadership_transfer) {
+            return Err(failed("the previous leader's lease may still be valid"));
+        }
         let request = ControlRequest::Vote(Ballot::out(&request));
         vote(self.call(request, option.soft_ttl()).await?)
     }
@@ -124,6 +130,10 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        let term = vote_out(request.from_leader()).term;
+        if !self.shared().gate.allow_transfer(term) {
+            return Err(failed("a read lease is still valid"));
+        }
         let request = ControlRequest::transfer(&request, &self.shared().lease);
         match self.call(request, option.soft_ttl()).await? {
             ControlResponse::Transfer(response) => convert(transfer_in(response)),

@@ -74,7 +74,8 @@ async fn serve_appends<M: StateMachine>(
     let mut responses = std::pin::pin!(responses);
     while let Some(response) = responses.next().await {
         let response = response.map_err(stopped)?;
-        if response.is_ok() {
+        if let Ok(stored) = &response {
+            (shared.state.frontier.raise(stored.as_ref().map(entry_id))).await;
             let committed = commit_end.load(Ordering::Relaxed).checked_sub(1);
             shared.state.contact.record_append(committed.map(LogIndex));
         }
@@ -99,6 +100,7 @@ fn request_stream<M: StateMachine>(
             match receive_request(&mut *receiver, &*shared.state.log).await {
                 Ok(request) => request.map(|request| {
                     disable_elections_if_foreign(&request, &raft, &shared);
+                    withhold_votes(&request, &shared);
                     (request, (receiver, raft, shared))
                 }),
                 Err(error) => {
@@ -108,6 +110,16 @@ fn request_stream<M: StateMachine>(
             }
         },
     )
+}
+
+/// Makes the promise that an acknowledgement of `request` implies. This must happen before Raft
+/// sees the request, or a vote could slip in between. If this node has already voted for another
+/// leader, Raft rejects the request.
+fn withhold_votes<M: StateMachine>(
+    request: &AppendEntriesRequest<TypeConfig>,
+    shared: &RaftShared<M>,
+) {
+    shared.vote_guard.promise(vote_out(&request.vote).term);
 }
 
 /// Disables elections if `request` contains a membership that has a different data directory under
@@ -180,10 +192,12 @@ async fn handle_request<M: StateMachine>(
     raft: &OpenRaft<M>,
     shared: &RaftShared<M>,
 ) -> Result<ControlResponse, ServeError> {
+    let is_promised = || !shared.vote_guard.remaining().is_zero();
     Ok(match request {
         ControlRequest::Heartbeat(append) => {
             let request = append.into_raft()?;
             check_space(&request, &*shared.state.log)?;
+            withhold_votes(&request, shared);
             let committed = current_commit(&request);
             let response = raft.append_entries(request).await;
             let response = response.map_err(stopped)?;
@@ -193,12 +207,23 @@ async fn handle_request<M: StateMachine>(
             }
             ControlResponse::Heartbeat(HeartbeatResponse::out(&response))
         }
+        ControlRequest::Vote(ballot) if ballot.transfer || !is_promised() => {
+            let (term, is_transfer) = (ballot.vote.term, ballot.transfer);
+            let mut response = raft.vote(ballot.into_raft()?).await.map_err(stopped)?;
+            if response.vote_granted {
+                response.vote_granted = shared.vote_guard.allow_vote(term, is_transfer);
+            }
+            ballot_out(&response, &shared.lease)
+        }
         ControlRequest::Vote(ballot) => {
-            let response = raft.vote(ballot.into_raft()?).await.map_err(stopped)?;
+            // A pre-vote provides the rest of the rejection, without changing the term.
+            let mut response = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
+            response.vote_granted = false;
             ballot_out(&response, &shared.lease)
         }
         ControlRequest::PreVote(ballot) => {
-            let response = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
+            let mut response = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
+            response.vote_granted &= !is_promised();
             ballot_out(&response, &shared.lease)
         }
         ControlRequest::Transfer { from, to, last } => {

@@ -2,10 +2,12 @@
 
 use crate::raft::addresses::Addresses;
 use crate::raft::commit_notify::CommitNotifier;
+use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
 use crate::raft::snapshot::Inbox;
 use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;
+use crate::raft::vote_guard::VoteGuard;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
 use crate::{StateMachine, Transport};
 use std::sync::Arc;
@@ -20,6 +22,8 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub transport: Arc<dyn Transport>,
     /// Tracks lease revocations and the commit position that a lease read must include.
     pub lease: Arc<Lease>,
+    pub vote_guard: VoteGuard,
+    pub gate: Arc<Gate>,
     /// Decides when followers are notified of commits.
     pub commit_notifier: Arc<CommitNotifier>,
     pub timers: Timers,
@@ -80,6 +84,8 @@ impl<M: StateMachine> RaftShared<M> {
         let (cluster, members) = watch::channel(Arc::default());
         Arc::new(Self {
             replacer: Replacer::new(state.clone(), worker.clone()),
+            vote_guard: VoteGuard::new(state.lease_clock.clone()),
+            gate: Arc::new(Gate::new(state.node, state.lease_clock.clone())),
             state,
             worker,
             transport,

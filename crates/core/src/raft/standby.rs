@@ -19,7 +19,7 @@
 //! Standby affects only when a request is sent, never what counts as acknowledged. If a voter in
 //! the majority stalls, clients wait until the pause ends. The voter on standby is then needed for
 //! the majority, so it leaves standby. Read replicas are never on standby, because their purpose is
-//! to be up to date.
+//! to be up to date. Neither are the holders of read leases, which every commit needs.
 
 use crate::NodeId;
 use crate::state::Cluster;

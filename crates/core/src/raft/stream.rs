@@ -17,13 +17,15 @@
 //!
 //! Invariant 2: the link stays open in both directions until the last response has been read.
 
-use super::TypeConfig;
 use super::client::{Client, Rpc, unreachable};
 use super::wire::{AppendRequest, AppendResponse};
+use super::{TypeConfig, entry_id};
 use crate::codec::{self, CodecError};
 use crate::raft::commit_notify::CommitNotifier;
+use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
 use crate::raft::standby::{Standby, Streak};
+use crate::state::Frontier;
 use crate::{
     FrameReceiver, FrameSender, Lane, Link, LogIndex, NodeId, Settings, StateMachine,
     TransportError,
@@ -127,11 +129,15 @@ struct Requests {
     to: NodeId,
     window: Arc<Window>,
     lease: Arc<Lease>,
+    frontier: Arc<Frontier>,
+    gate: Arc<Gate>,
     commit_notifier: Arc<CommitNotifier>,
     standby: Arc<Standby>,
 }
 
 struct Responses {
+    from: NodeId,
+    gate: Arc<Gate>,
     receiver: Box<dyn FrameReceiver>,
     _writer: Writer,
     window: Arc<Window>,
@@ -170,11 +176,15 @@ where
         to: client.node(),
         window: window.clone(),
         lease: shared.lease.clone(),
+        frontier: shared.state.frontier.clone(),
+        gate: shared.gate.clone(),
         commit_notifier: shared.commit_notifier.clone(),
         standby: shared.append_standby.clone(),
     };
     let writing = requests.write_all(sender, input);
     let responses = Responses {
+        from: client.node(),
+        gate: shared.gate.clone(),
         receiver,
         _writer: Writer(TypeConfig::spawn(writing)),
         window,
@@ -197,7 +207,12 @@ impl Requests {
                 return;
             };
             slot.forget();
-            let Some(request) = self.commit_notifier.next(&mut input).await else {
+            // A holder's reads wait for commits, and commits wait for the holder.
+            let request = match self.gate.has_lease(self.to) {
+                true => input.next().await,
+                false => self.commit_notifier.next(&mut input).await,
+            };
+            let Some(request) = request else {
                 window.complete.send_replace(true);
                 drop(input);
                 // Invariant 2: dropping `sender` would half-close the connection, and many proxies
@@ -211,7 +226,10 @@ impl Requests {
                 "requests in flight exceed the window"
             );
             let passed = window.committed_without_follower(&request);
-            let frame = codec::encode(&AppendRequest::out(request, &self.lease));
+            let passed = passed.filter(|_| !self.gate.has_lease(self.to));
+            let request = AppendRequest::out(request, &self.lease, &self.frontier).await;
+            let frame = codec::encode(&request);
+            drop(request);
             if sender.send(frame).await.is_err() {
                 // The receiving half sees the same broken link and reports it.
                 return;
@@ -246,6 +264,8 @@ impl Responses {
                 if let Ok(Some(id)) = &response {
                     let end = id.index().saturating_add(1);
                     self.window.matched_end.fetch_max(end, Ordering::Relaxed);
+                    self.gate.acknowledge(self.from, entry_id(id));
+                    self.gate.pass(entry_id(id)).await;
                 }
                 self.done = response.is_err();
                 Some((Ok(response), self))
@@ -324,7 +344,7 @@ mod tests {
     use super::*;
     use crate::Transport;
     use crate::memory::{MemoryLog, MemoryNetwork};
-    use crate::state::Retention;
+    use crate::state::{LeaseClock, Retention};
 
     /// Rule 17: replication to a follower is cut off if it needs entries that must be purged. It
     /// continues if the follower is past those entries or its position is not known yet.
@@ -364,10 +384,15 @@ mod tests {
         let Link { sender, receiver } = link;
         let window = Arc::new(Window::new(4));
         window.in_flight.fetch_add(in_flight, Ordering::AcqRel);
+        let clock = LeaseClock::new(sqlrep_env::Env::inline(1).clock, &Settings::default());
+        let gate = Arc::new(Gate::new(NodeId::new(1).unwrap(), clock));
+        let to = NodeId::new(2).unwrap();
         let requests = Requests {
-            to: NodeId::new(2).unwrap(),
+            to,
             window: window.clone(),
             lease: Arc::default(),
+            frontier: Arc::default(),
+            gate: gate.clone(),
             commit_notifier: Arc::default(),
             standby: Arc::new(Standby::new(watch::channel(Arc::default()).1)),
         };
@@ -375,6 +400,8 @@ mod tests {
         let retention = Retention::new(Arc::new(MemoryLog::default()));
         let writer = async { Writer(TypeConfig::spawn(writing)) };
         Responses {
+            from: to,
+            gate,
             receiver,
             _writer: super::super::scoped(1, writer).await,
             window,

@@ -8,12 +8,15 @@
 //! | --- | --- | --- |
 //! | leader | no | triggered by this module |
 //! | had leader contact within the minimum election timeout | no | |
+//! | has promised not to vote, and isn't the only member | no | |
 //! | any other | yes | |
 //!
-//! Openraft still decides when to start an election, and no lease depends on a tick.
+//! A sole voter elects itself without a message that `vote_guard` could stop. After a restart, only
+//! the missing ticks make it wait for the leases that it has granted to read replicas.
 
-use crate::StateMachine;
-use crate::raft::Raft;
+use crate::raft::{Raft, vote_in};
+use crate::{StateMachine, Vote};
+use openraft::raft::TransferLeaderRequest;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -24,9 +27,16 @@ pub(crate) struct Timers {
     /// Whether heartbeats are paused.
     silent: AtomicBool,
     heartbeat: Notify,
+    /// Signals periodically that this node has no contact with a leader, and is free to vote.
+    silence: Notify,
+    may_campaign: AtomicBool,
 }
 
 impl Timers {
+    pub(super) fn set_may_campaign(&self, may_campaign: bool) {
+        self.may_campaign.store(may_campaign, Ordering::Relaxed);
+    }
+
     /// Records a received heartbeat. The thread is already awake, so this is a cheap moment to
     /// reset the timer. Append requests do not reset it, because they are too frequent.
     pub(super) fn record_heartbeat(&self) {
@@ -38,6 +48,33 @@ impl<M: StateMachine> Raft<M> {
     /// Sets whether this node sends heartbeats while it is the leader.
     pub(crate) fn enable_heartbeats(&self, enabled: bool) {
         self.shared.timers.silent.store(!enabled, Ordering::Relaxed);
+    }
+
+    /// Waits until an election may be due, because the leader has been silent.
+    pub(crate) async fn wait_for_silence(&self) {
+        self.shared.timers.silence.notified().await;
+    }
+
+    /// Lets openraft vote before its own lease for the leader of `vote` has expired. That lease
+    /// stays disabled for the rest of the term, and `vote_guard` takes its place.
+    pub(crate) async fn end_lease_for(&self, vote: Vote) {
+        let leader = vote.node.filter(|leader| *leader != self.node());
+        if let (Some(leader), Ok(vote)) = (leader, vote_in(vote)) {
+            let request = TransferLeaderRequest::new(vote, leader.get(), None);
+            // An error means that Raft has stopped.
+            self.openraft.handle_transfer_leader(request).await.ok();
+        }
+    }
+
+    /// Starts an election with a pre-vote, unless this node may not or has heard from a leader.
+    pub(crate) async fn campaign(&self) {
+        if self.shared.timers.may_campaign.load(Ordering::Relaxed)
+            && self.matches_own_directory()
+            && self.shared.vote_guard.remaining().is_zero()
+        {
+            // An error means that Raft has stopped.
+            self.openraft.trigger().elect(true).await.ok();
+        }
     }
 
     /// Runs the timers until Raft stops.
@@ -59,12 +96,19 @@ impl<M: StateMachine> Raft<M> {
         let state = self.state();
         let timeout = Duration::from_millis(state.settings.election_timeout_min_ms);
         loop {
-            let contact_age = state.contact.age().filter(|age| *age < timeout);
-            self.openraft.runtime_config().tick(contact_age.is_none());
+            let mut wait = timeout.saturating_sub(state.contact.age().unwrap_or(timeout));
+            if !self.is_only_member() {
+                wait = wait.max(self.shared.vote_guard.remaining());
+            }
+            self.openraft.runtime_config().tick(wait.is_zero());
+            if wait.is_zero() {
+                self.shared.timers.silence.notify_waiters();
+                wait = timeout;
+            }
             tokio::select! {
                 biased;
                 () = self.shared.timers.heartbeat.notified() => {}
-                () = tokio::time::sleep(timeout - contact_age.unwrap_or_default()) => {}
+                () = tokio::time::sleep(wait) => {}
             }
         }
     }

@@ -14,7 +14,7 @@ use super::{LogId, Membership, RaftEntry, RaftVote, TypeConfig, entry_id, log_id
 use super::{vote_in, vote_out};
 use crate::codec::{self, CodecError};
 use crate::raft::lease::Lease;
-use crate::state::Members;
+use crate::state::{Frontier, Members};
 use crate::{Entry, EntryId, LogIndex, NodeId, Payload, Peer, Vote};
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -92,10 +92,15 @@ pub(super) struct AppendRequest {
 }
 
 impl AppendRequest {
-    /// Converts a request for sending, and records its commit position in `lease`.
-    pub(super) fn out(request: AppendEntriesRequest<TypeConfig>, lease: &Lease) -> Self {
+    /// Converts a request for sending, once this node's own reads wait for its commit position.
+    pub(super) async fn out(
+        request: AppendEntriesRequest<TypeConfig>,
+        lease: &Lease,
+        frontier: &Frontier,
+    ) -> Self {
         let committed = request.leader_commit.as_ref().map(entry_id);
         lease.record_commit(committed);
+        frontier.raise(committed).await;
         Self {
             vote: vote_out(&request.vote),
             previous: request.prev_log_id.as_ref().map(entry_id),
@@ -169,7 +174,7 @@ impl AppendResponse {
 pub(super) struct Ballot {
     pub vote: Vote,
     pub last: Option<EntryId>,
-    transfer: bool,
+    pub transfer: bool,
 }
 
 impl Ballot {
@@ -430,8 +435,8 @@ mod tests {
     }
 
     /// Rule 42: a message that affects the lease is recorded before it can be sent.
-    #[test]
-    fn outgoing_messages_are_recorded_in_the_lease() {
+    #[tokio::test]
+    async fn outgoing_messages_are_recorded_in_the_lease() {
         let lease = Lease::default();
         let raft = |vote| vote_in(vote).unwrap();
         let append = AppendEntriesRequest {
@@ -441,7 +446,9 @@ mod tests {
             leader_commit: Some(log_id(id(2, 4))),
         };
         let before = lease.announced_end();
-        AppendRequest::out(append, &lease);
+        let frontier = Frontier::default();
+        AppendRequest::out(append, &lease, &frontier).await;
+        assert_eq!(frontier.entry(), Some(id(2, 4)));
         assert_eq!((before, lease.announced_end()), (0, 5));
         let (before, term) = (Term(vote().term.0 - 1), vote().term);
         let ended = || (lease.is_revoked(before), lease.is_revoked(term));

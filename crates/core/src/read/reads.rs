@@ -3,6 +3,8 @@
 use crate::deadline::after;
 use crate::peers::Peers;
 use crate::raft::{Raft, StepDown, Tasks};
+use crate::read::grants::Grants;
+use crate::read::holder::LeaseHolder;
 use crate::read::index::{Index, IndexKind, disk_full_error};
 use crate::read::rounds::{Rounds, rounds};
 use crate::state::LocalState;
@@ -37,6 +39,8 @@ pub(crate) struct Reads<M: StateMachine> {
     barriers: Index,
     /// Rounds that query Raft's task for the lease when it cannot be checked locally.
     leases: Rounds,
+    pub(crate) grants: Arc<Grants<M>>,
+    pub(crate) holder: Arc<LeaseHolder<M>>,
 }
 
 impl<M: StateMachine> Reads<M> {
@@ -53,8 +57,18 @@ impl<M: StateMachine> Reads<M> {
             let leader = leader.clone();
             async move { leader.leased_read_index().await }
         }));
+        let read_index = index(IndexKind::ReadIndex);
+        let grants = Arc::new(Grants::new(raft.clone(), read_index.local.clone()));
+        let holder = Arc::new(LeaseHolder::new(
+            raft.clone(),
+            peers.clone(),
+            grants.clone(),
+        ));
+        tasks.spawn(holder.clone().run());
         Self {
-            read_index: index(IndexKind::ReadIndex),
+            read_index,
+            grants,
+            holder,
             barriers: index(IndexKind::Barrier),
             leases,
             state: raft.state().clone(),
@@ -92,6 +106,25 @@ impl<M: StateMachine> Reads<M> {
         let ready = self.wait_until_ready(level, bound);
         let at = self.with_deadline(level, until, ready).await?;
         Ok(ReadPermit { at, level, until })
+    }
+
+    /// See [`Member::permit_by_lease`](crate::Member::permit_by_lease).
+    pub(crate) async fn permit_by_lease(&self, bound: ReadBound) -> Result<Duration, ReadError> {
+        let (level, remaining) = (ReadLevel::Linearizable, self.holder.use_lease());
+        if remaining.is_zero() {
+            return self.permit(level, bound).await.map(|_| remaining);
+        }
+        let frontier = self.state.frontier.entry();
+        if self
+            .try_fast_path(ReadLevel::None, bound)
+            .is_some_and(|at| Some(at) >= frontier)
+        {
+            return Ok(remaining);
+        }
+        let until = after(Instant::now(), bound.wait_max.unwrap_or(WAIT_MAX));
+        let ready = self.wait_until_applied(frontier, bound);
+        self.with_deadline(level, until, ready).await?;
+        Ok(remaining)
     }
 
     /// See [`Member::recheck`](crate::Member::recheck).
@@ -200,6 +233,14 @@ impl<M: StateMachine> Reads<M> {
             ReadLevel::Linearizable => Some(self.confirmed_index(&self.read_index).await?),
             ReadLevel::Strong => Some(self.confirmed_index(&self.barriers).await?),
         };
+        self.wait_until_applied(index, bound).await
+    }
+
+    async fn wait_until_applied(
+        &self,
+        index: Option<EntryId>,
+        bound: ReadBound,
+    ) -> Result<Option<EntryId>, ReadError> {
         if let Some((cluster, index)) = bound.at_least {
             self.wait_for_index(cluster, index).await?;
         }

@@ -2,8 +2,8 @@
 
 use crate::codec::CodecError;
 use crate::state::{
-    Contact, Done, Epochs, Fault, InFlight, KeyLimits, Keyed, Keys, Loads, LogSize, Metadata,
-    Origin, Retention, Ticker, Trust, TrustEvent,
+    Contact, Done, Epochs, Fault, Frontier, InFlight, KeyLimits, Keyed, Keys, LeaseClock, Loads,
+    LogSize, Metadata, Origin, Retention, Ticker, Trust, TrustEvent,
 };
 use crate::{
     AppliedState, DirectoryId, EntryId, LogIndex, LogStore, MachineError, MemberError, NodeId,
@@ -72,6 +72,8 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// The fatal error that requires the process to stop, if any.
     pub ended: watch::Sender<Option<MemberError>>,
     pub contact: Contact,
+    pub frontier: Arc<Frontier>,
+    pub lease_clock: LeaseClock,
     pub ticker: Ticker,
     pub retention: Arc<Retention>,
     pub log_size: Arc<LogSize>,
@@ -104,6 +106,8 @@ impl<M: StateMachine> LocalState<M> {
             node,
             directory,
             epochs: Epochs::start(&env, machine.clone()),
+            frontier: Arc::default(),
+            lease_clock: LeaseClock::new(env.clock.clone(), &settings),
             machine,
             log,
             env,

@@ -15,6 +15,7 @@
 //! | `checkpoint` | making the state durable |
 //! | `retention`, `log_size` | deciding which entries may be purged |
 //! | `contact` | leader contact and data freshness |
+//! | `frontier`, `lease_clock` | what a read under a lease waits for, and the time of leases |
 //! | `ticker` | aligned timers for periodic tasks |
 
 mod applier;
@@ -23,8 +24,10 @@ mod commit_delay;
 mod contact;
 mod envelope;
 pub(crate) mod epochs;
+mod frontier;
 pub(crate) mod in_flight;
 pub(crate) mod keys;
+mod lease_clock;
 mod loads;
 mod local;
 mod log_size;
@@ -40,9 +43,11 @@ pub(crate) use commit_delay::CommitDelay;
 pub(crate) use contact::Contact;
 pub(crate) use envelope::{Content, Envelope, Item, Metadata, Origin};
 pub(crate) use epochs::{BatchResult, Epochs};
+pub(crate) use frontier::Frontier;
 pub(crate) use in_flight::{Client, Done, InFlight, QueueResponse};
 pub use keys::{IdempotencyKey, InvalidKey, KeyLimits};
 pub(crate) use keys::{Key, Keyed, Keys};
+pub(crate) use lease_clock::LeaseClock;
 pub(crate) use loads::{LoadEnd, LoadStep, Loads, Staged};
 pub(crate) use local::{LocalState, Start, StateInputs};
 pub(crate) use log_size::LogSize;

@@ -268,7 +268,7 @@ impl<M: StateMachine> Proposer<M> {
         // A node that is alone has no clients left from an earlier leader.
         if self.state.metadata.borrow().members.peers.len() > 1 {
             let term_began = *self.state.term_began.borrow();
-            self.queue.wait_for_reclaim(term_began).await;
+            self.queue.wait_for_reclaim(wanted.term, term_began).await;
         }
         let mut in_flight = self.state.in_flight.count();
         in_flight.wait_for(|count| *count == 0).await.ok();

@@ -1,7 +1,7 @@
 //! Requests for exclusive use of the writer, and the record of the transaction that holds it.
 
 use super::{Position, Queue, State, Waited, Waiting};
-use crate::WriteError;
+use crate::{Term, WriteError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -77,11 +77,19 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.state().reclaim_time = time;
     }
 
+    pub(crate) fn skip_reclaims(&self, term: Term) {
+        self.state().unclaimed = Some(term);
+        self.filled.notify_one();
+    }
+
     /// Waits until a transaction reclaims the writer, or its time to do so has passed. Only the
     /// proposer may call this.
-    pub(crate) async fn wait_for_reclaim(&self, term_began: Instant) {
+    pub(crate) async fn wait_for_reclaim(&self, term: Term, term_began: Instant) {
         let end = term_began + self.state().reclaim_time;
-        while Instant::now() < end && !self.is_exclusive_next(|request| request.reclaims) {
+        while Instant::now() < end
+            && self.state().unclaimed != Some(term)
+            && !self.is_exclusive_next(|request| request.reclaims)
+        {
             // The loop's condition tells the two results apart.
             timeout_at(end, self.filled.notified()).await.ok();
         }

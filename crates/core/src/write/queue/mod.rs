@@ -18,7 +18,7 @@ pub(crate) use exclusive::{Exclusive, ExclusiveRequest};
 
 use crate::deadline::after;
 use crate::state::{Client, QueueResponse};
-use crate::{Settings, WriteError};
+use crate::{Settings, Term, WriteError};
 use exclusive::Holder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -72,6 +72,8 @@ struct State<Q, R, G> {
     bytes: usize,
     /// How long a new leader keeps the writer free for a transaction that reclaims it.
     reclaim_time: Duration,
+    /// The term in which no transaction is going to reclaim the writer.
+    unclaimed: Option<Term>,
     /// The error for new requests once the queue is closed.
     closed: Option<WriteError>,
     /// Number of active pauses. Nothing is taken out while it is nonzero.
@@ -110,6 +112,7 @@ impl<Q, R, G> Queue<Q, R, G> {
             count: 0,
             bytes: 0,
             reclaim_time: Duration::ZERO,
+            unclaimed: None,
             closed: None,
             pauses: 0,
         };

@@ -1,0 +1,95 @@
+//! Transfers leadership to a healthy voter with a higher priority.
+//!
+//! Priorities have no effect on votes and elections, because the least preferred node may have the
+//! only complete log.
+
+use crate::cluster::Membership;
+use crate::peers::{PeerRequest, PeerResponse};
+use crate::write::ReserveOptions;
+use crate::{EntryId, NodeId, StateMachine};
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Interval between two checks, and the longest wait for a response or for the writer.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The least and the greatest number of consecutive checks that a voter must pass. The number
+/// doubles with each attempt, in case the voter can't take or keep the leadership.
+const CHECKS: (u32, u32) = (10, 160);
+
+/// Time after the last attempt at which the number of checks is reset.
+const RESET_AFTER: Duration = Duration::from_secs(300);
+
+impl<M: StateMachine> Membership<M> {
+    pub(super) async fn run_priorities(self: Arc<Self>) {
+        let (mut required, mut attempted) = (CHECKS.0, Instant::now());
+        let (mut passed, mut committed) = (BTreeMap::<NodeId, u32>::new(), None);
+        loop {
+            self.state.ticker.next(INTERVAL).await;
+            let healthy = self.healthy_preferred_voters(committed).await;
+            committed = self.raft.committed();
+            let count = |node| (node, passed.get(&node).map_or(1, |it| it.saturating_add(1)));
+            passed = healthy.into_iter().map(count).collect();
+            if attempted.elapsed() > RESET_AFTER {
+                required = CHECKS.0;
+            }
+            let ready = passed.iter().filter(|(_, count)| **count >= required);
+            let priority = |node: &NodeId| self.raft.shared.transport.leader_priority(*node);
+            if let Some(to) = ready.map(|(node, _)| *node).max_by_key(priority)
+                && self.hand_over(to).await
+            {
+                (required, attempted) = ((required * 2).min(CHECKS.1), Instant::now());
+                passed.clear();
+            }
+        }
+    }
+
+    /// Returns the voters with a higher priority than this leader's that have the entry
+    /// `committed`, are in service and have space.
+    async fn healthy_preferred_voters(&self, committed: Option<EntryId>) -> Vec<NodeId> {
+        let (raft, own) = (&self.raft, self.state.settings.leader_priority);
+        if raft.leader_term().is_none() {
+            return Vec::new();
+        }
+        let preferred = raft.responsive_voters().into_iter().filter(|node| {
+            *node != raft.node()
+                && raft.shared.transport.leader_priority(*node) > own
+                && raft.follower(*node).matched >= committed
+        });
+        let deadline = Instant::now() + INTERVAL;
+        let checks = preferred.map(|node| async move {
+            let response = self.peers.call(node, PeerRequest::Space, deadline).await;
+            matches!(response, Ok(PeerResponse::Space(true))).then_some(node)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    /// Attempts a transfer between two transactions. Returns false if the writer stays in use.
+    async fn hand_over(&self, to: NodeId) -> bool {
+        let is_loading = || self.state.loads.borrow().staged.is_some();
+        let holder = self.writes.queue.holder();
+        if is_loading() || holder.is_some_and(|holder| holder.held > INTERVAL) {
+            return false;
+        }
+        let _lock = self.lock_changes().await;
+        let _grants = self.raft.shared.gate.end_leases().await;
+        let mut options = ReserveOptions::new(INTERVAL);
+        (options.interactive, options.client) = (false, "leadership transfer".to_owned());
+        let reserved = self.writes.reserve(options, || {}).await;
+        let Some(writer) = reserved.ok().filter(|_| !is_loading()) else {
+            return false;
+        };
+        let _pause = self.writes.queue.pause();
+        drop(writer);
+        let node = self.state.node;
+        tracing::info!(%node, %to, "transferring leadership to a node with a higher priority");
+        if let Err(error) = self.transfer_once(Some(to)).await {
+            let error = error.error();
+            tracing::warn!(%node, %to, %error, "failed to transfer leadership");
+        }
+        true
+    }
+}

@@ -1,0 +1,85 @@
+//! The *frontier*: the newest entry that a client of any node may have seen, as far as this node's
+//! read lease is concerned (safety rule 48: read leases).
+//!
+//! A follower raises the frontier before it acknowledges an entry, and a leader before it announces
+//! a commit. Every node raises it before it applies an entry. A read under a lease waits until the
+//! frontier is applied.
+//!
+//! Entries are ordered by term first. An entry that is never committed therefore stops delaying
+//! reads when the first entry of a later term is applied.
+
+use crate::EntryId;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Tells the readers outside this member that their states are outdated unless they contain an
+/// entry. Returns how long some of them may take to notice, which is normally zero.
+pub(crate) type Observer = Box<dyn Fn(EntryId) -> Duration + Send>;
+
+#[derive(Default)]
+pub(crate) struct Frontier(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    entry: Option<EntryId>,
+    observer: Option<Observer>,
+    /// The time at which the readers that the observer failed to reach will have stopped.
+    settled: Option<Instant>,
+}
+
+impl Frontier {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn entry(&self) -> Option<EntryId> {
+        self.state().entry
+    }
+
+    pub(crate) fn set_observer(&self, observer: Observer) {
+        self.state().observer = Some(observer);
+    }
+
+    /// Returns once no read can begin on a state before `entry`.
+    pub(crate) async fn raise(&self, entry: Option<EntryId>) {
+        if let Some(settled) = self.notify(entry) {
+            tokio::time::sleep_until(settled).await;
+        }
+    }
+
+    /// The observer runs under the lock, so that a second caller can't overtake it.
+    fn notify(&self, entry: Option<EntryId>) -> Option<Instant> {
+        let mut state = self.state();
+        if let Some(entry) = entry.filter(|_| entry > state.entry) {
+            state.entry = Some(entry);
+            let delay = state.observer.as_ref().map(|observer| observer(entry));
+            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                state.settled = Some(Instant::now() + delay);
+            }
+        }
+        state.settled.take_if(|settled| *settled <= Instant::now());
+        state.settled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LogIndex, Term};
+
+    /// Rule 48: if readers can't be notified, every acknowledgement waits until they have stopped.
+    #[tokio::test(start_paused = true)]
+    async fn readers_that_cannot_be_notified_are_waited_for() {
+        let (frontier, delay) = (Frontier::default(), Duration::from_millis(100));
+        frontier.set_observer(Box::new(move |_| delay));
+        let (term, index) = (Term(1), LogIndex(5));
+        let raise = async || {
+            let began = Instant::now();
+            frontier.raise(Some(EntryId { term, index })).await;
+            began.elapsed()
+        };
+        assert_eq!(tokio::join!(raise(), raise()), (delay, delay));
+        assert_eq!(raise().await, Duration::ZERO);
+    }
+}

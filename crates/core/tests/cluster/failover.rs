@@ -1,0 +1,45 @@
+//! The time until writes resume after the leader is lost.
+
+use super::lab::{Lab, MS, timed};
+use super::*;
+use tokio::time::sleep;
+
+/// This also checks the behavior of openraft that `Raft::end_lease_for` relies on.
+#[tokio::test(start_paused = true)]
+async fn writes_resume_within_half_a_second_after_the_leader_dies() {
+    for seed in seeds(9) {
+        for (voters, restarts) in [(3, false), (5, false), (3, true)] {
+            let mut lab = Lab::form((voters, 0), seed, |_, _| {}).await;
+            lab.network.set_latency(MS);
+            lab.node(1).push("last").await.unwrap();
+            lab.kill(1).await;
+            if restarts {
+                lab.boot(1).await;
+            }
+            let took = timed(lab.write_anywhere("new")).await;
+            let expected = 300 * MS..450 * MS;
+            assert!(expected.contains(&took), "{voters}, {restarts}: {took:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_is_merely_silent_keeps_the_full_timeouts() {
+    let lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    let term = lab.node(1).member.status().term;
+    lab.node(1).push("last").await.unwrap();
+    lab.network.isolate(node(1));
+    sleep(850 * MS).await;
+    assert!(lab.nodes.iter().all(|it| it.member.status().term == term));
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_seen_by_a_minority_do_not_depose_the_leader() {
+    let lab = Lab::form((3, 0), 1, |id, traits| traits.sees_refusals = id == 2).await;
+    let term = lab.node(1).member.status().term;
+    lab.cut(1, 2);
+    sleep(10 * SECOND).await;
+    lab.network.heal();
+    lab.node(2).send("new").await.unwrap();
+    assert!(lab.nodes.iter().all(|it| it.member.status().term == term));
+}
