@@ -9,6 +9,7 @@ use sqlrep_pages_wire::{
 };
 
 use crate::error::{Error, Result};
+use crate::ffi::shared::continuous_time;
 use crate::link::Link;
 use crate::process::DatabaseId;
 use crate::sleep;
@@ -106,13 +107,12 @@ impl Client {
         if self.link().is_some() {
             return Ok(());
         }
-        let wants_slot = self.marker.level == Level::Local;
-        let mut greeted = self.greet(wants_slot, limit);
+        let mut greeted = self.greet(true, limit);
         if matches!(greeted, Err(Error::Rejected(_)))
             && self.follows_marker
             && crate::markers::refresh_cluster(&mut self.marker)
         {
-            greeted = self.greet(wants_slot, limit);
+            greeted = self.greet(true, limit);
         }
         // The board is only an optimization, and the process may lack permission to write to it.
         if !greeted? {
@@ -210,13 +210,13 @@ impl Client {
         self.is_in_transaction = true;
         if let Some(link) = self.link() {
             link.activate();
-            if let Some(state) = link.leased_state() {
+            if let Some(state) = link.leased_state(level) {
                 return Ok((state, Pages::default()));
             }
         }
         let mut backoff = self.backoff();
         loop {
-            let requested = Instant::now();
+            let requested = continuous_time();
             let since = self.database.with(|database| database.cache.state());
             let pinned = match self.call(&Request::Begin { level, since }, backoff.limit()) {
                 Ok(Response::Pinned(pinned)) if has_page_size(&pinned.pages, &pinned.state) => {
@@ -231,7 +231,7 @@ impl Client {
             (self.database).with(|database| database.cache.advance(pinned.state, changes));
             self.cache(&pinned.state, &pinned.pages);
             if let Some(link) = self.link() {
-                link.start_lease(pinned.state, pinned.counter, requested);
+                link.start_lease(&pinned, level, requested);
             }
             return Ok((pinned.state, pinned.pages));
         }
@@ -257,6 +257,16 @@ impl Client {
                 database.cache.insert(state, number, image);
             }
         });
+    }
+
+    /// Fills `image` with a page from the process's cache or the node's, or returns false.
+    pub(crate) fn read_cached(&mut self, state: &State, number: u32, image: &mut [u8]) -> bool {
+        let cached = self.database.with(|database| {
+            let found = database.cache.get(state, number);
+            found.map(|found| image.copy_from_slice(found))
+        });
+        let board = self.link().and_then(|link| link.board());
+        cached.is_some() || board.is_some_and(|board| board.read_page(state, number, image))
     }
 
     /// Reads page `first` and up to `count - 1` following pages.

@@ -36,6 +36,7 @@
     reason = "this crate runs in the application's process, never in the simulation"
 )]
 
+mod board;
 mod cache;
 mod client;
 mod commit;

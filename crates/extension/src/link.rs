@@ -6,12 +6,15 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
-use sqlrep_pages_wire::{Message, Request, Response, State, Welcome, board, read_message};
+use sqlrep_pages_wire::{
+    Level, Message, Pinned, Request, Response, State, Welcome, board, read_message,
+};
 
-use crate::ffi::os::{self, Mapping};
+use crate::board::Board;
+use crate::ffi::os;
+use crate::ffi::shared::{self, continuous_time};
 use crate::process::{self, DatabaseId, Owner};
 
 /// Size of the receive buffer, and the size to which an idle link reduces its other buffer.
@@ -26,6 +29,9 @@ struct Socket {
     stream: Option<UnixStream>,
     owner: Owner,
     deadline: Instant,
+    /// Whether the first response is still due. The node's shared cache may come with it.
+    is_new: bool,
+    cache: Option<File>,
 }
 
 impl Socket {
@@ -39,7 +45,12 @@ impl Read for Socket {
         if !os::wait_until_readable(self.stream().as_raw_fd(), self.deadline)? {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        self.stream().read(buffer)
+        if !self.is_new {
+            return self.stream().read(buffer);
+        }
+        let (bytes, cache) = shared::receive(self.stream(), buffer)?;
+        (self.is_new, self.cache) = (false, cache);
+        Ok(bytes)
     }
 }
 
@@ -72,8 +83,10 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
 /// A pin that later transactions can reuse.
 struct Lease {
     state: State,
+    level: Level,
     counter: u64,
-    end: Instant,
+    /// The end, in continuous time.
+    end: Duration,
 }
 
 pub(crate) struct Link {
@@ -81,8 +94,8 @@ pub(crate) struct Link {
     buffer: Vec<u8>,
     /// The length of the requests at the start of `buffer` that are held back.
     unsent_bytes: usize,
-    /// The board and the offset of this link's slot.
-    slot: Option<(Arc<Mapping>, usize)>,
+    /// The board and this link's slot.
+    slot: Option<(Arc<Board>, u32)>,
     lease: Option<Lease>,
 }
 
@@ -95,6 +108,8 @@ impl Link {
             stream: Some(stream),
             owner: Owner::current(),
             deadline: Instant::now(),
+            is_new: true,
+            cache: None,
         };
         Ok(Self {
             socket: BufReader::with_capacity(BUFFER_BYTES, socket),
@@ -143,33 +158,28 @@ impl Link {
         welcome: &Welcome,
         database: DatabaseId,
     ) -> io::Result<()> {
+        let cache = self.socket.get_mut().cache.take();
         let Some(slot) = welcome.slot else {
             return Ok(());
         };
-        let is_current = |mapping: &Arc<Mapping>| {
-            mapping.word(0).load(SeqCst).to_ne_bytes() == board::MAGIC
-                && u64::from_le(mapping.word(board::ID_OFFSET).load(SeqCst)) == welcome.board_id
-        };
+        let is_current = |board: &Arc<Board>| board.has_id(welcome.board_id);
         let known = database.with(|database| database.board.clone());
-        let mapping = match known.filter(is_current) {
-            Some(mapping) => mapping,
+        let board = match known.filter(is_current) {
+            Some(board) => board,
             None => {
-                let mut options = File::options();
-                let file = options.read(true).write(true).open(board::path(socket))?;
-                let mapping = Some(Arc::new(Mapping::new(&file, board::BYTES)?));
-                let mapping = mapping.filter(is_current);
-                database.with(|database| database.board.clone_from(&mapping));
-                mapping.ok_or_else(|| io::Error::other("the board belongs to another node"))?
+                let board = Some(Arc::new(Board::map(socket, cache.as_ref())?)).filter(is_current);
+                database.with(|database| database.board.clone_from(&board));
+                board.ok_or_else(|| io::Error::other("the board belongs to another node"))?
             }
         };
-        self.slot = Some((mapping, board::slot_offset(slot)));
+        self.slot = Some((board, slot));
         Ok(())
     }
 
     /// Tells the node that the connection is in a transaction and needs its pin.
     pub(crate) fn activate(&self) {
-        if let Some((mapping, offset)) = &self.slot {
-            mapping.word(*offset).store(1_u64.to_le(), SeqCst);
+        if let Some((board, slot)) = &self.slot {
+            board.set_active(*slot, true);
         }
     }
 
@@ -179,26 +189,40 @@ impl Link {
             self.buffer = Vec::new();
         }
         match &self.slot {
-            Some((mapping, offset)) => mapping.word(*offset).store(0, SeqCst),
+            Some((board, slot)) => board.set_active(*slot, false),
             None => self.send(&Request::End)?,
         }
         Ok(())
     }
 
-    /// Returns the pinned state if it is still the node's newest. The slot must be active.
-    pub(crate) fn leased_state(&self) -> Option<State> {
-        let ((mapping, _), lease) = (self.slot.as_ref()?, self.lease.as_ref()?);
-        let counter = u64::from_le(mapping.word(board::COUNTER_OFFSET).load(SeqCst));
-        (counter == lease.counter && Instant::now() < lease.end).then_some(lease.state)
+    pub(crate) fn board(&self) -> Option<&Board> {
+        Some(&self.slot.as_ref()?.0)
     }
 
-    /// Records a pin that was requested at time `requested`.
-    pub(crate) fn start_lease(&mut self, state: State, counter: u64, requested: Instant) {
-        self.lease = (counter != 0).then(|| Lease {
-            state,
-            counter,
-            end: requested + board::LEASE,
-        });
+    /// Returns the pinned state if it still satisfies `level`. The slot must be active.
+    pub(crate) fn leased_state(&self, level: Level) -> Option<State> {
+        let (board, lease) = (self.board()?, self.lease.as_ref()?);
+        let is_valid = (level == Level::Local || level == lease.level)
+            && board.counter(level) == lease.counter
+            && continuous_time()? < lease.end;
+        is_valid.then_some(lease.state)
+    }
+
+    /// Records a pin that was requested at `level`, at the continuous time `requested`.
+    pub(crate) fn start_lease(
+        &mut self,
+        pinned: &Pinned,
+        level: Level,
+        requested: Option<Duration>,
+    ) {
+        self.lease = requested
+            .filter(|_| pinned.counter != 0)
+            .map(|requested| Lease {
+                state: pinned.state,
+                level,
+                counter: pinned.counter,
+                end: requested + board::LEASE,
+            });
     }
 
     pub(crate) fn end_lease(&mut self) {

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::board::Board;
 use crate::cache::Cache;
-use crate::ffi::os::Mapping;
 
 /// The shared state of the database behind one socket. It outlives the connections, because many
 /// applications open a connection for each request.
@@ -16,7 +16,7 @@ use crate::ffi::os::Mapping;
 pub(crate) struct Database {
     socket: PathBuf,
     pub cache: Cache,
-    pub board: Option<Arc<Mapping>>,
+    pub board: Option<Arc<Board>>,
     /// Whether the mount is in WAL mode, if this process has failed to store that.
     pub unstored_wal_mode: Option<bool>,
 }

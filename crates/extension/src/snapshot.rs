@@ -129,11 +129,7 @@ impl Snapshot {
             return Ok(());
         }
         if self.received.get(number).is_none() {
-            let cached = client.database.with(|database| {
-                let found = database.cache.get(&self.pinned, number);
-                found.map(|found| image.copy_from_slice(found))
-            });
-            if cached.is_some() {
+            if client.read_cached(&self.pinned, number, image) {
                 return Ok(());
             }
             let size_max = u32::try_from(IMAGE_BYTES_MAX / image.len()).unwrap_or(1);
@@ -142,8 +138,9 @@ impl Snapshot {
                 // The node has restarted since the connection's own commit, which is then the only
                 // state that it can still provide. The overlay hides the pages that differ.
                 (Err(Error::SnapshotLost(_)), Some(base)) if base != self.pinned => {
+                    let pages = client.read(base, number, count)?;
                     self.pinned = base;
-                    client.read(base, number, count)?
+                    pages
                 }
                 (result, _) => result?,
             };

@@ -201,6 +201,10 @@ pub struct NodeOptions {
     pub cluster_settings: BTreeMap<String, String>,
     /// The heartbeat and election timeouts.
     pub profile: Profile,
+    /// This node's preference for being the leader. The leader transfers leadership to a voter with
+    /// a higher value once that voter has been healthy for 10 s. It has no effect with a custom
+    /// transport. Defaults to 0.
+    pub leader_priority: i32,
     /// Memory limit in bytes for page images. Defaults to 128 MiB.
     pub version_bytes_max: u64,
     /// Memory limit in bytes for one transaction, including its journal and temporary files.
@@ -333,6 +337,7 @@ impl NodeOptions {
             has_initial_data: false,
             cluster_settings: BTreeMap::new(),
             profile: Profile::Standard,
+            leader_priority: 0,
             version_bytes_max: 128 << 20,
             transaction_bytes_max: 32 << 20,
             log_cache_bytes_max: 8 << 20,
@@ -379,6 +384,7 @@ impl NodeOptions {
         };
         settings.reap_voter_ms = ms(self.reap_voter_after);
         settings.reap_learner_ms = ms(self.reap_learner_after);
+        settings.leader_priority = self.leader_priority;
         settings.rejoin_after_removal = self.rejoin_after_removal;
         if self.can_be_called() {
             settings.rejoin_wait_ms = ms(Some(self.rejoin_wait));

@@ -63,6 +63,8 @@ pub(crate) fn release(options: &NodeOptions) -> String {
     own.extensions = !options.extensions.is_empty();
     own.loads = true;
     own.vouchers = true;
+    own.leases = true;
+    own.leader_priority = options.leader_priority;
     own.sql_memory_bytes = Some(options.sql_memory_bytes_max);
     own.rules = Some(options.rules_max.number());
     own.encode(crate::RELEASE, options.origin.as_deref())

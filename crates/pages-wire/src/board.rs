@@ -8,6 +8,7 @@
 //! | 0 | node | [`MAGIC`] |
 //! | 8 | node | a random ID, which [`Welcome`](crate::Welcome) repeats |
 //! | 16 | node | the counter |
+//! | 24 | node | the counter if its state is up to date under a read lease, and otherwise 0 |
 //! | 64 + 64 × slot | client | 1 while the connection is in a transaction, and otherwise 0 |
 //!
 //! A connection with a slot keeps its pin between transactions. To begin, it sets its slot to 1 and
@@ -20,6 +21,10 @@
 //! side therefore sees the other's write. Correctness doesn't depend on this order, because every
 //! read names its state. The node sets the counter to 0 while it must not serve reads, and when it
 //! stops.
+//!
+//! A pin from a linearizable request is compared with the word at offset 24 instead. The node clears
+//! that word before any node can expose a newer state, and gives such a pin a counter only if its
+//! read lease lasts for at least [`LEASE`]. On a node without leases, the word is always 0.
 //!
 //! A client that accesses a truncated mapping crashes, so a node never truncates a board. At
 //! startup it sets the counter of an existing board to 0, deletes that file and creates a new one.
@@ -35,6 +40,10 @@ pub const ID_OFFSET: usize = 8;
 
 /// The offset of the counter.
 pub const COUNTER_OFFSET: usize = 16;
+
+/// The offset of the counter for linearizable reads.
+#[doc(hidden)]
+pub const LEASED_COUNTER_OFFSET: usize = 24;
 
 /// The number of slots. Further connections work without a slot.
 pub const SLOTS: u32 = 4095;

@@ -21,7 +21,7 @@
 //! A node that receives a malformed or unexpected message responds with
 //! [`FailureKind::Incompatible`] and closes the connection.
 //!
-//! The [`board`] lets a client begin a local read without a round trip.
+//! The [`board`] lets a client begin a read without a round trip.
 //!
 //! This crate performs no I/O of its own. Blocking code can use [`read_message`]. Asynchronous code
 //! reads [`HEADER_BYTES`] bytes, passes them to [`body_length`], reads the body and calls
@@ -35,6 +35,8 @@ mod error;
 mod marker;
 mod message;
 mod pages;
+#[doc(hidden)]
+pub mod shared_pages;
 
 pub use codec::{BODY_BYTES_MAX, HEADER_BYTES, Message, TEXT_BYTES_MAX, body_length, read_message};
 pub use error::WireError;

@@ -6,7 +6,7 @@
 //! | Part | 32nds |
 //! | --- | --- |
 //! | Requests and large responses in flight | 10, of which registered protocols get 4 |
-//! | Pages that are newer than the database file | 5 |
+//! | Pages that are newer than the database file | 5, of which a mount's shared cache gets 2 |
 //! | Result rows of queries | 4 |
 //! | SQLite, for queries and sessions | 3, plus [`SQL_BYTES`] |
 //! | SQLite, for the running write | 3, plus [`SQL_BYTES`] |

@@ -164,6 +164,18 @@ impl ServerOptions {
         Ok(())
     }
 
+    /// Returns the size of the page cache that applications share. Under a memory limit, it is
+    /// subtracted from the node's memory for pages.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn reserve_shared_cache(&mut self) -> usize {
+        let mut bytes = 128 << 20;
+        if self.memory.is_some() {
+            bytes = self.node.version_bytes_max / 5 * 2;
+            self.node.version_bytes_max -= bytes;
+        }
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
     /// Subtracts the memory for registered protocols from the HTTP API's limit. Returns the amount
     /// for each protocol, or `None` if no memory limit is set or no protocol is registered.
     pub(crate) fn reserve_protocol_memory(&mut self) -> Option<usize> {

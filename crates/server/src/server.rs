@@ -210,7 +210,7 @@ async fn serve<E: From<ServerError>>(
     let mut signals = signals.transpose().map_err(ServerError::Runtime)?;
     let sockets = Sockets::bind(&mut options, clients).await?;
     let mut moving = move_in(&mut options)?;
-    let mut mounts = Mounts::bind(&options)?;
+    let mut mounts = Mounts::bind(&mut options)?;
     let takeover = &options.node.backup_takeover;
     let auto_backup = options.auto_backup.take();
     options.auto_backup = auto_backup.map(|backup| backup.with_takeover(takeover.clone()));

@@ -145,6 +145,7 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("mount_check_failing", "1 while a mount has lost one of its files, or its marker belongs to another cluster; /status shows the cause"),
     ("mount_check_failures_total", "Failed checks of this node's mounts"),
     ("mount_check_successes_total", "Successful checks of this node's mounts"),
+    ("mount_lease_misses_total", "Reads with --mount-reads=lease that needed a round trip, because the node had no lease"),
 ];
 
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.

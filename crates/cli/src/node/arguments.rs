@@ -314,6 +314,12 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_PROFILE", help_heading = MEMBERSHIP)]
     pub(crate) profile: Option<Profile>,
 
+    /// Preference for being the leader. The leadership moves to a voter with a higher value once
+    /// that voter has been healthy for 10 s. Default: 0
+    #[arg(long, env = "SQLREP_LEADER_PRIORITY", value_name = "N", allow_negative_numbers = true,
+          help_heading = MEMBERSHIP)]
+    pub(crate) leader_priority: Option<i32>,
+
     /// Destination of the cluster's continuous backup, as a URL (see docs/backups.md). Use the same
     /// value on all nodes. Default: none
     #[arg(long, env = "SQLREP_BACKUP", value_name = "URL", help_heading = BACKUP)]

@@ -14,6 +14,8 @@ use std::str::FromStr;
 pub(crate) enum Reads {
     /// A read sees every write that has completed on any node
     Linearizable,
+    /// The same without a round trip, if the machines' clock rates differ by at most 10%
+    Lease,
     /// A read sees this node's database, without a round trip
     Local,
 }
@@ -60,6 +62,7 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
         if arguments.mount_reads == Some(Reads::Local) {
             mount.reads = MountReads::Local;
         }
+        mount.leases = arguments.mount_reads == Some(Reads::Lease);
         if arguments.mount_begin == Some(Begin::Immediate) && !read_only {
             mount.begin = BeginMode::Immediate;
         }

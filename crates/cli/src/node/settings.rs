@@ -130,6 +130,7 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
     node.reap_voter_after = arguments.reap_node_timeout.map(|period| period.0);
     node.reap_learner_after = arguments.reap_read_only_node_timeout.map(|period| period.0);
     set(&mut node.profile, arguments.profile.map(Profile::into));
+    set(&mut node.leader_priority, arguments.leader_priority);
     let join_timeout = nonzero(arguments.bootstrap_expect_timeout);
     set(&mut node.enter_wait_max, join_timeout);
     let rejoin_wait = arguments.rejoin_wait.map(|period| period.0);

@@ -22,6 +22,7 @@ pub(crate) mod os;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod preload;
+pub(crate) mod shared;
 mod transaction_end;
 mod types;
 mod vfs;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Once;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use super::catching;
@@ -162,12 +162,16 @@ unsafe impl Sync for Mapping {}
 
 impl Mapping {
     pub(crate) fn new(file: &File, bytes: usize) -> io::Result<Self> {
+        Self::with_protection(file, bytes, PROT_READ_WRITE)
+    }
+
+    fn with_protection(file: &File, bytes: usize, protection: c_int) -> io::Result<Self> {
         if file.metadata()?.len() < bytes as u64 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let (anywhere, descriptor) = (std::ptr::null_mut(), file.as_raw_fd());
         // SAFETY: The kernel chooses an unused range of addresses.
-        let address = unsafe { mmap(anywhere, bytes, PROT_READ_WRITE, MAP_SHARED, descriptor, 0) };
+        let address = unsafe { mmap(anywhere, bytes, protection, MAP_SHARED, descriptor, 0) };
         if address.addr() == usize::MAX {
             return Err(io::Error::last_os_error());
         }
@@ -183,6 +187,29 @@ impl Mapping {
         // truncates the file.
         let words = unsafe { &*self.0 };
         &words[offset / 8]
+    }
+}
+
+/// A whole file that another process writes.
+pub(crate) struct ReadOnlyMapping(Mapping);
+
+impl ReadOnlyMapping {
+    pub(crate) fn new(file: &File) -> io::Result<Self> {
+        // A smaller processor may implement the load of a word with a write.
+        if !cfg!(target_pointer_width = "64") {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let bytes = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+        Mapping::with_protection(file, bytes / 8 * 8, PROT_READ).map(Self)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.0.len() * 8
+    }
+
+    /// Returns the word at a byte offset. Only relaxed loads are allowed on read-only memory.
+    pub(crate) fn word(&self, offset: usize) -> [u8; 8] {
+        self.0.word(offset).load(Ordering::Relaxed).to_ne_bytes()
     }
 }
 

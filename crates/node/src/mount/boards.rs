@@ -4,10 +4,13 @@
 //! Invariant: the counter is written before a newer state is returned to any connection, under the
 //! same lock. A client that sees an unchanged counter has therefore missed nothing that another
 //! client has seen.
+//!
+//! Invariant (safety rule 48: read leases): the counter for linearizable reads is 0 unless its
+//! state contains the frontier.
 
 use super::stopped;
 use crate::machine::Member;
-use sqlrep_core::LogIndex;
+use sqlrep_core::{EntryId, LogIndex, Term};
 use sqlrep_pages_wire::board;
 use sqlrep_store::{Checksum, Pin, PinKind, Store};
 use std::collections::BTreeMap;
@@ -42,8 +45,9 @@ pub(super) type BoardId = u64;
 
 struct Board {
     file: Arc<dyn BoardFile>,
-    /// The counter in the file, or `None` if writing it has failed.
-    written: Option<u64>,
+    /// The two counters in the file, or `None` if writing them has failed.
+    written: Option<[u64; 2]>,
+    has_leases: bool,
     /// Whether the node is stopping. The counter stays 0, and open transactions keep their pins.
     is_retired: bool,
     /// The assigned slots, and the pins of their connections.
@@ -56,6 +60,12 @@ struct State {
     /// The generation and checksum that `counter` stands for, or `None` if pins must not be reused.
     current: Option<(u64, Checksum)>,
     counter: u64,
+    /// The newest entry that any node may have exposed.
+    frontier: Option<EntryId>,
+    /// The position of `current`, while linearizable reads may reuse it.
+    leased: Option<EntryId>,
+    /// The time until which a client may reuse a pin for linearizable reads.
+    reused_until: Option<Instant>,
     /// The newest commit that has been reported to a client.
     required: LogIndex,
 }
@@ -75,26 +85,42 @@ fn is_idle(file: &dyn BoardFile, slot: u32) -> bool {
 }
 
 impl Board {
-    fn write_counter(&mut self, counter: u64) {
+    fn write_counter(&mut self, counter: u64, is_leased: bool) {
         let counter = if self.is_retired { 0 } else { counter };
-        if self.written != Some(counter) {
+        let counters = [counter, counter * u64::from(is_leased && self.has_leases)];
+        if self.written != Some(counters) {
             // After a failure, clients notice a change only when their leases expire.
-            let written = (self.file).write_at(board::COUNTER_OFFSET, &counter.to_le_bytes());
-            self.written = written.ok().map(|()| counter);
+            let words = counters.map(u64::to_le_bytes);
+            let written = (self.file).write_at(board::COUNTER_OFFSET, words.as_flattened());
+            self.written = written.ok().map(|()| counters);
         }
     }
 }
 
 impl State {
-    /// Writes the counter for `current` to all boards. Returns the value for clients.
-    fn publish(&mut self, current: Option<(u64, Checksum)>) -> u64 {
+    /// Makes a new pin the current state, unless it lacks a commit that has been reported.
+    fn follow(&mut self, pin: &Pin) {
+        let index = pin.end().position.map_or(0, |position| position.index);
+        self.set_current((index >= self.required.0).then(|| identity(pin)));
+    }
+
+    fn set_current(&mut self, current: Option<(u64, Checksum)>) {
         if self.current != current {
-            (self.current, self.counter) = (current, self.counter + 1);
+            (self.current, self.counter, self.leased) = (current, self.counter + 1, None);
         }
-        let counter = current.map_or(0, |_| self.counter);
+    }
+
+    fn invalidate(&mut self) {
+        self.set_current(None);
+        self.write_counters();
+    }
+
+    /// Writes the counters for `current` to all boards. Returns the value for clients.
+    fn write_counters(&mut self) -> u64 {
+        let counter = self.current.map_or(0, |_| self.counter);
         let mut is_written = true;
         for board in self.boards.values_mut() {
-            board.write_counter(counter);
+            board.write_counter(counter, self.leased.is_some());
             is_written &= board.written.is_some();
         }
         if is_written { counter } else { 0 }
@@ -116,11 +142,17 @@ impl Boards {
     }
 
     /// Initializes an empty file as a board.
-    pub(super) fn attach(&self, file: Arc<dyn BoardFile>, id: BoardId) -> io::Result<BoardId> {
+    pub(super) fn attach(
+        &self,
+        file: Arc<dyn BoardFile>,
+        id: BoardId,
+        has_leases: bool,
+    ) -> io::Result<BoardId> {
         file.write_at(0, &board::initial_contents(id))?;
         let board = Board {
             file,
-            written: Some(0),
+            written: Some([0; 2]),
+            has_leases,
             is_retired: false,
             slots: BTreeMap::new(),
         };
@@ -132,7 +164,7 @@ impl Boards {
     pub(super) fn retire(&self, id: BoardId) {
         if let Some(board) = self.state().boards.get_mut(&id) {
             board.is_retired = true;
-            board.write_counter(0);
+            board.write_counter(0, false);
         }
     }
 
@@ -145,9 +177,43 @@ impl Boards {
     pub(super) fn pin_newest(&self) -> (Arc<Pin>, u64) {
         let mut state = self.state();
         let pin = self.store.pin(PinKind::Sql);
-        let index = pin.end().position.map_or(0, |position| position.index);
-        let current = (index >= state.required.0).then(|| identity(&pin));
-        (Arc::new(pin), state.publish(current))
+        state.follow(&pin);
+        (Arc::new(pin), state.write_counters())
+    }
+
+    /// Like [`pin_newest`](Self::pin_newest), after a linearizable permit for which the node's read
+    /// lease had `remaining` time left.
+    pub(super) fn pin_under_lease(&self, remaining: Duration) -> (Arc<Pin>, u64) {
+        let mut state = self.state();
+        let pin = self.store.pin(PinKind::Sql);
+        state.follow(&pin);
+        let position = pin.end().position.map(|position| EntryId {
+            term: Term(position.term),
+            index: LogIndex(position.index),
+        });
+        let is_leased = remaining >= board::LEASE && position >= state.frontier;
+        if is_leased {
+            state.leased = position;
+        }
+        let counter = state.write_counters();
+        let counter = if is_leased { counter } else { 0 };
+        if counter != 0 {
+            state.reused_until = Some(Instant::now() + board::LEASE);
+        }
+        (Arc::new(pin), counter)
+    }
+
+    /// Stops linearizable reads from reusing a state that lacks `entry`. Returns the time for which
+    /// they may still do so, if a board can't be written.
+    pub(super) fn raise_frontier(&self, entry: EntryId) -> Duration {
+        let mut state = self.state();
+        state.frontier = Some(entry);
+        if state.leased.take_if(|leased| *leased < entry).is_some() {
+            state.write_counters();
+        }
+        let has_failed = state.boards.values().any(|board| board.written.is_none());
+        let reused_until = state.reused_until.filter(|_| has_failed);
+        reused_until.map_or(Duration::ZERO, |end| end.duration_since(Instant::now()))
     }
 
     /// Stops clients from reusing their pins if the pages have changed. The next pin gets a new
@@ -157,7 +223,7 @@ impl Boards {
         let (generation, newest) = (self.store.generation(), self.store.committed());
         let index = newest.position.map_or(0, |position| position.index);
         if state.current != Some((generation, newest.checksum)) || index < state.required.0 {
-            state.publish(None);
+            state.invalidate();
         }
     }
 
@@ -265,7 +331,7 @@ async fn follow_changes(member: &Member, boards: &Boards, board: BoardId) {
 async fn follow_quarantines(member: &Member, boards: &Boards, board: BoardId) {
     loop {
         member.wait_until_out_of_service().await;
-        boards.state().publish(None);
+        boards.state().invalidate();
         boards.sweep(board);
         sleep(SWEEP_INTERVAL).await;
     }

@@ -285,7 +285,7 @@ impl Connection {
         let (pin, counter) = self
             .mounts
             .reader
-            .pin_newest(level, self.client.wait_max)
+            .pin_newest(level, self.mount.options.leases, self.client.wait_max)
             .await?;
         self.set_pin(Some(pin.clone()));
         let pinned = self

@@ -24,8 +24,10 @@ mod connection;
 mod frames;
 mod holds;
 mod reading;
+mod reclaims;
 mod seat;
 mod service;
+mod shared_cache;
 mod socket;
 mod state;
 mod workers;
@@ -33,6 +35,7 @@ mod workers;
 pub use boards::BoardFile;
 pub use service::PageService;
 pub(crate) use service::PagesStop;
+pub use shared_cache::CacheMemory;
 pub use socket::PageServiceOptions;
 pub(crate) use state::Mounts;
 

@@ -1,6 +1,7 @@
 //! Pins states for connections, and reads their pages.
 
 use super::boards::Boards;
+use super::shared_cache::{CacheMemory, SharedCache};
 use super::unavailable;
 use super::workers::PageWorkers;
 use crate::inline::inline_writes_max;
@@ -12,8 +13,8 @@ use sqlrep_pages_wire::{
     CHANGED_PAGES_MAX, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Pages, Pinned, State,
 };
 use sqlrep_store::{Checksum, EntryEnd, PageNumber, Pin, Store, StoreError};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Maximum number of pages that are sent without a request, or read on the connection's thread.
@@ -49,6 +50,9 @@ pub(super) struct PageReader {
     boot: u64,
     /// One more than the last generation that a linearizable read has found to be current.
     current_generation: AtomicU64,
+    cache: OnceLock<SharedCache>,
+    /// Number of reads that needed a round trip although their mount uses leases.
+    pub(super) lease_misses: AtomicU64,
 }
 
 impl PageReader {
@@ -67,7 +71,13 @@ impl PageReader {
             inline_reads: AtomicUsize::new(0),
             boot: storage.env().entropy.next(),
             current_generation: AtomicU64::new(0),
+            cache: OnceLock::new(),
+            lease_misses: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn share_pages(&self, memory: Arc<dyn CacheMemory>) {
+        self.cache.get_or_init(|| SharedCache::new(memory));
     }
 
     fn describe_state(&self, generation: u64, end: &EntryEnd) -> State {
@@ -118,35 +128,30 @@ impl PageReader {
         index: LogIndex,
         wait_max: Duration,
     ) -> Result<(), Failure> {
-        self.permit_pages(ReadLevel::None, index, wait_max).await
+        let permit = (self.member).permit(ReadLevel::None, self.bound(index, wait_max));
+        permit.await.map(drop).map_err(unavailable)
     }
 
-    async fn permit_pages(
-        &self,
-        level: ReadLevel,
-        index: LogIndex,
-        wait_max: Duration,
-    ) -> Result<(), Failure> {
+    fn bound(&self, index: LogIndex, wait_max: Duration) -> ReadBound {
         let is_applied = self.newest_state().index >= index.0;
-        let bound = ReadBound {
+        ReadBound {
             at_least: (!is_applied).then(|| (self.member.cluster(), index)),
             wait_max: Some(wait_max),
             ..ReadBound::default()
-        };
-        let permit = self.member.permit(level, bound).await;
-        permit.map(drop).map_err(unavailable)
+        }
     }
 
     /// Pins the newest state once it satisfies `level`. Also returns the board's counter.
     pub(super) async fn pin_newest(
         &self,
         level: Level,
+        has_leases: bool,
         wait_max: Duration,
     ) -> Result<(Arc<Pin>, u64), Failure> {
         let wait_max = self.gate.admit(wait_max).await.map_err(unavailable)?;
         // After a restart or a repair, this node may lack entries that it has served before.
         let current = &self.current_generation;
-        if self.member.status().removed {
+        if self.member.is_removed() {
             // The node forgets its removal when it can no longer reach the cluster.
             current.store(0, Ordering::Release);
             let message = "the node was removed from its cluster, so its database is outdated; \
@@ -158,10 +163,18 @@ impl PageReader {
             Level::Local if current.load(Ordering::Acquire) == generation => ReadLevel::None,
             _ => ReadLevel::Linearizable,
         };
-        let required = self.boards.required();
-        self.permit_pages(level, required, wait_max).await?;
+        let bound = self.bound(self.boards.required(), wait_max);
+        let pinned = if has_leases && level == ReadLevel::Linearizable {
+            let remaining = self.member.permit_by_lease(bound).await;
+            let remaining = remaining.map_err(unavailable)?;
+            (self.lease_misses).fetch_add(remaining.is_zero().into(), Ordering::Relaxed);
+            self.boards.pin_under_lease(remaining)
+        } else {
+            let permit = self.member.permit(level, bound).await;
+            permit.map_err(unavailable)?;
+            self.boards.pin_newest()
+        };
         current.fetch_max(generation, Ordering::AcqRel);
-        let pinned = self.boards.pin_newest();
         self.check_in_service(wait_max).await?;
         Ok(pinned)
     }
@@ -214,10 +227,19 @@ impl PageReader {
             let message = format!("page {first} doesn't exist in a database of {last} pages");
             return Err(Failure::new(FailureKind::Rejected, message));
         }
-        self.read_pages(pin, numbers).await
+        let pages = self.read_pages(pin, numbers).await?;
+        // A scan reads ahead, so it saves few requests and would displace the other pages.
+        if let Some(cache) = self.cache.get().filter(|_| count == 1) {
+            cache.insert(&self.pinned_state(pin), first, &pages.images);
+        }
+        Ok(pages)
     }
 
     async fn read_pages(&self, pin: &Arc<Pin>, numbers: Vec<u32>) -> Result<Pages, Failure> {
+        if let Some(cache) = self.cache.get() {
+            let failed = |error| unavailable(format!("failed to write the shared cache: {error}"));
+            cache.follow(pin, self.pinned_state(pin)).map_err(failed)?;
+        }
         if numbers.is_empty() {
             return Ok(Pages::default());
         }

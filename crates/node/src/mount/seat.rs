@@ -9,7 +9,7 @@ use super::state::Mounts;
 use crate::WRITE_WAIT_MAX;
 use crate::peer::{self, HoldId, PeerRequest, PeerResponse, Progress, WriterCall, WriterResult};
 use sqlrep_core::{EntryId, LogIndex, NodeId, Retry, WriteError};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -44,6 +44,8 @@ pub(super) struct Seat {
     /// A description of the client.
     client: String,
     state: Mutex<State>,
+    /// Set once the transaction has had the writer, so that the node can report that.
+    writer: OnceLock<Arc<()>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -84,6 +86,7 @@ impl Seat {
             mounts,
             client,
             state,
+            writer: OnceLock::new(),
         })
     }
 
@@ -97,6 +100,7 @@ impl Seat {
         loop {
             let error = match self.call_for_writer(deadline).await {
                 Ok(Progress::Granted { index, checksum }) => {
+                    self.writer.get_or_init(|| self.mounts.writers.clone());
                     let mut state = self.state();
                     (state.is_granted, state.reclaims) = (true, true);
                     return Ok(Turn::Granted { index, checksum });

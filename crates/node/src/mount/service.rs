@@ -4,7 +4,7 @@ use super::connection::Connection;
 use super::frames::{Frames, Stream};
 use super::socket::{Mount, PageServiceOptions};
 use super::state::Mounts;
-use super::{boards, unavailable};
+use super::{boards, reclaims, unavailable};
 use crate::{Mode, NodeError};
 use futures_util::future::BoxFuture;
 use sqlrep_pages_wire::{Failure, FailureKind, Response};
@@ -48,10 +48,8 @@ impl PageService {
             ));
         }
         let attach = |file| {
-            mounts
-                .reader
-                .boards
-                .attach(file, mounts.storage.env().entropy.next())
+            let id = mounts.storage.env().entropy.next();
+            mounts.reader.boards.attach(file, id, options.leases)
         };
         let board = options.board.clone().map(attach).transpose();
         let board = board
@@ -59,9 +57,18 @@ impl PageService {
         if let Some(board) = board {
             let stopping = stop.0.subscribe();
             let (member, boards) = (mounts.peers.member.clone(), mounts.reader.boards.clone());
+            if options.leases {
+                let boards = boards.clone();
+                member.observe_frontier(move |entry| boards.raise_frontier(entry));
+            }
             tokio::spawn(boards::maintain(member, boards, board, stopping));
         }
-        mounts.mark_mounted();
+        if let Some(memory) = &options.cache {
+            mounts.reader.share_pages(memory.clone());
+        }
+        if mounts.mark_mounted() {
+            reclaims::allow(mounts.clone(), stop.0.subscribe());
+        }
         Ok(Self(Arc::new(Mount {
             mounts,
             board,

@@ -1,6 +1,7 @@
 //! The options and the state of one socket.
 
 use super::boards::{BoardFile, BoardId};
+use super::shared_cache::CacheMemory;
 use super::state::Mounts;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,6 +21,12 @@ pub struct PageServiceOptions {
     /// An empty file that clients map as their board. Without a board, every read transaction
     /// begins with a request to the node.
     pub board: Option<Arc<dyn BoardFile>>,
+    /// Whether linearizable reads use a read lease.
+    #[doc(hidden)]
+    pub leases: bool,
+    /// The memory that clients map as their shared cache. All sockets of a node must use the same.
+    #[doc(hidden)]
+    pub cache: Option<Arc<dyn CacheMemory>>,
 }
 
 impl Default for PageServiceOptions {
@@ -29,6 +36,8 @@ impl Default for PageServiceOptions {
             writer_timeout: Duration::from_secs(30),
             connections_max: 4096,
             board: None,
+            leases: false,
+            cache: None,
         }
     }
 }

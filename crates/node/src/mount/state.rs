@@ -8,11 +8,6 @@ use crate::requests::Gate;
 use crate::storage::Storage;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-
-/// Time for which a new leader keeps the writer free. It covers a new connection with TLS at the
-/// longest supported round-trip time.
-const RECLAIM_TIME: Duration = Duration::from_millis(300);
 
 /// The mounts of the database.
 pub(crate) struct Mounts {
@@ -22,6 +17,8 @@ pub(crate) struct Mounts {
     pub(super) reader: PageReader,
     pub(crate) holds: HoldService,
     is_mounted: OnceLock<()>,
+    /// Each transaction that has had the writer keeps a clone.
+    pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
     pub(super) commits: AtomicU64,
     pub(super) writer_timeouts: AtomicU64,
@@ -39,6 +36,7 @@ impl Mounts {
             storage,
             workers,
             is_mounted: OnceLock::new(),
+            writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
             writer_timeouts: AtomicU64::new(0),
@@ -46,9 +44,14 @@ impl Mounts {
         }
     }
 
-    pub(super) fn mark_mounted(&self) {
-        self.is_mounted.get_or_init(|| ());
-        self.peers.member.allow_reclaims(RECLAIM_TIME);
+    /// Returns whether this is the first mount.
+    pub(super) fn mark_mounted(&self) -> bool {
+        self.is_mounted.set(()).is_ok()
+    }
+
+    /// Returns whether an open transaction on this node has had the writer.
+    pub(crate) fn has_writer(&self) -> bool {
+        Arc::strong_count(&self.writers) > 1
     }
 
     /// Returns the metric values by name. A node without a mount has none.
@@ -56,6 +59,7 @@ impl Mounts {
         let metrics = [
             ("mount_connections", &self.connections),
             ("mount_commits_total", &self.commits),
+            ("mount_lease_misses_total", &self.reader.lease_misses),
             ("mount_writer_timeouts_total", &self.writer_timeouts),
             ("mount_writer_process_id", &self.writer_process),
         ];

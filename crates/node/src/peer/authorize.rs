@@ -91,6 +91,7 @@ impl Authorizer {
             PeerRequest::Query { .. }
             | PeerRequest::Changes(_)
             | PeerRequest::Describe
+            | PeerRequest::HasWriter
             | PeerRequest::BackedUp { .. }
             | PeerRequest::LegacyAddress
             | PeerRequest::Address { .. } => return None,

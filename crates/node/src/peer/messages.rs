@@ -68,6 +68,8 @@ pub(crate) enum PeerRequest {
     Writer(WriterCall),
     /// Fetches change events, or exchanges the position of the webhook.
     Changes(ChangesCall),
+    /// Asks whether a client of a mount has the writer, and will reclaim it from a new leader.
+    HasWriter,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -83,6 +85,7 @@ pub(crate) enum PeerResponse {
     Address(Option<String>),
     Writer(WriterResult),
     Changes(ChangesResult),
+    HasWriter(bool),
 }
 
 /// A call to a session on another node.
@@ -239,6 +242,8 @@ mod tests {
             assert_eq!(encode(&request)[..], expected);
         }
         assert_eq!(encode(&PeerRequest::Describe)[..], [1, 1]);
+        assert_eq!(encode(&PeerRequest::HasWriter)[..], [1, 12]);
+        assert_eq!(encode(&PeerResponse::HasWriter(true))[..], [1, 9, 1]);
         let backed_up = PeerRequest::BackedUp {
             index: LogIndex(5),
             urgent: true,

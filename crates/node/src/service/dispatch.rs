@@ -121,6 +121,7 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
         }
         PeerRequest::Writer(call) => PeerResponse::Writer(database.mounts.holds.serve(call).await),
         PeerRequest::Changes(call) => PeerResponse::Changes(database.feed.serve(call).await),
+        PeerRequest::HasWriter => PeerResponse::HasWriter(database.mounts.has_writer()),
         PeerRequest::LegacyAddress => members.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => members.advertised.respond(&protocol),
         PeerRequest::Load(step) => {

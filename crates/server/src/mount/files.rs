@@ -236,6 +236,7 @@ impl MountFiles {
             Some(start) if start.starts_with(&board::MAGIC) => {
                 let old = Board(File::options().write(true).open(&path).map_err(at(&path))?);
                 old.write_at(board::COUNTER_OFFSET, &[0; 8])?;
+                old.write_at(board::LEASED_COUNTER_OFFSET, &[0; 8])?;
                 fs::remove_file(&path)
             }
             Some(_) => Err(in_the_way(&path, "a board")),

@@ -1,10 +1,12 @@
 //! Accepts the connections of applications on the sockets of a server's mounts.
 
+use super::Mount;
 use super::files::MountFiles;
+#[cfg(target_os = "linux")]
+use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
-use super::{Mount, MountReads};
 use crate::{ServerError, ServerOptions};
-use sqlrep_node::{Node, PageService, PageServiceOptions};
+use sqlrep_node::{CacheMemory, Node, PageService, PageServiceOptions};
 use sqlrep_pages_wire::{Failure, FailureKind, HEADER_BYTES, Message, Response, body_length};
 use std::io;
 use std::sync::Arc;
@@ -27,7 +29,49 @@ pub(crate) struct Mounts {
     bound: Vec<Bound>,
     markers: Vec<WatchedMarker>,
     connections_max: usize,
+    cache: Cache,
     tasks: JoinSet<()>,
+}
+
+/// The shared page cache, if there is one.
+#[derive(Clone, Default)]
+struct Cache {
+    #[cfg(target_os = "linux")]
+    memory: Option<Arc<SharedMemory>>,
+}
+
+#[cfg(target_os = "linux")]
+impl Cache {
+    fn create(options: &mut ServerOptions) -> Self {
+        let memory = SharedMemory::create(options.reserve_shared_cache()).inspect_err(|error| {
+            tracing::warn!(%error, "failed to create the shared page cache; reads will be slower");
+        });
+        let memory = memory.ok().map(Arc::new);
+        Self { memory }
+    }
+
+    fn memory(&self) -> Option<Arc<dyn CacheMemory>> {
+        Some(self.memory.clone()?)
+    }
+
+    fn send_on(&self, stream: UnixStream) -> SharingStream {
+        SharingStream::new(stream, self.memory.clone())
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+impl Cache {
+    fn create(_: &mut ServerOptions) -> Self {
+        Self::default()
+    }
+
+    fn memory(&self) -> Option<Arc<dyn CacheMemory>> {
+        None
+    }
+
+    fn send_on(&self, stream: UnixStream) -> UnixStream {
+        stream
+    }
 }
 
 struct Bound {
@@ -61,13 +105,17 @@ impl Drop for Bound {
 
 impl Mounts {
     /// Creates the markers and sockets. Applications that connect wait until they are served.
-    pub(crate) fn bind(options: &ServerOptions) -> Result<Self, ServerError> {
+    pub(crate) fn bind(options: &mut ServerOptions) -> Result<Self, ServerError> {
         let bind = |mount: &Mount| {
             mount.check(options)?;
             Bound::new(mount).map_err(|error| mount.error(error))
         };
         Ok(Self {
             bound: options.mounts.iter().map(bind).collect::<Result<_, _>>()?,
+            cache: match options.mounts.iter().any(Mount::has_board) {
+                true => Cache::create(options),
+                false => Cache::default(),
+            },
             connections_max: options.http.connections_max,
             tasks: JoinSet::new(),
             markers: Vec::new(),
@@ -87,9 +135,13 @@ impl Mounts {
             options.read_only = mount.read_only;
             options.writer_timeout = mount.writer_timeout;
             options.connections_max = self.connections_max;
-            if mount.reads == MountReads::Local {
+            options.leases = mount.leases;
+            let mut cache = Cache::default();
+            if mount.has_board() {
                 options.board = Some(Arc::new(files.create_board().map_err(failed)?));
+                cache = self.cache.clone();
             }
+            options.cache = cache.memory();
             let service = node.page_service(options);
             let service = service.map_err(|error| mount.error(error))?;
             let marker = WatchedMarker::new(mount, files.clone(), node)?;
@@ -98,7 +150,7 @@ impl Mounts {
             let listener = UnixListener::from_std(listener).map_err(failed)?;
             self.tasks.spawn(async move {
                 reject_until_admitted(&listener, obstacle).await;
-                accept(listener, service).await;
+                accept(listener, service, cache).await;
             });
             tracing::info!(path = %mount.path.display(), mount.read_only, "mounted the database");
         }
@@ -151,7 +203,7 @@ async fn reject(mut stream: UnixStream, reason: String) -> io::Result<()> {
     stream.write_all(&response).await
 }
 
-async fn accept(listener: UnixListener, service: PageService) {
+async fn accept(listener: UnixListener, service: PageService, cache: Cache) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -163,7 +215,7 @@ async fn accept(listener: UnixListener, service: PageService) {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
                     if let Some(stream) = PageService::admit(stream).await {
-                        connections.spawn(service.serve(stream));
+                        connections.spawn(service.serve(cache.send_on(stream)));
                     }
                 }
                 Err(error) => {

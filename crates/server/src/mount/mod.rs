@@ -3,7 +3,7 @@
 //! ```text
 //!   PATH                the marker, which the application opens
 //!   PATH-socket         the socket, on which `sqlrep_node::PageService` serves the pages
-//!   PATH-socket.board   the board, if reads are local
+//!   PATH-socket.board   the board, if reads are local or use leases
 //!   .NAME-sqlrep        the guard, which makes the library reject any other file at PATH
 //! ```
 //!
@@ -20,6 +20,8 @@ mod move_in;
 mod origin;
 #[cfg(unix)]
 mod reads;
+#[cfg(target_os = "linux")]
+mod shared_memory;
 #[cfg(unix)]
 mod watcher;
 
@@ -47,6 +49,9 @@ pub struct Mount {
     pub read_only: bool,
     /// The consistency level of reads. Default: linearizable.
     pub reads: MountReads,
+    /// Whether linearizable reads use a read lease instead of a round trip to a quorum. They then
+    /// depend on the rates of the machines' clocks differing by at most 10%. Default: false.
+    pub leases: bool,
     /// When a transaction that starts with a plain BEGIN acquires the writer. Default: at its first
     /// write.
     pub begin: BeginMode,
@@ -65,6 +70,7 @@ impl Mount {
             path: path.into(),
             read_only: false,
             reads: MountReads::default(),
+            leases: false,
             begin: BeginMode::default(),
             permissions: 0o600,
             writer_timeout: sqlrep_node::PageServiceOptions::default().writer_timeout,
@@ -85,6 +91,11 @@ impl Mount {
     #[doc(hidden)]
     pub fn record_origin(file: &Path, cluster: u64) {
         origin::record(file, sqlrep_core::ClusterId(cluster));
+    }
+
+    /// Returns whether transactions can begin without a request to the node.
+    pub(crate) fn has_board(&self) -> bool {
+        self.leases || self.reads == MountReads::Local
     }
 
     fn error(&self, why: impl std::fmt::Display) -> ServerError {
@@ -112,7 +123,7 @@ pub(crate) struct Mounts;
 
 #[cfg(not(unix))]
 impl Mounts {
-    pub(crate) fn bind(options: &ServerOptions) -> Result<Self, ServerError> {
+    pub(crate) fn bind(options: &mut ServerOptions) -> Result<Self, ServerError> {
         let checked = options.mounts.iter().try_for_each(|it| it.check(options));
         checked.map(|()| Self)
     }

@@ -1,6 +1,7 @@
 //! `sqlrep mount`, with applications that don't load the library.
 #![cfg(target_os = "linux")]
 
+use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use crate::command::{Run, program, run, sqlrep};
 use crate::waiting::until;
@@ -99,6 +100,19 @@ fn statements_have_the_same_results_as_on_a_plain_database() {
     let run = run(command, "");
     assert_eq!(run.code, Some(0), "{}\n{}", run.err, daemons[0].log());
     cluster.assert_same_checksums();
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_read_under_a_lease_misses_no_write_while_the_node_is_frozen() {
+    let mut cluster = Mounted::start(&[LEASE]);
+    cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
+    let (leader, follower) = cluster.leader_and_follower();
+    let daemon = Daemon::start(&cluster, follower);
+    let (connection, node) = (daemon.open(), &cluster.nodes[follower]);
+    let read = || number(&connection, READ).ok()?.try_into().ok();
+    let nodes = [node, &cluster.nodes[leader]];
+    assert_read_misses_no_write(nodes, read, [&|| node.pause(), &|| node.resume()]);
 }
 
 #[test]

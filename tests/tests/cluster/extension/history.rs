@@ -65,7 +65,16 @@ fn transfer_leadership(cluster: &Mounted, to: usize) {
 /// leadership moves.
 #[test]
 fn applications_and_http_clients_are_linearizable_together() {
-    let (cluster, history) = (Mounted::start(&[]), History::default());
+    check_history(&[]);
+}
+
+#[test]
+fn applications_with_leases_and_http_clients_are_linearizable_together() {
+    check_history(&["--mount-reads=lease"]);
+}
+
+fn check_history(flags: &[&str]) {
+    let (cluster, history) = (Mounted::start(flags), History::default());
     cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
     std::thread::scope(|scope| {
         let (_ending, history) = (Ending(&history), &history);

@@ -1,20 +1,13 @@
 //! The limits on what an application can take from the cluster: the writer, pins and memory.
 
 use super::application::{Application::Bundled, Library};
-use super::mounted::Mounted;
+use super::mounted::{Mounted, metric};
 use super::stepped::Stepped;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_WRITE};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use serde_json::json;
-
-fn metric(node: &NodeProcess, name: &str) -> u64 {
-    let (_, text) = node.get("/metrics").unwrap();
-    let prefix = format!("sqlrep_{name} ");
-    let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
-    value.unwrap().parse().unwrap()
-}
 
 /// Returns the peak resident memory of a process.
 fn peak_mib(process: u32) -> u64 {

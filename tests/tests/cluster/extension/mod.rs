@@ -8,6 +8,7 @@ mod copies;
 mod failures;
 mod fuse;
 mod history;
+mod leases;
 mod limits;
 mod markers;
 mod mounted;

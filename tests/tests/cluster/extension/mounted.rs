@@ -1,10 +1,18 @@
 //! A cluster in which every node mounts the database.
 
 use crate::cluster::Cluster;
+use crate::process::NodeProcess;
 use crate::trap::Hold;
 use crate::waiting::until;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+
+pub(super) fn metric(node: &NodeProcess, name: &str) -> u64 {
+    let (_, text) = node.get("/metrics").unwrap();
+    let prefix = format!("sqlrep_{name} ");
+    let value = text.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.unwrap().parse().unwrap()
+}
 
 /// A cluster in page mode. It dereferences to its [`Cluster`].
 pub(super) struct Mounted(Cluster);

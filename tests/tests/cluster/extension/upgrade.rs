@@ -1,5 +1,5 @@
 //! Applications keep their connections while the nodes are upgraded, whichever release their
-//! library comes from.
+//! library comes from. The upgraded nodes ask for read leases.
 
 use super::application::{Application, Library};
 use crate::cluster::Cluster;
@@ -24,6 +24,9 @@ fn released_library() -> Library {
 /// Starts a node with `program`, and returns the path of its mount.
 fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBuf {
     let mut flags = cluster.bootstrap_flags();
+    if program.as_ref() == env!("CARGO_BIN_EXE_sqlrep") {
+        flags.push("--mount-reads=lease".to_owned());
+    }
     let node = &mut cluster.nodes[at];
     let marker = node.directory.with_extension("db");
     flags.push(format!("--mount={}", marker.display()));
@@ -60,7 +63,9 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_a612d3f() {
                 assert_eq!(connection.run("PRAGMA journal_mode = WAL"), "wal");
                 connection.run("INSERT INTO t VALUES (randomblob(5000))");
                 rows += 1;
-                assert_eq!(connection.run("SELECT count(*) FROM t"), rows.to_string());
+                for reader in kept.iter().chain([connection]) {
+                    assert_eq!(reader.run("SELECT count(*) FROM t"), rows.to_string());
+                }
             }
         }
     }

@@ -49,6 +49,21 @@ fn holder_keeps_the_writer_across_transfers() {
     });
 }
 
+fn new_leader_does_not_wait_for_a_reclaim_if_no_transaction_is_open() {
+    simulated(async || {
+        let (nodes, _, follower) = start(&mut World::new(228)).await;
+        mount_all(&nodes);
+        let mut client = connect(&nodes[follower]).await;
+        for _ in 0..3 {
+            execute(&mut client, INCREMENT).await;
+            let began = Instant::now();
+            nodes[0].admin().step_down(None, LIMIT).await.unwrap();
+            execute(&mut client, INCREMENT).await;
+            assert!(began.elapsed() < SECOND / 10, "{:?}", began.elapsed());
+        }
+    });
+}
+
 /// The commit is sent before the leader fails, during the election or after it. Either survivor can
 /// win the election.
 fn holder_keeps_the_writer_across_a_failover() {
@@ -255,6 +270,7 @@ fn transaction_continues_after_its_node_has_restarted() {
 
 test_in_mode!(page, Page:
     holder_keeps_the_writer_across_transfers,
+    new_leader_does_not_wait_for_a_reclaim_if_no_transaction_is_open,
     holder_keeps_the_writer_across_a_failover,
     settled_commit_reports_its_state_while_that_is_the_newest,
     commit_without_a_quorum_ends_with_the_clients_wait,

@@ -1,6 +1,8 @@
 //! Applications that read and commit pages through a node, as `libsqlrep` does.
 
 mod faults;
+mod leases;
+mod memory;
 mod reading;
 mod writing;
 

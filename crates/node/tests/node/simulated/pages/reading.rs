@@ -1,59 +1,16 @@
 //! Pins, changed pages, the board, and the limits on connections.
 
+use super::memory::{Memory, connect_with_slot};
 use super::{
-    Client, INCREMENT, SECOND, assert_fails, connect, connect_with, counter, execute, mount, start,
+    INCREMENT, SECOND, assert_fails, connect, connect_with, counter, execute, mount, start,
 };
 use crate::simulated::divergence::{corrupt_page, wait_until_converged};
 use crate::simulated::mode::test_in_mode;
 use crate::simulated::sessions::{leader, metric};
 use crate::simulated::world::{LIMIT, World, simulated, write};
-use sqlrep_node::{BoardFile, Node, PageService};
 use sqlrep_page_client::hello;
-use sqlrep_pages_wire::{FailureKind, Hello, Level, Request, Response, board};
-use std::io;
-use std::sync::{Arc, Mutex};
+use sqlrep_pages_wire::{FailureKind, Hello, Level, Request, Response};
 use tokio::time::sleep;
-
-struct Board(Mutex<Vec<u8>>);
-
-impl BoardFile for Board {
-    fn read_at(&self, offset: usize, into: &mut [u8]) -> io::Result<()> {
-        into.copy_from_slice(&self.0.lock().unwrap()[offset..][..into.len()]);
-        Ok(())
-    }
-
-    fn write_at(&self, offset: usize, bytes: &[u8]) -> io::Result<()> {
-        self.0.lock().unwrap()[offset..][..bytes.len()].copy_from_slice(bytes);
-        Ok(())
-    }
-}
-
-impl Board {
-    fn mount(node: &Node) -> (Arc<Self>, PageService) {
-        let board = Arc::new(Self(Mutex::new(vec![0; board::BYTES])));
-        let service = mount(node, |options| options.board = Some(board.clone()));
-        (board, service)
-    }
-
-    fn counter(&self) -> u64 {
-        let mut word = [0; 8];
-        self.read_at(board::COUNTER_OFFSET, &mut word).unwrap();
-        u64::from_le_bytes(word)
-    }
-
-    fn set_active(&self, client: &Client, is_active: bool) {
-        let offset = board::slot_offset(client.welcome.slot.unwrap());
-        self.write_at(offset, &[is_active.into()]).unwrap();
-    }
-}
-
-async fn connect_with_slot(service: &PageService) -> Client {
-    let hello = Hello {
-        wants_slot: true,
-        ..hello(1)
-    };
-    connect_with(service, hello).await.unwrap()
-}
 
 fn transaction_keeps_its_snapshot_and_the_next_one_gets_the_changed_pages() {
     simulated(async || {
@@ -116,7 +73,7 @@ fn isolated_node_serves_only_local_reads() {
 fn board_announces_changes_and_idle_connections_lose_their_pins() {
     simulated(async || {
         let (mut nodes, leader, follower) = start(&mut World::new(213)).await;
-        let (board, service) = Board::mount(&nodes[follower]);
+        let (board, service) = Memory::mount(&nodes[follower], |_| {});
         let pins = || metric(&nodes[follower], "store_pins");
         let mut clients = Vec::new();
         for _ in 0..1000 {
@@ -157,7 +114,7 @@ fn board_announces_changes_and_idle_connections_lose_their_pins() {
 fn local_read_finishes_before_a_shutdown_and_no_other_begins() {
     simulated(async || {
         let (mut nodes, leader, follower) = start(&mut World::new(216)).await;
-        let (board, service) = Board::mount(&nodes[follower]);
+        let (board, service) = Memory::mount(&nodes[follower], |_| {});
         let mut client = connect_with_slot(&service).await;
         client.begin(Level::Local).await.unwrap();
         // The transaction reuses that pin, so the node receives no request.
@@ -188,7 +145,7 @@ fn quarantined_node_serves_nothing_until_it_is_repaired() {
         Box::pin(nodes[0].ready(LIMIT)).await.unwrap();
         nodes.push(world.start_one(2).await.unwrap());
         assert_ne!(leader(&nodes), 2);
-        let (board, service) = Board::mount(&nodes[2]);
+        let (board, service) = Memory::mount(&nodes[2], |_| {});
         let mut client = connect_with_slot(&service).await;
         let (level, since) = (Level::Local, None);
         let Response::Pinned(pinned) = client.call(&Request::Begin { level, since }).await.unwrap()

@@ -1,0 +1,56 @@
+//! Makes a new leader keep the writer free for the transaction that had it, but only if there is
+//! one.
+
+use super::state::Mounts;
+use super::stopped;
+use crate::peer::{self, PeerRequest, PeerResponse};
+use futures_util::future::join_all;
+use sqlrep_core::{NodeId, PeerError};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Maximum time for which a new leader keeps the writer free. It covers a new connection with TLS
+/// at the longest supported round-trip time.
+const RECLAIM_TIME: Duration = Duration::from_millis(300);
+
+/// Starts to allow reclaims, until the node stops.
+pub(super) fn allow(mounts: Arc<Mounts>, mut stopping: watch::Receiver<bool>) {
+    mounts.peers.member.allow_reclaims(RECLAIM_TIME);
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = stopped(&mut stopping) => {}
+            () = survey_each_term(&mounts) => {}
+        }
+    });
+}
+
+async fn survey_each_term(mounts: &Mounts) {
+    let member = &mounts.peers.member;
+    loop {
+        member.wait_for_leadership().await;
+        let Ok(leadership) = member.leadership() else {
+            continue;
+        };
+        let cluster = member.membership().borrow().clone();
+        let surveys = cluster
+            .members
+            .keys()
+            .map(|node| may_reclaim(mounts, *node));
+        if !join_all(surveys).await.contains(&true) {
+            member.skip_reclaims(&leadership);
+        }
+        leadership.lost().await;
+    }
+}
+
+async fn may_reclaim(mounts: &Mounts, node: NodeId) -> bool {
+    let member = &mounts.peers.member;
+    match peer::call(member, node, &PeerRequest::HasWriter, RECLAIM_TIME).await {
+        Ok(PeerResponse::HasWriter(has_writer)) => has_writer,
+        Err(PeerError::Unreachable { .. }) => false,
+        // The node is slow, or runs an earlier release.
+        Ok(_) | Err(_) => true,
+    }
+}
