@@ -31,11 +31,12 @@
 //! - clocks, randomness and threads: each step of a worker is an event in simulated time.
 //!
 //! Each seed selects its own subset of fault kinds and its own limits. These are often very small,
-//! such as tiny log segments, small pages and a checkpoint every few entries.
+//! such as tiny log segments, small pages and a checkpoint every few entries. Some seeds also
+//! demote, promote and remove a member, or give each node another profile and priority.
 //!
 //! # Checks
 //!
-//! - Registers are linearizable.
+//! - Registers are linearizable, also for reads under leases while clocks drift by 10%.
 //! - Acknowledged writes are never lost, rejected writes are never visible, and writes with an
 //!   unknown outcome take effect at most once.
 //! - Every read of the bank shows balances that match exactly the transfers it lists, including
@@ -54,8 +55,8 @@
 //! - Applying the change feed to a copy of the database reproduces the cluster's tables. All nodes
 //!   serve the same events, and announce whatever is missing.
 //!
-//! The simulation does not cover membership changes or thread interleavings. The multi-process
-//! tests in `tests/` run real threads.
+//! The simulation does not cover thread interleavings. The multi-process tests in `tests/` run real
+//! threads.
 #![forbid(unsafe_code)]
 
 mod applied;
@@ -99,6 +100,8 @@ pub const SESSIONS: &[&str] = &client::SESSION_ENDINGS;
 /// of these counters.
 pub const FEATURES: &[&[&str]] = &[
     &faults::features::KINDS,
+    &machine::CHANGES,
+    &client::leases::COUNTERS,
     &bucket::EFFECTS,
     &initial_data::COUNTERS,
     &client::journal::COUNTERS,

@@ -10,6 +10,7 @@ use crate::bucket::Bucket;
 use crate::check::feed::FeedConfig;
 use crate::client;
 use crate::client::journal::{self, JournalClient};
+use crate::client::leases::Shared;
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
 use crate::sockets::SimulatedSockets;
@@ -24,7 +25,7 @@ use sqlrep_node::{
     CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions,
     PageServiceOptions, Platform, Profile,
 };
-use sqlrep_service::{Role, Status};
+use sqlrep_service::{Admin, Role, Status};
 use sqlrep_sql::Rules;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -35,6 +36,9 @@ use tokio::task::JoinSet;
 
 /// Number of voters in the cluster.
 pub(crate) const NODES: u64 = 3;
+
+/// The counter names for completed changes of the membership.
+pub(crate) const CHANGES: [&str; 3] = ["promotions", "demotions", "removals"];
 
 /// Number of clients on each machine.
 const CLIENTS: u64 = 2;
@@ -137,6 +141,10 @@ pub(crate) struct SimulationConfig {
     /// The `pipelined_transactions` setting, which has an effect only in page mode.
     pub(crate) pipelined: bool,
     pub(crate) feed: Option<FeedConfig>,
+    /// Whether mounts use read leases.
+    pub(crate) leases: bool,
+    /// Whether each machine has its own profile and leader priority.
+    pub(crate) is_mixed: bool,
 }
 
 impl SimulationConfig {
@@ -181,6 +189,8 @@ impl SimulationConfig {
             pipelined: seed % 4 == 3,
             // The feed requires the newest rules.
             feed: (!is_upgraded && seed % 3 != 2).then(|| FeedConfig::generate(seed, file_loads)),
+            leases: Random::new(seed, "leases").chance(75),
+            is_mixed: Random::new(seed, "mixed").chance(30),
         }
     }
 }
@@ -208,6 +218,10 @@ pub(crate) enum ProcessCommand {
     Nothing,
     /// Transfer leadership to another node.
     StepDown,
+    /// Become a voter or a read replica.
+    SetVote(bool),
+    /// Be removed from the cluster, and keep running.
+    Leave,
     Stop,
 }
 
@@ -340,6 +354,11 @@ impl Machine {
         self.state().journal_read = true;
     }
 
+    /// Returns the rate of the clock for leases in percent. Two machines differ by up to 10%.
+    pub(crate) fn clock_rate(&self) -> u32 {
+        *Random::new(self.world.seed, &format!("clock {}", self.number)).pick(&[95, 105])
+    }
+
     fn env(&self, boot: u64, sampler: Arc<Sampler>) -> Env {
         let timer = RuntimeTimer::begin();
         let (slow, sync_us) = (self.slow_us.clone(), self.shape.sync_us);
@@ -355,6 +374,7 @@ impl Machine {
                 timer.clone(),
                 self.world.now(),
                 self.clock_error_ms.clone(),
+                self.clock_rate(),
             )),
             entropy: Arc::new(SimulatedEntropy::new(seed)),
             executor: Arc::new(SamplingExecutor {
@@ -378,6 +398,11 @@ impl Machine {
         options.join = (1..=NODES).map(address).collect();
         options.bootstrap_expect = u32::try_from(NODES).ok();
         options.profile = self.shape.profile;
+        if self.shape.is_mixed {
+            let random = Random::new(self.world.seed, &format!("profile {}", self.number));
+            options.profile = *random.pick(&[Profile::Standard, Profile::Fast, Profile::Wide]);
+            options.leader_priority = *random.pick(&[-1, 0, 1]);
+        }
         options.rules_max = self.shape.rules_max;
         options.checkpoint = self.shape.checkpoint;
         options.log_segment_bytes = self.shape.log_segment_bytes;
@@ -528,7 +553,12 @@ impl Machine {
         if clients > 0 && self.shape.mode == Mode::Page {
             let mut options = PageServiceOptions::default();
             options.writer_timeout = client::pages::WRITER_TIMEOUT;
+            let shared = self.shape.leases.then(|| Shared::attach(&mut options));
             let service = node.page_service(options).expect("the mode is page mode");
+            if let Some(shared) = shared {
+                let client = client::Client::new(&self.world, self, &node, boot, CLIENTS + 3);
+                tasks.spawn(client.read_under_leases(service.clone(), shared));
+            }
             let client = client::Client::new(&self.world, self, &node, boot, clients);
             tasks.spawn(client.run_on_pages(service));
         }
@@ -558,6 +588,12 @@ impl Machine {
                 ProcessCommand::Nothing => {}
                 ProcessCommand::StepDown => {
                     self.step_down(&node).await;
+                    self.commands.send_replace(ProcessCommand::Nothing);
+                }
+                ProcessCommand::SetVote(_) | ProcessCommand::Leave => {
+                    // The change can take long, and must not delay the next command.
+                    let (admin, id, world) = (node.admin(), node.id(), self.world.clone());
+                    tasks.spawn(change_membership(admin, id, command, world));
                     self.commands.send_replace(ProcessCommand::Nothing);
                 }
                 ProcessCommand::Stop => break,
@@ -592,6 +628,19 @@ impl Machine {
             ));
         }
         self.state().status = Some(status.clone());
+    }
+}
+
+async fn change_membership(admin: Arc<dyn Admin>, id: NodeId, what: ProcessCommand, world: World) {
+    let wait = Duration::from_secs(3);
+    let (counter, changed) = match what {
+        ProcessCommand::SetVote(true) => (CHANGES[0], admin.set_vote(id, true, wait).await),
+        ProcessCommand::SetVote(false) => (CHANGES[1], admin.set_vote(id, false, wait).await),
+        _ => (CHANGES[2], admin.remove(id, wait).await),
+    };
+    world.note(format_args!("node {id} {what:?}: {changed:?}"));
+    if changed.is_ok() {
+        world.count(counter);
     }
 }
 

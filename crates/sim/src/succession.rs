@@ -245,6 +245,7 @@ impl Scenario {
                 timer.clone(),
                 self.world.now(),
                 Arc::default(),
+                100,
             )),
             entropy: Arc::new(SimulatedEntropy::new(self.random.any())),
             executor: Arc::new(SimulatedExecutor::new(timer, |_| Duration::from_micros(50))),

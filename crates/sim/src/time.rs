@@ -1,4 +1,4 @@
-//! The simulated clock of a node, whose wall-clock time can be skewed.
+//! The simulated clock of a node, whose wall-clock time can be skewed and whose leases can drift.
 
 use sqlrep_env::{Clock, Moment, SimulatedClock, Timer, UnixMillis};
 use std::sync::Arc;
@@ -9,15 +9,25 @@ use std::time::Duration;
 /// restarts.
 pub(crate) struct NodeClock {
     process: SimulatedClock,
+    timer: Arc<dyn Timer>,
+    /// The rate of the clock for leases, in percent.
+    rate: u32,
     booted_ms: i64,
     error_ms: Arc<AtomicI64>,
 }
 
 impl NodeClock {
     /// Creates the clock of a process that started at the simulated time `booted`.
-    pub(crate) fn new(timer: Arc<dyn Timer>, booted: Duration, error_ms: Arc<AtomicI64>) -> Self {
+    pub(crate) fn new(
+        timer: Arc<dyn Timer>,
+        booted: Duration,
+        error_ms: Arc<AtomicI64>,
+        rate: u32,
+    ) -> Self {
         Self {
-            process: SimulatedClock::on(timer),
+            process: SimulatedClock::on(timer.clone()),
+            timer,
+            rate,
             booted_ms: i64::try_from(booted.as_millis())
                 .expect("the simulated time in milliseconds fits in i64"),
             error_ms,
@@ -28,6 +38,10 @@ impl NodeClock {
 impl Clock for NodeClock {
     fn now(&self) -> Moment {
         self.process.now()
+    }
+
+    fn continuous(&self) -> Option<Moment> {
+        Some(Moment(self.timer.now() * self.rate / 100))
     }
 
     fn wall(&self) -> UnixMillis {

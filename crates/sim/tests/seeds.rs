@@ -9,6 +9,16 @@ fn simulation_finds_no_violation() {
     assert!(report.counts["page commits"] > 20, "{:?}", report.counts);
 }
 
+/// Rule 48: reads under leases are linearizable together with all other clients.
+#[test]
+fn reads_under_leases_are_linearizable() {
+    let report = sqlrep_sim::run(7);
+    assert_eq!(report.problems, Vec::<String>::new());
+    for counter in ["reads on a reused pin", "pages in the shared cache"] {
+        assert!(report.counts[counter] > 20, "{:?}", report.counts);
+    }
+}
+
 /// Runs seeds whose change feed must be complete, until one of them has included a snapshot install
 /// and a failover. The first seed normally does, but this build doesn't replay a seed exactly.
 fn assert_feed_reproduces_the_tables(seeds: [u64; 2]) {

@@ -7,6 +7,7 @@
 
 mod consumer;
 pub(crate) mod journal;
+pub(crate) mod leases;
 pub(crate) mod pages;
 mod session;
 mod transactions;

@@ -14,7 +14,7 @@ use sqlrep_pages_wire::{FailureKind, Hello, Level, Request};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 
-type Connection = sqlrep_page_client::Client<DuplexStream>;
+pub(super) type Connection = sqlrep_page_client::Client<DuplexStream>;
 
 /// The counter names for the ways in which the commits of pages end.
 const PAGE_COMMITS: [&str; 2] = ["page commits", "page commits settled"];
@@ -22,7 +22,7 @@ const PAGE_COMMITS: [&str; 2] = ["page commits", "page commits settled"];
 /// The limit for holding the writer, which some transactions exceed.
 pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_millis(300);
 
-fn unsigned(values: Vec<i64>) -> u64 {
+pub(super) fn unsigned(values: Vec<i64>) -> u64 {
     u64::try_from(values[0]).expect("clients write only non-negative numbers")
 }
 
@@ -55,7 +55,7 @@ impl Client {
         }
     }
 
-    async fn connect(&self, service: &PageService) -> Result<Connection, ClientError> {
+    pub(super) async fn connect(&self, service: &PageService) -> Result<Connection, ClientError> {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         tokio::spawn(service.serve(theirs));
         let wait_ms = 3000;
@@ -70,10 +70,11 @@ impl Client {
     }
 
     /// Reports an error that a correct client should never get.
-    fn check_error(&self, error: &ClientError) {
+    pub(super) fn check_error(&self, error: &ClientError) {
         let is_expected = match error {
             ClientError::Closed(_) => true,
             ClientError::Violation(_) => false,
+            ClientError::Failed(failure) if failure.message.contains("was removed") => true,
             ClientError::Failed(failure) => !matches!(
                 failure.kind,
                 FailureKind::Rejected | FailureKind::Incompatible

@@ -82,6 +82,10 @@ impl Schedule {
             random,
         }
     }
+
+    pub(super) const fn has_rewind(&self) -> bool {
+        self.rewind.is_some()
+    }
 }
 
 impl Faults {

@@ -5,6 +5,7 @@
 //! once.
 
 pub(crate) mod features;
+mod members;
 
 use crate::bucket::Bucket;
 use crate::check::feed::DAMAGED_LOG;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use turmoil::Sim;
 
 /// The kinds of faults, by their names in the report.
-pub(crate) const KINDS: [&str; 16] = [
+pub(crate) const KINDS: [&str; 17] = [
     "partition",
     "isolation",
     "one-way partition",
@@ -35,6 +36,7 @@ pub(crate) const KINDS: [&str; 16] = [
     "restart",
     "bit rot",
     "lost disk",
+    "paused node",
 ];
 
 /// An action that is scheduled for a later time.
@@ -67,6 +69,7 @@ pub(crate) struct Faults {
     disk_lost: bool,
     bucket: Bucket,
     features: features::Schedule,
+    members: members::Schedule,
 }
 
 impl Faults {
@@ -85,6 +88,7 @@ impl Faults {
         let pause_ms = *random.pick(&[600, 1_500, 4_000]);
         let corruptible_node = 1 + random.below(NODES);
         world.note(format_args!("faults: {kinds:?}, up to {pause_ms} ms apart"));
+        let features = features::Schedule::new(world, &machines[0].shape);
         Self {
             world: world.clone(),
             random,
@@ -98,7 +102,8 @@ impl Faults {
             corruptible_node,
             disk_lost: false,
             bucket: bucket.clone(),
-            features: features::Schedule::new(world, &machines[0].shape),
+            members: members::Schedule::new(world, features.has_rewind()),
+            features,
         }
     }
 
@@ -143,6 +148,7 @@ impl Faults {
             self.next = self.world.now() + self.random.millis(50, self.pause_ms);
         }
         self.step_features(sim);
+        self.step_members(sim);
     }
 
     /// Runs the scheduled actions that are due.
@@ -285,6 +291,12 @@ impl Faults {
                 sim.hold(name(node), name(other));
                 self.schedule(duration, Action::Repair);
             }
+            "paused node" => {
+                // The node's clients keep running, as applications do while their node is frozen.
+                let others = (1..=NODES).filter(|other| *other != node);
+                others.for_each(|other| sim.hold(name(node), name(other)));
+                self.schedule(duration, Action::Repair);
+            }
             "slow network" => {
                 sim.set_max_message_latency(self.random.millis(20, 400));
                 self.schedule(duration, Action::RestoreLatency);
@@ -408,6 +420,7 @@ impl Faults {
 
     /// Ends all faults and boots the machines that are down.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>) {
+        self.replace_removed_node(sim);
         self.scheduled.clear();
         self.bucket.heal();
         self.repair(sim);
