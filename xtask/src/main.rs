@@ -90,10 +90,10 @@ Tests:
 Performance:
   apps --measure BINARY   measure a Django page on libsqlrep and on plain SQLite
   tuned                   build a binary with profile-guided optimization
-  peers [--program PATH] [--rounds N] [--slice-ms N] [--only dqlite|postgres]
-        [--scale N] [--modes page,statement,pipelined]
+  peers [--program PATH] [--rounds N] [--slice-ms N] [--only dqlite|postgres|mount]
+        [--scale N] [--modes page,statement,pipelined] [--mount-reads LEVEL]
                           compare with dqlite, hiqlite and plain SQLite, and with PostgreSQL;
-                          --scale and --modes apply to the comparison with PostgreSQL";
+                          --scale applies to both comparisons with PostgreSQL";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -131,7 +131,11 @@ impl Machines {
         let directories = Self::create_directories(setup, test)?;
         let all_flags = |index: usize| {
             let mount = format!("--mount={}", directories[index].join(DATABASE).display());
-            [vec![mount], flags(index)].concat()
+            let mut all = [vec![mount], flags(index)].concat();
+            if !all.iter().any(|flag| flag.starts_with("--mount-reads")) {
+                all.push("--mount-reads=lease".to_owned());
+            }
+            all
         };
         let data_dir = setup.create_directory(test)?;
         let nodes = Nodes::start_with(&setup.program, "page", &data_dir, &all_flags)?;

@@ -62,9 +62,17 @@ impl HelperProcess {
     /// Runs one slice. The command consists of a workload, a number of clients and a duration in
     /// milliseconds.
     pub(super) fn request(&mut self, words: &str) -> TaskResult<Slice> {
+        self.send(words)?;
+        self.receive()
+    }
+
+    pub(super) fn send(&mut self, words: &str) -> TaskResult<()> {
         let input = self.process.stdin().expect("standard input is a pipe");
         writeln!(input, "{words}")
-            .map_err(|error| format!("failed to write to {}: {error}", self.what))?;
+            .map_err(|error| format!("failed to write to {}: {error}", self.what))
+    }
+
+    pub(super) fn receive(&mut self) -> TaskResult<Slice> {
         let line = self.line()?;
         Slice::read(&line).ok_or_else(|| format!("invalid response from {}: {line}", self.what))
     }

@@ -1,5 +1,5 @@
 //! `cargo xtask peers`: compares sqlrep with dqlite, hiqlite and plain SQLite on this machine, and
-//! then with PostgreSQL.
+//! then with PostgreSQL, over the network and through a mount.
 //!
 //! ```text
 //!   build ─► start three nodes of each system ─► rounds ─► Markdown table of medians and ranges
@@ -10,6 +10,7 @@
 //! from crates.io. The load generators are in `xtask/peers`.
 
 mod helper;
+mod mount;
 mod pgbench;
 mod postgres;
 mod subjects;
@@ -39,6 +40,8 @@ enum Comparison {
     /// With dqlite, hiqlite and plain SQLite.
     Dqlite,
     Postgres,
+    /// An application on a mount with PostgreSQL.
+    Mount,
 }
 
 /// The command-line options.
@@ -52,6 +55,7 @@ struct Options {
     scale: u32,
     /// The configurations of sqlrep that are compared with PostgreSQL.
     modes: Vec<Configuration>,
+    mount_reads: String,
 }
 
 impl Options {
@@ -63,6 +67,7 @@ impl Options {
             only: None,
             scale: 10,
             modes: CONFIGURATIONS.to_vec(),
+            mount_reads: "lease".to_owned(),
         };
         for pair in words.chunks(2) {
             let wrong = |problem| format!("{}: {problem}", pair.join(" "));
@@ -76,6 +81,8 @@ impl Options {
                 }
                 ["--only", "dqlite"] => options.only = Some(Comparison::Dqlite),
                 ["--only", "postgres"] => options.only = Some(Comparison::Postgres),
+                ["--only", "mount"] => options.only = Some(Comparison::Mount),
+                ["--mount-reads", level] => level.clone_into(&mut options.mount_reads),
                 ["--scale", number] => {
                     options.scale = number.parse().map_err(|error| wrong(format!("{error}")))?;
                 }
@@ -90,7 +97,8 @@ impl Options {
                 }
                 _ => {
                     let known = "expected --program PATH, --rounds N, --slice-ms N, \
-                                 --only dqlite|postgres, --scale N or --modes LIST";
+                                 --only dqlite|postgres|mount, --scale N, --modes LIST or \
+                                 --mount-reads LEVEL";
                     return Err(wrong(known.to_owned()));
                 }
             }
@@ -119,11 +127,15 @@ fn measure(tree: &Tree, options: &Options) -> TaskResult<()> {
             target_dir(&tree.root)?.join("dist/sqlrep")
         }
     };
-    if options.only != Some(Comparison::Postgres) {
+    let is_selected = |comparison| options.only.is_none_or(|only| only == comparison);
+    if is_selected(Comparison::Dqlite) {
         measure_with_dqlite(tree, &program, options)?;
     }
-    if options.only != Some(Comparison::Dqlite) {
+    if is_selected(Comparison::Postgres) {
         pgbench::measure(tree, &program, options)?;
+    }
+    if is_selected(Comparison::Mount) {
+        mount::measure(tree, &program, options)?;
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ const SCHEMA: &str = "
         delta INTEGER, mtime TEXT, filler TEXT);";
 
 /// The number of commits, and four sums that every transaction changes by the same amount.
-const TOTALS: &str = "SELECT count(*), coalesce(sum(delta), 0),
+pub(super) const TOTALS: &str = "SELECT count(*), coalesce(sum(delta), 0),
     (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers),
     (SELECT sum(bbalance) FROM pgbench_branches) FROM pgbench_history";
 
@@ -63,20 +63,21 @@ fn branch_rows(branch: u32) -> String {
 }
 
 /// A sqlrep cluster with pgbench's tables.
-struct Sqlrep<'a> {
+pub(super) struct Sqlrep<'a> {
     program: &'a Path,
-    nodes: Nodes,
+    pub(super) nodes: Nodes,
 }
 
 impl<'a> Sqlrep<'a> {
-    fn start(
+    pub(super) fn start(
         program: &'a Path,
         (name, mode, settings): Configuration,
         scale: u32,
         directory: &Path,
+        flags: &dyn Fn(usize) -> Vec<String>,
     ) -> TaskResult<Self> {
         let directory = create_subdirectory(directory, name)?;
-        let nodes = Nodes::start_with(program, mode, &directory, &|_| Vec::new())?;
+        let nodes = Nodes::start_with(program, mode, &directory, flags)?;
         let cluster = Self { program, nodes };
         cluster.run("settings", settings)?;
         cluster.query(SCHEMA)?;
@@ -93,7 +94,7 @@ impl<'a> Sqlrep<'a> {
     }
 
     /// Runs a script, and returns its last row as CSV.
-    fn query(&self, sql: &str) -> TaskResult<String> {
+    pub(super) fn query(&self, sql: &str) -> TaskResult<String> {
         let rows = self.run("shell", &["--format=csv", "-c", sql])?;
         Ok(rows.lines().last().unwrap_or_default().to_owned())
     }
@@ -123,7 +124,8 @@ pub(super) fn measure(tree: &Tree, program: &Path, options: &Options) -> TaskRes
     let mut clusters = Vec::new();
     for &configuration in &options.modes {
         names.push(format!("sqlrep, {}", configuration.0));
-        let cluster = Sqlrep::start(program, configuration, options.scale, directory.path());
+        let (scale, no_flags) = (options.scale, &|_| Vec::new());
+        let cluster = Sqlrep::start(program, configuration, scale, directory.path(), no_flags);
         clusters.push(cluster?);
     }
     let mut columns = vec![Column::default(); names.len()];
@@ -161,9 +163,8 @@ fn counts<'a>(slices: impl IntoIterator<Item = &'a Slice>) -> (u32, u32) {
     })
 }
 
-/// Checks the result of [`TOTALS`]. A failure may be a commit whose outcome was unknown.
-fn check_totals(totals: &str, column: &Column) -> TaskResult<()> {
-    let (commits, failed) = counts(column.iter().flatten());
+/// Returns the number of commits in the result of [`TOTALS`], unless the balances disagree.
+pub(super) fn count_commits(totals: &str) -> TaskResult<i64> {
     let numbers: Result<Vec<i64>, _> = totals.split(',').map(str::parse).collect();
     let Ok(&[rows, history, accounts, tellers, branches]) = numbers.as_deref() else {
         return Err(format!("invalid totals: {totals}"));
@@ -171,6 +172,12 @@ fn check_totals(totals: &str, column: &Column) -> TaskResult<()> {
     if [accounts, tellers, branches] != [history; 3] {
         return Err(format!("the balances disagree: {totals}"));
     }
+    Ok(rows)
+}
+
+/// Checks the result of [`TOTALS`]. A failure may be a commit whose outcome was unknown.
+fn check_totals(totals: &str, column: &Column) -> TaskResult<()> {
+    let ((commits, failed), rows) = (counts(column.iter().flatten()), count_commits(totals)?);
     match (i64::from(commits)..=i64::from(commits + failed)).contains(&rows) {
         true => Ok(()),
         false => Err(format!("{commits} commits left {rows} rows of history")),
@@ -192,7 +199,7 @@ fn markdown(names: &[String], columns: &[Column]) -> String {
 }
 
 /// Formats the rate, its ratio to the baseline within a round, and the share of failures.
-fn cell(slices: &[Slice], baseline: Option<&[Slice]>) -> String {
+pub(super) fn cell(slices: &[Slice], baseline: Option<&[Slice]>) -> String {
     let rates: Vec<f64> = slices.iter().map(|slice| slice.per_second()).collect();
     let mut parts = vec![format_rates(&rates)];
     let pairs = rates.iter().zip(baseline.unwrap_or_default());

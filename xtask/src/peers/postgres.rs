@@ -43,6 +43,8 @@ const HISTORY: &str = "INSERT INTO pgbench_history (tid, bid, aid, delta, mtime)
     VALUES (:tid, :bid, :aid, 0, CURRENT_TIMESTAMP);
 ";
 
+const SELECT: &str = "SELECT abalance FROM pgbench_accounts WHERE aid = :aid;\n";
+
 /// The servers, which are killed when this value is dropped.
 pub(super) struct Postgres {
     /// The primary comes first.
@@ -147,7 +149,7 @@ impl Postgres {
         Err(format!("PostgreSQL is not ready; its log:\n{log}"))
     }
 
-    /// Runs the equivalent of a workload of `xtask/peers/postgres`.
+    /// Runs the equivalent of a workload of `xtask/peers/postgres` or `xtask/peers/mount`.
     pub(super) fn slice(
         &self,
         work: &str,
@@ -158,6 +160,10 @@ impl Postgres {
         let script = match work {
             "request" => format!("{VARIABLES}\\startpipeline\n{TRANSFER}\\endpipeline\n"),
             "history" => format!("{VARIABLES}{HISTORY}"),
+            "select" => format!("{VARIABLES}{SELECT}"),
+            "mix" => {
+                format!("{VARIABLES}\\if random(1, 100) <= 95\n{SELECT}\\else\n{TRANSFER}\\endif\n")
+            }
             _ => format!("{VARIABLES}{TRANSFER}"),
         };
         let path = self.directory.path().join("script.sql");

@@ -43,7 +43,7 @@ mod writes;
 
 pub use changes::changes;
 #[cfg(unix)]
-pub use library::library;
+pub use library::{library, library_with_delay};
 
 use crate::{BenchError, Report};
 use nodes::{Cluster, NODES, Nodes};

@@ -37,7 +37,7 @@ pub(crate) enum Benchmark {
     Http(HttpArguments),
     /// Measure an application that uses libsqlrep on three nodes, compared with plain SQLite
     #[cfg(unix)]
-    Library(MeasureArguments),
+    Library(LibraryArguments),
     /// Measure the cost and the latency of the change feed on three nodes
     Changes(ChangesArguments),
     /// Compare statement mode with page mode, plain SQLite and raw fsyncs
@@ -98,6 +98,19 @@ pub(crate) struct HtmlFlag {
     /// Write an HTML report with charts to this file
     #[arg(long = "html", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DelayFlag {
+    /// Latency that a relay adds between nodes, in each direction. Default: no relay
+    #[arg(long, value_name = "DURATION")]
+    delay: Option<Delay>,
+}
+
+impl DelayFlag {
+    pub(crate) fn get(&self) -> Option<Duration> {
+        self.delay.map(|delay| delay.0)
+    }
 }
 
 /// The flags of the benchmarks that run in rounds.
@@ -174,6 +187,17 @@ pub(crate) struct HttpArguments {
     pub(crate) load_s: u64,
 }
 
+/// Flags of `sqlrep bench library`.
+#[cfg(unix)]
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LibraryArguments {
+    #[command(flatten)]
+    pub(crate) measure: MeasureArguments,
+
+    #[command(flatten)]
+    pub(crate) delay: DelayFlag,
+}
+
 /// Flags of `sqlrep bench changes`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ChangesArguments {
@@ -204,9 +228,8 @@ pub(crate) struct ModesArguments {
     #[arg(long, value_name = "PLACE,…", value_delimiter = ',')]
     pub(crate) place: Vec<DeploymentKind>,
 
-    /// Latency that a relay adds between nodes, in each direction. Default: no relay
-    #[arg(long, value_name = "DURATION")]
-    pub(crate) delay: Option<Delay>,
+    #[command(flatten)]
+    pub(crate) delay: DelayFlag,
 
     #[command(flatten)]
     pub(crate) html: HtmlFlag,

@@ -168,9 +168,9 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         Benchmark::Growth(growth) => run_growth(growth, directory, printer)?,
         Benchmark::Http(http) => run_http(http, directory, on_report)?,
         #[cfg(unix)]
-        Benchmark::Library(measure) => {
-            let bench = http_bench(measure, sqlrep_node::Mode::Page, directory)?;
-            sqlrep_bench::http::library(&bench, on_report)?;
+        Benchmark::Library(arguments) => {
+            let bench = http_bench(&arguments.measure, sqlrep_node::Mode::Page, directory)?;
+            sqlrep_bench::http::library_with_delay(&bench, arguments.delay.get(), on_report)?;
         }
         Benchmark::Changes(arguments) => {
             let mode = arguments.mode.get();
@@ -287,7 +287,7 @@ fn run_modes(
         rounds: measure.rounds.or(ROUNDS),
         slice: measure.slice.get(),
         sync_floor: measure.floor(),
-        delay: arguments.delay.map(|delay| delay.0),
+        delay: arguments.delay.get(),
         works: select(&Workload::ALL, &works),
         places: select(&Deployment::ALL, &places),
         clients,

@@ -11,6 +11,7 @@ use sqlrep_launcher::{Process, clean_command};
 use sqlrep_vfs::rusqlite::{Connection, OpenFlags};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 /// The name, durability and target of each workload, in the order of [`Times`].
@@ -65,8 +66,12 @@ impl Drop for Daemon {
     }
 }
 
-pub(super) fn fuse(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
-    let cluster = Mounted::start(bench, runtime, "fuse", "local")?;
+pub(super) fn fuse(
+    bench: &HttpBench,
+    delay: Option<Duration>,
+    runtime: &Runtime,
+) -> Result<Report, BenchError> {
+    let cluster = Mounted::start(bench, delay, runtime, "fuse", "local")?;
     let rounds = measure(bench, runtime, &cluster);
     runtime.block_on(cluster.nodes.end())?;
     Ok(rounds?.map_or_else(unavailable, report))

@@ -6,6 +6,7 @@
 
 #[cfg(target_os = "linux")]
 mod fuse;
+mod leases;
 mod reads;
 mod writes;
 
@@ -26,12 +27,33 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Fails if a node, the library or plain SQLite fails.
 pub fn library(bench: &HttpBench, on_result: &mut dyn FnMut(Report)) -> Result<(), BenchError> {
+    library_with_delay(bench, None, on_result)
+}
+
+/// Like [`library`], with relays that add `delay` between the nodes, in each direction.
+///
+/// # Errors
+///
+/// As for [`library`].
+#[doc(hidden)]
+pub fn library_with_delay(
+    bench: &HttpBench,
+    delay: Option<Duration>,
+    on_result: &mut dyn FnMut(Report),
+) -> Result<(), BenchError> {
     sqlrep_extension::register().map_err(other)?;
     let runtime = super::runtime()?;
-    on_result(reads::reads(bench, &runtime)?);
-    on_result(writes::writes(bench, &runtime)?);
+    let mut report = |mut report: Report| {
+        if let Some(delay) = delay {
+            report.title += &format!(", {delay:?} more between nodes in each direction");
+        }
+        on_result(report);
+    };
+    report(reads::reads(bench, delay, &runtime)?);
+    report(writes::writes(bench, delay, &runtime)?);
+    report(leases::leases(bench, delay, &runtime)?);
     #[cfg(target_os = "linux")]
-    on_result(fuse::fuse(bench, &runtime)?);
+    report(fuse::fuse(bench, delay, &runtime)?);
     Ok(())
 }
 
@@ -53,6 +75,7 @@ impl Mounted {
     /// Starts a cluster whose mounts use the consistency level `reads`.
     fn start(
         bench: &HttpBench,
+        delay: Option<Duration>,
         runtime: &Runtime,
         name: &str,
         reads: &str,
@@ -62,7 +85,9 @@ impl Mounted {
             format!("--mount={}", path(NODE_NUMBER).display()),
             format!("--mount-reads={reads}"),
         ];
-        let nodes = runtime.block_on(bench.nodes_with(name, bench.sync_floor, flags))?;
+        let mut cluster = bench.cluster(name, bench.sync_floor, flags)?;
+        cluster.delay = delay;
+        let nodes = runtime.block_on(Nodes::start(cluster))?;
         let leader = runtime.block_on(nodes.leader())?;
         let follower = usize::from(leader == 0);
         Ok(Self {

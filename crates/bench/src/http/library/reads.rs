@@ -9,6 +9,7 @@ use sqlrep_env::Clock;
 use sqlrep_pages_wire::{Level, Marker};
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 pub(super) const NO_WRITES: &str = "no writes";
@@ -28,8 +29,12 @@ struct Round {
     scan_ms: f64,
 }
 
-pub(super) fn reads(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
-    let cluster = Mounted::start(bench, runtime, "reads", "local")?;
+pub(super) fn reads(
+    bench: &HttpBench,
+    delay: Option<Duration>,
+    runtime: &Runtime,
+) -> Result<Report, BenchError> {
+    let cluster = Mounted::start(bench, delay, runtime, "reads", "local")?;
     let mount = &cluster.on_follower;
     let plain_path = bench.folder.join("plain-reads.db");
     let (plain, local) = (plain::open(&plain_path, "FULL")?, open(mount)?);

@@ -12,6 +12,7 @@ use sqlrep_disk::SyncFloor;
 use sqlrep_env::Clock;
 use sqlrep_vfs::rusqlite::Connection;
 use std::path::Path;
+use std::time::Duration;
 use tokio::runtime::Runtime;
 
 const WRITERS: usize = 8;
@@ -28,8 +29,12 @@ struct Round {
     rows: f64,
 }
 
-pub(super) fn writes(bench: &HttpBench, runtime: &Runtime) -> Result<Report, BenchError> {
-    let cluster = Mounted::start(bench, runtime, "writes", "linearizable")?;
+pub(super) fn writes(
+    bench: &HttpBench,
+    delay: Option<Duration>,
+    runtime: &Runtime,
+) -> Result<Report, BenchError> {
+    let cluster = Mounted::start(bench, delay, runtime, "writes", "linearizable")?;
     let mut plain = plain::create(&bench.folder.join("plain-writes.db"), "FULL")?;
     let (mut on_leader, on_follower) = (open(&cluster.on_leader)?, open(&cluster.on_follower)?);
     on_leader.execute_batch(plain::CREATE)?;
