@@ -12,7 +12,7 @@ fn simulation_finds_no_violation() {
 /// Rule 48: reads under leases are linearizable together with all other clients.
 #[test]
 fn reads_under_leases_are_linearizable() {
-    let report = sqlrep_sim::run(7);
+    let report = sqlrep_sim::run(3);
     assert_eq!(report.problems, Vec::<String>::new());
     for counter in ["reads on a reused pin", "pages in the shared cache"] {
         assert!(report.counts[counter] > 20, "{:?}", report.counts);

@@ -1,5 +1,5 @@
-//! A client that reads often through a mount with leases. Like `libsqlrep`, it reuses its pin for as
-//! long as the board allows. It also checks every page in the shared cache.
+//! A client that reads often through a mount with leases. Like `libsqlrep`, it reuses its pin for
+//! as long as the board allows. It also checks every page in the shared cache.
 
 use super::pages::{Connection, unsigned};
 use super::{Client, REGISTERS};

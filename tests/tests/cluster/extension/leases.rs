@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 pub(super) const LEASE: &str = "--mount-reads=lease";
 pub(super) const READ: &str = "SELECT n FROM counter";
 
-/// Reads until `node` has a lease, and then calls `cut` to separate it from the cluster. Checks that
-/// a read sees a write through `other` that has completed, although `heal` is called only later.
+/// Reads until `node` has a lease, and then calls `cut` to separate it from the cluster. Checks
+/// that a read sees a write through `other` that has completed, although `heal` is called only
+/// later.
 pub(super) fn assert_read_misses_no_write(
     [node, other]: [&NodeProcess; 2],
     read: impl Fn() -> Option<u64>,
