@@ -177,29 +177,26 @@ async fn deposed_leader_grants_no_lease() {
 #[tokio::test(start_paused = true)]
 async fn leader_that_sees_a_higher_term_does_not_vote_during_its_leases() {
     for seed in seeds(9) {
-        let mut lab = Lab::form((3, 0), seed, |_, _| {}).await;
+        let mut lab = Lab::form((3, 1), seed, |_, _| {}).await;
         lab.kill(3).await;
-        lab.cut(1, 3);
-        lab.cut(2, 3);
+        lab.network.isolate(node(3));
         let traits = lab.traits.get_mut(&3).unwrap();
-        let (term, node, committed) = (Term(9), Some(node(3)), false);
         let vote = Vote {
-            term,
-            node,
-            committed,
+            term: Term(9),
+            node: Some(node(3)),
+            committed: false,
         };
         traits.log.save_vote(vote, Box::new(Result::unwrap));
         make_eager(traits);
         lab.boot(3).await;
-        obtain_lease(lab.node(2)).await;
+        obtain_lease(lab.node(4)).await;
         lab.network.heal();
-        lab.cut(2, 3);
         while lab.node(1).member.status().role == Role::Leader {
             sleep(MS).await;
         }
-        lab.cut(1, 2);
+        lab.network.isolate(node(4));
         lab.write_anywhere("new").await;
-        assert_does_not_miss(lab.node(2), "new").await;
+        assert_does_not_miss(lab.node(4), "new").await;
     }
 }
 
@@ -226,7 +223,6 @@ async fn voters_keep_their_promise_after_a_false_alarm() {
         assert_eq!(lab.leads(), Some(1));
         lab.network.isolate(node(1));
         lab.network.isolate(node(4));
-        // A pre-vote goes out as soon as a timer allows it.
         lab.write_anywhere("new").await;
         assert_does_not_miss(lab.node(4), "new").await;
     }
@@ -238,10 +234,8 @@ async fn restarted_voter_keeps_the_promise_of_its_previous_process() {
         let mut lab = Lab::form((3, 1), seed, |_, _| {}).await;
         lab.kill(3).await;
         lab.network.isolate(node(3));
-        lab.cut(1, 3);
         make_eager(lab.traits.get_mut(&3).unwrap());
         lab.boot(3).await;
-        lab.network.isolate(node(3));
         sleep(SECOND).await;
         obtain_lease(lab.node(4)).await;
         lab.network.heal();
