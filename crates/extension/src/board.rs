@@ -11,18 +11,13 @@ use crate::ffi::os::{Mapping, ReadOnlyMapping};
 
 pub(crate) struct Board {
     words: Mapping,
-    pages: Option<ReadOnlyMapping>,
 }
 
 impl Board {
-    /// Maps the board of `socket`, and the cache that its node has sent.
-    pub(crate) fn map(socket: &Path, cache: Option<&File>) -> io::Result<Self> {
+    pub(crate) fn map(socket: &Path) -> io::Result<Self> {
         let file = (File::options().read(true).write(true)).open(board::path(socket))?;
-        Ok(Self {
-            words: Mapping::new(&file, board::BYTES)?,
-            // Without the cache, the client requests those pages.
-            pages: cache.and_then(|cache| ReadOnlyMapping::new(cache).ok()),
-        })
+        let words = Mapping::new(&file, board::BYTES)?;
+        Ok(Self { words })
     }
 
     fn load(&self, offset: usize) -> u64 {
@@ -45,12 +40,18 @@ impl Board {
         let word = self.words.word(board::slot_offset(slot));
         word.store(u64::from(is_active).to_le(), SeqCst);
     }
+}
+
+pub(crate) struct SharedCache(ReadOnlyMapping);
+
+impl SharedCache {
+    pub(crate) fn map(file: &File) -> io::Result<Self> {
+        ReadOnlyMapping::new(file).map(Self)
+    }
 
     /// Fills `image` with a page of `state`, which the node has pinned, or returns false.
-    pub(crate) fn read_page(&self, state: &State, number: u32, image: &mut [u8]) -> bool {
-        self.pages.as_ref().is_some_and(|pages| {
-            let cache = (pages.bytes(), |offset| pages.word(offset));
-            shared_pages::read(cache, state, number, image)
-        })
+    pub(crate) fn read(&self, state: &State, number: u32, image: &mut [u8]) -> bool {
+        let cache = (self.0.bytes(), |offset| self.0.word(offset));
+        shared_pages::read(cache, state, number, image)
     }
 }

@@ -138,6 +138,7 @@ impl Client {
             (Ok(Response::Welcome(welcome)), Some(link)) => (welcome, link),
             (response, _) => return Err(self.failure(response)),
         };
+        crate::markers::refresh_level(&mut self.marker);
         let joined = link.join_board(&self.marker.socket, &welcome, self.database);
         if self.is_in_transaction {
             link.activate();
@@ -205,18 +206,24 @@ impl Client {
         self.receive(limit)
     }
 
-    /// Begins a transaction, and returns its state and any pages that the node sent with it.
-    pub(crate) fn begin(&mut self, level: Level) -> Result<(State, Pages)> {
+    /// Begins a transaction at `level`, or else at the mount's. Returns its state and any pages
+    /// that the node sent with it.
+    pub(crate) fn begin(&mut self, level: Option<Level>) -> Result<(State, Pages)> {
         self.is_in_transaction = true;
+        let known_level = level.unwrap_or(self.marker.level);
         if let Some(link) = self.link() {
             link.activate();
-            if let Some(state) = link.leased_state(level) {
+            if let Some(state) = link.leased_state(known_level) {
                 return Ok((state, Pages::default()));
             }
         }
         let mut backoff = self.backoff();
         loop {
-            let requested = continuous_time();
+            if let Err(error) = self.connect(backoff.limit()) {
+                backoff.pause_after(error)?;
+                continue;
+            }
+            let (level, requested) = (level.unwrap_or(self.marker.level), continuous_time());
             let since = self.database.with(|database| database.cache.state());
             let pinned = match self.call(&Request::Begin { level, since }, backoff.limit()) {
                 Ok(Response::Pinned(pinned)) if has_page_size(&pinned.pages, &pinned.state) => {
@@ -260,13 +267,15 @@ impl Client {
     }
 
     /// Fills `image` with a page from the process's cache or the node's, or returns false.
-    pub(crate) fn read_cached(&mut self, state: &State, number: u32, image: &mut [u8]) -> bool {
-        let cached = self.database.with(|database| {
+    pub(crate) fn read_cached(&self, state: &State, number: u32, image: &mut [u8]) -> bool {
+        let (is_cached, shared) = self.database.with(|database| {
             let found = database.cache.get(state, number);
-            found.map(|found| image.copy_from_slice(found))
+            match found.map(|found| image.copy_from_slice(found)) {
+                Some(()) => (true, None),
+                None => (false, database.shared_cache.clone()),
+            }
         });
-        let board = self.link().and_then(|link| link.board());
-        cached.is_some() || board.is_some_and(|board| board.read_page(state, number, image))
+        is_cached || shared.is_some_and(|shared| shared.read(state, number, image))
     }
 
     /// Reads page `first` and up to `count - 1` following pages.

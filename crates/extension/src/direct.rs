@@ -64,8 +64,9 @@ impl Connection {
         }
     }
 
-    /// Pins a state in place of the previous one. A failure also releases the writer.
-    pub fn begin(&mut self, level: Level) -> Result<State> {
+    /// Pins a state at `level`, or else at the mount's, in place of the previous one. A failure
+    /// also releases the writer.
+    pub fn begin(&mut self, level: Option<Level>) -> Result<State> {
         self.snapshot = None;
         let (state, pages) = self.client.begin(level).inspect_err(|_| {
             self.release();

@@ -12,7 +12,7 @@ use sqlrep_pages_wire::{
     Level, Message, Pinned, Request, Response, State, Welcome, board, read_message,
 };
 
-use crate::board::Board;
+use crate::board::{Board, SharedCache};
 use crate::ffi::os;
 use crate::ffi::shared::{self, continuous_time};
 use crate::process::{self, DatabaseId, Owner};
@@ -159,6 +159,9 @@ impl Link {
         database: DatabaseId,
     ) -> io::Result<()> {
         let cache = self.socket.get_mut().cache.take();
+        if cache.is_none() {
+            drop(database.with(|database| database.shared_cache.take()));
+        }
         let Some(slot) = welcome.slot else {
             return Ok(());
         };
@@ -167,8 +170,14 @@ impl Link {
         let board = match known.filter(is_current) {
             Some(board) => board,
             None => {
-                let board = Some(Arc::new(Board::map(socket, cache.as_ref())?)).filter(is_current);
-                database.with(|database| database.board.clone_from(&board));
+                let board = Some(Arc::new(Board::map(socket)?)).filter(is_current);
+                // Without the cache, the client requests those pages.
+                let cache = cache.and_then(|cache| SharedCache::map(&cache).ok().map(Arc::new));
+                // The old cache is freed outside the process's lock, because that takes time.
+                drop(database.with(|database| {
+                    database.board.clone_from(&board);
+                    std::mem::replace(&mut database.shared_cache, cache)
+                }));
                 board.ok_or_else(|| io::Error::other("the board belongs to another node"))?
             }
         };
@@ -195,7 +204,7 @@ impl Link {
         Ok(())
     }
 
-    pub(crate) fn board(&self) -> Option<&Board> {
+    fn board(&self) -> Option<&Board> {
         Some(&self.slot.as_ref()?.0)
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{env, fs, io};
 
-use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
+use sqlrep_pages_wire::{Level, MARKER_BYTES_MAX, Marker};
 
 use crate::error::{Error, Result};
 use crate::ffi::os;
@@ -100,6 +100,15 @@ pub(crate) fn refresh_cluster(marker: &mut Marker) -> bool {
         }
         _ => false,
     }
+}
+
+/// Reads the marker's level again, because a node that has restarted may have another. If that
+/// fails, only linearizable reads are certain to satisfy it.
+pub(crate) fn refresh_level(marker: &mut Marker) {
+    marker.level = match read(&marker.path).map(|contents| Marker::parse(&contents)) {
+        Ok(Ok(new)) => new.level,
+        _ => Level::Linearizable,
+    };
 }
 
 /// Returns whether `path` is the marker `original`, in a volume that has another path here than on

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::board::Board;
+use crate::board::{Board, SharedCache};
 use crate::cache::Cache;
 
 /// The shared state of the database behind one socket. It outlives the connections, because many
@@ -17,6 +17,8 @@ pub(crate) struct Database {
     socket: PathBuf,
     pub cache: Cache,
     pub board: Option<Arc<Board>>,
+    /// Links don't refer to it, so that an idle one can't keep the memory of a dead node.
+    pub shared_cache: Option<Arc<SharedCache>>,
     /// Whether the mount is in WAL mode, if this process has failed to store that.
     pub unstored_wal_mode: Option<bool>,
 }

@@ -158,15 +158,11 @@ impl Session {
     /// Begins a read transaction.
     pub(crate) fn begin(&mut self) -> Result<()> {
         // The first attempt of a statement that is retried has already satisfied the level.
-        let level = match sleep::take_retry() {
-            true => Level::Local,
-            false => self.client.marker.level,
-        };
-        self.begin_at(level)
+        self.begin_at(sleep::take_retry().then_some(Level::Local))
     }
 
-    /// Begins a read transaction at `level`, unless a transaction is open.
-    pub(crate) fn begin_at(&mut self, level: Level) -> Result<()> {
+    /// Begins a read transaction at `level` or else at the mount's, unless a transaction is open.
+    pub(crate) fn begin_at(&mut self, level: Option<Level>) -> Result<()> {
         if self.snapshot.is_some() {
             return Ok(());
         }

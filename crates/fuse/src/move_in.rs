@@ -48,7 +48,7 @@ pub(crate) fn move_in(
     if kept.symlink_metadata().is_ok() {
         return Err(format!("{} exists already; move it away", kept.display()).into());
     }
-    let state = pages.begin(Level::Linearizable)?;
+    let state = pages.begin(Some(Level::Linearizable))?;
     if !is_empty(pages, &state)? {
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());

@@ -42,7 +42,7 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     pub(crate) fn new(mut marker: Marker, page_size: u32) -> Self {
-        (marker.level, marker.wait) = (Level::Local, WAIT);
+        marker.wait = WAIT;
         Self {
             node: Mutex::new((Connection::new(marker), Instant::now())),
             known: Mutex::new(State {
@@ -81,7 +81,7 @@ impl Sizes {
         if started < *paused_until {
             return;
         }
-        match node.begin(Level::Local) {
+        match node.begin(Some(Level::Local)) {
             Ok(state) => *lock(&self.known) = state,
             // Otherwise an outage would delay every call.
             Err(_) => *paused_until = Instant::now() + (3 * started.elapsed()).min(PAUSE),

@@ -22,9 +22,9 @@
 //! read names its state. The node sets the counter to 0 while it must not serve reads, and when it
 //! stops.
 //!
-//! A pin from a linearizable request is compared with the word at offset 24 instead. The node clears
-//! that word before any node can expose a newer state, and gives such a pin a counter only if its
-//! read lease lasts for at least [`LEASE`]. On a node without leases, the word is always 0.
+//! A pin from a linearizable request is compared with the word at offset 24 instead. The node
+//! clears that word before any node can expose a newer state, and gives such a pin a counter only
+//! if its read lease lasts for at least [`LEASE`]. On a node without leases, the word is always 0.
 //!
 //! A client that accesses a truncated mapping crashes, so a node never truncates a board. At
 //! startup it sets the counter of an existing board to 0, deletes that file and creates a new one.

@@ -167,7 +167,7 @@ impl Methods for Database {
         self.with_session(types::IOERR_WRITE, |session| session.confirm_writer(host))?;
         self.with_session(types::IOERR_LOCK, |session| {
             if self.pragmas.is_entering_wal() {
-                session.begin_at(Level::Local)?;
+                session.begin_at(Some(Level::Local))?;
             }
             session.lock(lock_of(level), host)
         })

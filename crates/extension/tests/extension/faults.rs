@@ -107,6 +107,18 @@ fn cached_rows_are_not_served_without_a_node() {
 }
 
 #[test]
+fn open_connection_follows_the_read_level_of_a_restarted_node() {
+    let node = Node::start();
+    let connection = impatient(&node, Level::Local);
+    for level in [Level::Linearizable, Level::Local] {
+        node.marker("impatient.db", |marker| marker.level = level);
+        node.shared().restart();
+        connection.run("SELECT v FROM t");
+        assert_eq!(node.shared().level, Some(level));
+    }
+}
+
+#[test]
 fn status_explains_a_missing_node() {
     let node = Node::start();
     let connection = Bundled.open(node.marker("app.db", |marker| {

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use sqlrep_pages_wire::{
-    Commit, CommitKey, Failure, FailureKind, IMAGE_BYTES_MAX, Marker, Message, OFFER_TIME, Pages,
-    Pinned, Request, Response, State, Welcome, board, page_digest, read_message,
+    Commit, CommitKey, Failure, FailureKind, IMAGE_BYTES_MAX, Level, Marker, Message, OFFER_TIME,
+    Pages, Pinned, Request, Response, State, Welcome, board, page_digest, read_message,
 };
 use tempfile::TempDir;
 
@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     /// The number of `Begin` and of `Read` requests.
     pub begins: usize,
     pub reads: usize,
+    /// The level of the last `Begin` request.
+    pub level: Option<Level>,
     /// The states of the current generation, with their pages.
     states: Vec<(State, Images)>,
     outcomes: HashMap<CommitKey, State>,
@@ -242,7 +244,10 @@ impl Shared {
                 board_id: 7,
                 slot: hello.wants_slot.then_some(client % board::SLOTS),
             }),
-            Request::Begin { since, .. } => self.begin(since),
+            Request::Begin { level, since } => {
+                self.level = Some(level);
+                self.begin(since)
+            }
             Request::End => return Some(()),
             Request::Read {
                 state,

@@ -105,7 +105,7 @@ impl<I: Index> View<I> {
         if !needs_pin {
             self.told.get_or_insert(bytes(&self.shape));
         } else if !(self.pages.is_pinned() || self.has_failed || self.size_error.is_some()) {
-            self.size_error = self.pin(self.shared.marker.level).err();
+            self.size_error = self.pin(None).err();
         }
         self.bytes()
     }
@@ -114,7 +114,7 @@ impl<I: Index> View<I> {
         self.check_usable()?;
         self.size_error.take().map_or(Ok(()), Err)?;
         if !self.pages.is_pinned() {
-            self.pin(self.shared.marker.level)?;
+            self.pin(None)?;
         }
         if self.held.database == Lock::None {
             return self.read_unlocked(offset, length);

@@ -174,7 +174,7 @@ impl<I: Index> View<I> {
     fn try_begin(&mut self, now: Instant, is_writing: bool) -> Result<()> {
         self.check_enabled()?;
         let patience = self.turn.patience(now, is_writing);
-        self.pin(self.shared.marker.level)?;
+        self.pin(None)?;
         // The waiting thread may have an interpreter's global lock, which the writer needs.
         let is_own = lock(&self.shared.writing_process).upgrade().as_deref() == Some(&self.process);
         if let Some(patience) = patience.filter(|_| !is_own) {
@@ -183,7 +183,7 @@ impl<I: Index> View<I> {
                 queued => queued.map(|()| true)?,
             };
             // The first pin has satisfied the level, and the writer shouldn't wait for a quorum.
-            self.pin(Level::Local)?;
+            self.pin(Some(Level::Local))?;
             self.turn.record_wait(is_granted, self.shape);
         }
         Ok(())

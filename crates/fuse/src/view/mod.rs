@@ -146,7 +146,7 @@ impl<I: Index> View<I> {
         self.has_opened_wal = true;
     }
 
-    fn pin(&mut self, level: Level) -> Result<()> {
+    fn pin(&mut self, level: Option<Level>) -> Result<()> {
         self.shape = self.pages.begin(level)?;
         Ok(())
     }

@@ -352,3 +352,19 @@ fn a_connection_that_has_another_wal_reads_nothing() {
     old.view.lock_database(SHARED, Lock::Shared).unwrap();
     assert!(old.read(1).is_err());
 }
+
+#[test]
+fn old_and_new_views_follow_the_read_level_of_a_restarted_node() {
+    let (node, shared) = start();
+    let mut old = Sqlite::open(&shared);
+    for level in [Level::Local, Level::Linearizable] {
+        node.marker("db", |marker| marker.level = level);
+        node.shared().restart();
+        for sqlite in [&mut old, &mut Sqlite::open(&shared)] {
+            node.shared().level = None;
+            sqlite.begin();
+            assert_eq!(node.shared().level, Some(level));
+            sqlite.lock(READ_FIRST, Lock::None).unwrap();
+        }
+    }
+}

@@ -6,6 +6,7 @@
 
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, SealFlags};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::{Resource, getrlimit};
 use sqlrep_node::CacheMemory;
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -26,6 +27,9 @@ pub(super) struct SharedMemory {
 
 impl SharedMemory {
     pub(super) fn create(bytes: usize) -> io::Result<Self> {
+        // The limit also applies to an anonymous file, and exceeding it kills the process.
+        let limit = getrlimit(Resource::Fsize).current;
+        let bytes = bytes.min((limit.and_then(|it| it.try_into().ok())).unwrap_or(usize::MAX));
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let writable = File::from(rustix::fs::memfd_create("sqlrep-pages", flags)?);
         writable.set_len(bytes as u64)?;
@@ -68,6 +72,15 @@ impl CacheMemory for SharedMemory {
             0,
             self.bytes as u64,
         )?)
+    }
+}
+
+impl Drop for SharedMemory {
+    /// Frees the memory even if idle applications still map it.
+    fn drop(&mut self) {
+        if let Err(error) = self.clear() {
+            tracing::warn!(%error, "failed to free the shared page cache");
+        }
     }
 }
 
@@ -125,6 +138,7 @@ impl AsyncWrite for SharingStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::MetadataExt;
 
     #[test]
     fn clients_see_writes_but_can_neither_write_nor_resize() {
@@ -140,5 +154,10 @@ mod tests {
         assert!(memory.writable.set_len(0).is_err());
         memory.clear().unwrap();
         assert_eq!(last_byte(), 0);
+
+        memory.write_at(0, &[7]).unwrap();
+        let kept = memory.read_only.try_clone().unwrap();
+        drop(memory);
+        assert_eq!(kept.metadata().unwrap().blocks(), 0);
     }
 }

@@ -8,11 +8,17 @@ use crate::process::NodeProcess;
 use crate::waiting::{pause, until};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 pub(super) const LEASE: &str = "--mount-reads=lease";
 pub(super) const READ: &str = "SELECT n FROM counter";
+
+/// The name of the shared cache in `/proc`.
+const CACHE: &str = "/memfd:sqlrep-pages (deleted)";
 
 /// Reads until `node` has a lease, and then calls `cut` to separate it from the cluster. Checks
 /// that a read sees a write through `other` that has completed, although `heal` is called only
@@ -144,6 +150,45 @@ fn process_finds_the_pages_that_another_process_has_read_until_they_change() {
     assert!(requested_pages("25500") < 15);
     cluster.nodes[2].execute_ok("UPDATE t SET x = x + 1 WHERE rowid IN (500, 600)");
     assert!(requested_pages("25502") < 20);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn idle_connection_does_not_keep_the_shared_cache_of_a_dead_node() {
+    let mut cluster = Mounted::start(&[LEASE]);
+    cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
+    let files = std::fs::read_dir(format!("/proc/{}/fd", cluster.nodes[1].pid())).unwrap();
+    let is_cache = |path: &PathBuf| path.read_link().is_ok_and(|it| it.starts_with(CACHE));
+    let cache = files.map(|file| file.unwrap().path()).find(is_cache);
+    let inode = format!(" {} ", cache.unwrap().metadata().unwrap().ino());
+    let is_mapped = || {
+        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
+        (maps.lines()).any(|line| line.contains(&inode) && line.ends_with(CACHE))
+    };
+    let [idle, busy] = [(); 2].map(|()| Bundled.open(cluster.marker(1)));
+    assert!(is_mapped());
+    cluster.nodes[1].kill();
+    cluster.spawn(1);
+    until("a read succeeds", || busy.try_run(READ).ok());
+    assert!(!is_mapped());
+    assert_eq!(idle.run(READ), "0");
+}
+
+#[test]
+fn shared_cache_respects_the_file_size_limit() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let marker = node.directory.with_extension("db");
+    let mount = format!("--mount={}", marker.display());
+    let flags = ["--mode=page", "--log-segment-size=4MiB", LEASE, &mount];
+    let original = node.command(&flags.map(str::to_owned));
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -f 100000 && exec \"$@\"", "sh"]);
+    (limited.arg(original.get_program())).args(original.get_args());
+    node.spawn_as(limited);
+    cluster.wait_until_ready();
+    cluster.nodes[0].execute_ok("CREATE TABLE counter AS SELECT 0 AS n");
+    assert_eq!(Bundled.open(marker).run(READ), "0");
 }
 
 #[test]
