@@ -154,7 +154,7 @@ impl Gate {
 
     /// Returns whether Raft may learn now that a node has stored `entry`.
     pub(super) fn try_pass(&self, entry: EntryId) -> bool {
-        self.obstruction(entry, false).is_none()
+        self.obstruction(entry, &mut None).is_none()
     }
 
     /// Waits until Raft may learn that a node has stored `entry`.
@@ -162,25 +162,25 @@ impl Gate {
         if self.try_pass(entry) {
             return;
         }
-        let overdue = self.clock.now().after(HOLDER_DELAY_MAX);
+        let mut blamed = None;
         loop {
-            let (acknowledged, patience) =
-                (self.acknowledged.notified(), self.clock.until(overdue));
-            let Some(lasts) = self.obstruction(entry, patience.is_zero()) else {
+            let acknowledged = self.acknowledged.notified();
+            let Some(wait) = self.obstruction(entry, &mut blamed) else {
                 return;
-            };
-            let wait = match patience.is_zero() {
-                true => lasts,
-                false => lasts.min(patience),
             };
             // The next iteration tells the two results apart.
             tokio::time::timeout(wait, acknowledged).await.ok();
         }
     }
 
-    /// Returns the rest of the lease of the slowest holder that lacks `entry`. Only that holder is
-    /// to blame, because the responses of the others may be queued behind one that waits for it.
-    fn obstruction(&self, entry: EntryId, is_overdue: bool) -> Option<Duration> {
+    /// Returns how long to wait for the slowest holder that lacks `entry`. Only that holder is to
+    /// blame, because the others may be queued behind a response that waits for it. `blamed` is the
+    /// slowest holder so far, with the time at which it becomes overdue.
+    fn obstruction(
+        &self,
+        entry: EntryId,
+        blamed: &mut Option<(NodeId, Moment)>,
+    ) -> Option<Duration> {
         let mut state = self.state();
         state.newest = state.newest.max(Some(entry));
         if state.holders.is_empty() {
@@ -190,9 +190,12 @@ impl Gate {
         let holders = state.holders.iter_mut();
         let behind = holders.filter(|(_, it)| now < it.until && it.frontier < Some(entry));
         let (node, slowest) = behind.min_by_key(|(_, holder)| holder.frontier)?;
-        if is_overdue {
-            slowest.bar(*node, now);
+        blamed.take_if(|(earlier, _)| earlier != node);
+        let (_, overdue) = *blamed.get_or_insert((*node, now.after(HOLDER_DELAY_MAX)));
+        if now < overdue {
+            return Some(slowest.until.min(overdue).since(now));
         }
+        slowest.bar(*node, now);
         Some(slowest.until.since(now))
     }
 
@@ -249,6 +252,24 @@ mod tests {
         tokio::time::advance(gate.clock.granted_time()).await;
         assert!(gate.try_pass(entry(9)));
         assert_eq!(grant(), Some(entry(9)));
+    }
+
+    /// Node 3 gets the next entry only once its acknowledgement of the first has passed.
+    #[tokio::test(start_paused = true)]
+    async fn holder_that_waited_behind_another_is_not_barred() {
+        let gate = gate();
+        let grant = |id| gate.grant(node(id), entry(0), gate.clock.now());
+        assert!(grant(2).is_some());
+        tokio::time::advance(HOLDER_DELAY_MAX).await;
+        assert!(grant(3).is_some());
+        let healthy = async {
+            gate.acknowledge(node(3), entry(1));
+            gate.pass(entry(1)).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            gate.acknowledge(node(3), entry(2));
+        };
+        tokio::join!(healthy, gate.pass(entry(2)));
+        assert!(!gate.may_grant(node(2), Term(1)) && gate.may_grant(node(3), Term(1)));
     }
 
     /// Rule 48: a lease and a transfer exclude each other, whichever comes first.
