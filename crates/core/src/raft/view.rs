@@ -203,6 +203,19 @@ impl<M: StateMachine> Raft<M> {
         Some(acknowledged.map_or(Duration::MAX, |at| at.elapsed()))
     }
 
+    /// Waits for a limited time while this leader lacks a recent acknowledgement by a quorum, as it
+    /// does after a stall. Openraft would reject a proposal.
+    pub(crate) async fn wait_for_quorum(&self) {
+        let lease = self.election_timeout_max();
+        let is_silent = || self.quorum_age().is_some_and(|age| age > lease / 2);
+        if is_silent() {
+            let mut progress = self.progress();
+            let acknowledged = async { while is_silent() && progress.next().await {} };
+            // The proposal reports the failure.
+            tokio::time::timeout(lease, acknowledged).await.ok();
+        }
+    }
+
     /// Returns the term in which this node currently holds a valid leader lease, or `None` if no
     /// such lease is known.
     pub(crate) fn leased(&self) -> Option<Term> {

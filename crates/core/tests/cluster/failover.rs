@@ -43,3 +43,15 @@ async fn refusals_seen_by_a_minority_do_not_depose_the_leader() {
     lab.node(2).send("new").await.unwrap();
     assert!(lab.nodes.iter().all(|it| it.member.status().term == term));
 }
+
+#[tokio::test(start_paused = true)]
+async fn open_transaction_commits_after_a_silence_that_causes_no_election() {
+    let lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    let mut writer = lab.node(1).member.reserve(None, SECOND).await.unwrap();
+    writer.run(ListRequest::Push("a".into())).await.unwrap();
+    lab.network.isolate(node(1));
+    sleep(650 * MS).await;
+    lab.network.heal();
+    writer.commit(SECOND).await.unwrap();
+    assert_eq!(lab.agreed(2).await, ["first", "a"]);
+}

@@ -234,9 +234,14 @@ impl<M: StateMachine> Proposer<M> {
         client: Waiting<M>,
     ) -> Result<Closed<M>, WriteError> {
         let epoch = group.epoch;
+        let ready = async {
+            group.acquire_slot().await;
+            // Unlike a request, a transaction can't be retried once it has lost the writer.
+            self.raft.wait_for_quorum().await;
+        };
         tokio::select! {
             biased;
-            () = group.acquire_slot() => {}
+            () = ready => {}
             error = self.wait_for_abort(epoch, Duration::ZERO) => return Err(error),
         }
         if self.state.log.is_full() {
