@@ -8,13 +8,16 @@ use crate::peers::{PeerRequest, PeerResponse};
 use crate::write::ReserveOptions;
 use crate::{EntryId, NodeId, StateMachine};
 use futures_util::future::join_all;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between two checks, and the longest wait for a response or for the writer.
+/// Interval between two checks, and the longest wait for a response.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest wait for the writer. Leases and membership changes are suspended meanwhile.
+const WRITER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The least and the greatest number of consecutive checks that a voter must pass. The number
 /// doubles with each attempt, in case the voter can't take or keep the leadership.
@@ -31,6 +34,9 @@ impl<M: StateMachine> Membership<M> {
             self.state.ticker.next(INTERVAL).await;
             let healthy = self.healthy_preferred_voters(committed).await;
             committed = self.raft.committed();
+            // A process can restart between two checks.
+            let disconnected = self.take_disconnected();
+            passed.retain(|node, _| !disconnected.contains(node));
             let count = |node| (node, passed.get(&node).map_or(1, |it| it.saturating_add(1)));
             passed = healthy.into_iter().map(count).collect();
             if attempted.elapsed() > RESET_AFTER {
@@ -45,6 +51,11 @@ impl<M: StateMachine> Membership<M> {
                 passed.clear();
             }
         }
+    }
+
+    fn take_disconnected(&self) -> BTreeSet<NodeId> {
+        let nodes = self.raft.shared.disconnected.lock();
+        std::mem::take(&mut nodes.unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the voters with a higher priority than this leader's that have the entry
@@ -67,7 +78,8 @@ impl<M: StateMachine> Membership<M> {
         join_all(checks).await.into_iter().flatten().collect()
     }
 
-    /// Attempts a transfer between two transactions. Returns false if the writer stays in use.
+    /// Attempts a transfer between two transactions. Returns false if it does nothing, because a
+    /// long transaction or a load is running.
     async fn hand_over(&self, to: NodeId) -> bool {
         let is_loading = || self.state.loads.borrow().staged.is_some();
         let holder = self.writes.queue.holder();
@@ -76,11 +88,11 @@ impl<M: StateMachine> Membership<M> {
         }
         let _lock = self.lock_changes().await;
         let _grants = self.raft.shared.gate.end_leases().await;
-        let mut options = ReserveOptions::new(INTERVAL);
+        let mut options = ReserveOptions::new(WRITER_WAIT_MAX);
         (options.interactive, options.client) = (false, "leadership transfer".to_owned());
         let reserved = self.writes.reserve(options, || {}).await;
         let Some(writer) = reserved.ok().filter(|_| !is_loading()) else {
-            return false;
+            return true;
         };
         let _pause = self.writes.queue.pause();
         drop(writer);

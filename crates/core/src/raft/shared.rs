@@ -9,9 +9,10 @@ use crate::raft::standby::Standby;
 use crate::raft::timers::Timers;
 use crate::raft::vote_guard::VoteGuard;
 use crate::state::{ApplyWorker, Cluster, LocalState, Replacer};
-use crate::{StateMachine, Transport};
-use std::sync::Arc;
+use crate::{NodeId, StateMachine, Transport};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// The shared state of one member's Raft tasks.
@@ -34,6 +35,8 @@ pub(crate) struct RaftShared<M: StateMachine> {
     pub heartbeat_standby: Standby,
     /// Number of read indexes that a majority has confirmed.
     pub confirmed: AtomicU64,
+    /// The nodes to which a connection has failed since the leader's last check of priorities.
+    pub disconnected: Mutex<BTreeSet<NodeId>>,
     /// The effective membership and the cluster id. New links use these addresses.
     pub cluster: watch::Sender<Arc<Cluster>>,
     /// Overrides for members that were found at another address.
@@ -95,6 +98,7 @@ impl<M: StateMachine> RaftShared<M> {
             append_standby: Arc::new(Standby::new(members.clone())),
             heartbeat_standby: Standby::new(members),
             confirmed: AtomicU64::new(0),
+            disconnected: Mutex::default(),
             cluster,
             addresses: Addresses::default(),
             snapshots: Snapshots::default(),

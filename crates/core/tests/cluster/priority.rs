@@ -71,6 +71,35 @@ async fn unhealthy_voter_is_not_preferred() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn voter_that_keeps_restarting_is_not_preferred() {
+    let mut lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
+    for _ in 0..10 {
+        lab.kill(2).await;
+        lab.boot(2).await;
+        for _ in 0..100 {
+            lab.node(1).send("a").await.unwrap();
+            sleep(30 * MS).await;
+        }
+        assert_eq!(lab.leads(), Some(1));
+    }
+    time_until_leader(&lab, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_moves_although_transactions_always_wait_for_the_writer() {
+    let lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
+    let client = || async {
+        while let Ok(writer) = lab.node(1).member.reserve(None, 60 * SECOND).await {
+            sleep(200 * MS).await;
+            drop(writer);
+        }
+    };
+    let clients = futures_util::future::join_all((0..10).map(|_| client()));
+    let (took, _) = tokio::join!(time_until_leader(&lab, 2), timed(clients));
+    assert!(took < 15 * SECOND, "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfer_waits_for_an_open_transaction() {
     let lab = with_priorities((3, 0), [0, 1, 0, 0]).await;
     let mut writer = lab.node(1).member.reserve(None, SECOND).await.unwrap();
