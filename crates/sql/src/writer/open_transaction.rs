@@ -115,6 +115,7 @@ impl OpenTransaction {
             ..Request::default()
         };
         writer.state.result_budget = writer.state.full_result_budget();
+        writer.state.began = writer.state.clock.now();
         let (mut reply, mut function_wrote) = (Reply::default(), false);
         if let Err(halt) = writer.state.check_call(statements) {
             reply.outcomes.push(crate::into_outcome(halt)?);

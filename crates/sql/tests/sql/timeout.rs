@@ -3,7 +3,9 @@
 
 use crate::fixture::{Fixture, transaction};
 use sqlrep_env::UnixMillis;
-use sqlrep_sql::{ExecutionContext, Outcome, Reply, Request, SharedOutcome, SqlSettings};
+use sqlrep_sql::{
+    ExecutionContext, OpenTransaction, Outcome, Reply, Request, SharedOutcome, SqlSettings, Stop,
+};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_micros(50);
@@ -98,4 +100,21 @@ fn limit_changes_neither_results_nor_the_schema() {
     }
     let stored = fixture.text("SELECT sql FROM sqlite_schema WHERE name = 'v'");
     assert_eq!(stored, view);
+}
+
+#[test]
+fn duration_of_a_statement_excludes_the_idle_time_of_its_transaction() {
+    let [_, mut fixture] = fixtures();
+    let mut open = OpenTransaction::begin(&mut fixture.writer, Stop::default()).unwrap();
+    for _ in 0..1000 {
+        fixture.env.clock.now();
+    }
+    let (now, seed) = (UnixMillis(1), 1);
+    let ran = open.run(&mut fixture.writer, &transaction(&[QUICK]), || {
+        ExecutionContext { now, seed }
+    });
+    let [Outcome::Written(written)] = &ran.unwrap().reply.outcomes[..] else {
+        panic!("the statement failed");
+    };
+    assert!(written.took < LIMIT, "{:?}", written.took);
 }
