@@ -1,12 +1,15 @@
 # Runs three nodes on one machine: docker compose -f deploy/compose.yaml up
-# The nodes serve clients at localhost:4001, localhost:4003 and localhost:4005.
+# The nodes serve clients at localhost:4001, localhost:4003 and localhost:4005. They have no TLS
+# and no users, so the ports are published on the loopback interface only.
 x-node: &node
-  image: sqlrep
+  image: sqlrep:local
   build:
     context: ..
     dockerfile: deploy/Dockerfile
   restart: on-failure
   stop_grace_period: 60s
+  read_only: true
+  cap_drop: [ALL]
 
 x-flags: &flags
   SQLREP_MODE: page
@@ -21,19 +24,19 @@ services:
     <<: *node
     command: [node, --node-id=1, --http-adv-addr=localhost:4001, --raft-adv-addr=node-1:4002]
     environment: *flags
-    ports: ["4001:4001"]
+    ports: ["127.0.0.1:4001:4001"]
     volumes: ["data-1:/data"]
   node-2:
     <<: *node
     command: [node, --node-id=2, --http-adv-addr=localhost:4003, --raft-adv-addr=node-2:4002]
     environment: *flags
-    ports: ["4003:4001"]
+    ports: ["127.0.0.1:4003:4001"]
     volumes: ["data-2:/data"]
   node-3:
     <<: *node
     command: [node, --node-id=3, --http-adv-addr=localhost:4005, --raft-adv-addr=node-3:4002]
     environment: *flags
-    ports: ["4005:4001"]
+    ports: ["127.0.0.1:4005:4001"]
     volumes: ["data-3:/data"]
 
 volumes:

@@ -1,5 +1,6 @@
 # Runs three nodes, each with its own volume: kubectl apply -f deploy/kubernetes.yaml
 # Clients inside the Kubernetes cluster reach a ready node at http://sqlrep:4001.
+# This example has no TLS, users or backup. For production, use the chart in deploy/helm/sqlrep.
 apiVersion: v1
 kind: Service
 metadata:
@@ -48,7 +49,16 @@ spec:
       labels: {app: sqlrep}
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      automountServiceAccountToken: false
+      # The service's variables would start with SQLREP_, like the node's settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -57,7 +67,9 @@ spec:
             matchLabels: {app: sqlrep}
       containers:
         - name: sqlrep
-          image: sqlrep
+          # Build deploy/Dockerfile, then load the image into the cluster or push it to a registry.
+          image: sqlrep:local
+          imagePullPolicy: IfNotPresent
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -72,13 +84,26 @@ spec:
             - --raft-adv-addr=$(POD_NAME).sqlrep-nodes:4002
             - --join=sqlrep-nodes:4002
             - --bootstrap-expect=3
+            - --memory=512MiB
+          # The 256 MiB above --memory are for idempotency keys, the binary's code and file caches.
+          resources:
+            requests: {cpu: 250m, memory: 768Mi}
+            limits: {memory: 768Mi}
           ports:
             - {name: http, containerPort: 4001}
             - {name: raft, containerPort: 4002}
-          # `noleader` keeps the probe passing while the node replays its log or waits for a quorum.
+          # A node serves no HTTP until it has opened its data. A restart would only repeat that
+          # work, so the threshold is practically unlimited.
+          startupProbe:
+            httpGet: {path: /health, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 1000000
+          # /health also succeeds during a restore, while the node catches up, and without a quorum.
           livenessProbe:
-            httpGet: {path: "/readyz?noleader", port: http}
+            httpGet: {path: /health, port: http}
             periodSeconds: 10
+            timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
