@@ -200,26 +200,16 @@ impl PageReader {
             .filter(|changed| changed.len() <= CHANGED_PAGES_MAX)
             .map(|changed| changed.into_iter().map(PageNumber::get).collect());
         let few_max = FEW_PAGES_MAX.min(IMAGE_BYTES_MAX / state.page_size as usize);
-        let is_few = |pages: &Vec<u32>| (1..=few_max).contains(&pages.len());
         let likely = match &changed {
-            Some(changed) if changed.len() <= few_max => Some(changed.clone()),
-            // A writer that has waited for its turn tends to need the pages of the last commit.
-            Some(_) => self.changed_by_last_entry(pin, state.index).filter(is_few),
-            None => None,
+            Some(changed) if changed.len() <= few_max => changed.clone(),
+            _ => Vec::from_iter(1..=state.pages.min(1)),
         };
-        let likely = likely.unwrap_or_else(|| Vec::from_iter(1..=state.pages.min(1)));
         Ok(Pinned {
             state,
             counter,
             changed,
             pages: self.read_pages(pin, likely).await?,
         })
-    }
-
-    fn changed_by_last_entry(&self, pin: &Pin, index: u64) -> Option<Vec<u32>> {
-        let previous = index.checked_sub(1)?;
-        let pages = pin.changed_after(previous, self.store.checksum_at(previous)?)?;
-        Some(pages.into_iter().map(PageNumber::get).collect())
     }
 
     /// Reads at most `count` consecutive pages.

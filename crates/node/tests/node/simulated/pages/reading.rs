@@ -33,14 +33,6 @@ fn transaction_keeps_its_snapshot_and_the_next_one_gets_the_changed_pages() {
         let outdated = client.read(first.state, 1).await;
         assert_fails(outdated, FailureKind::SnapshotLost, "snapshot");
 
-        // After many changes, only the pages of the last commit are sent without a request.
-        for sql in ["CREATE TABLE v AS SELECT * FROM u", INCREMENT] {
-            write(&nodes[leader], sql.to_owned()).await;
-        }
-        let third = client.begin(Level::Linearizable).await.unwrap();
-        assert!(third.changed.unwrap().len() > 16);
-        assert_eq!(third.pages.numbers, [1, 2]);
-
         // `begin` compares the client's copy with the checksum.
         for sql in ["DROP TABLE u", "VACUUM", grow] {
             write(&nodes[leader], sql.to_owned()).await;
