@@ -44,15 +44,9 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, AccessError> {
     })
 }
 
-/// Builds a root store from `known`, plus the operating system's trusted certificates if
-/// `use_system_roots` is set.
-pub(crate) fn roots(known: &[CertificateDer<'static>], use_system_roots: bool) -> RootCertStore {
+pub(crate) fn roots(known: &[CertificateDer<'static>]) -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    let system_roots = match use_system_roots {
-        true => rustls_native_certs::load_native_certs().certs,
-        false => Vec::new(),
-    };
     // Skip old root certificates that can't be parsed, as browsers do.
-    roots.add_parsable_certificates(known.iter().cloned().chain(system_roots));
+    roots.add_parsable_certificates(known.iter().cloned());
     roots
 }

@@ -195,10 +195,25 @@ impl Connector {
     pub fn new(trust: Trust, own: Option<Identity>) -> Result<Self, AccessError> {
         let server_name = trust.server_name.as_deref().map(name).transpose()?;
         let files = watched_files(own.as_ref(), Some(&trust));
-        let build = move || client_config(&trust, own.as_ref());
+        let use_system_roots = trust.authorities.is_none() && !trust.any;
+        let build = move || client_config(&trust, own.as_ref(), use_system_roots);
         Ok(Self {
             config: Watched::new(files, build)?,
             server_name,
+        })
+    }
+
+    /// Creates a connector that trusts the system's certificates and those in `file`.
+    #[doc(hidden)]
+    pub fn with_more_roots(file: PathBuf) -> Result<Self, AccessError> {
+        let trust = Trust {
+            authorities: Some(file),
+            ..Trust::default()
+        };
+        let files = watched_files(None, Some(&trust));
+        Ok(Self {
+            config: Watched::new(files, move || client_config(&trust, None, true))?,
+            server_name: None,
         })
     }
 
@@ -270,10 +285,15 @@ fn name(host: &str) -> Result<ServerName<'static>, AccessError> {
     })
 }
 
-fn client_config(trust: &Trust, own: Option<&Identity>) -> Result<ClientConfig, AccessError> {
+fn client_config(
+    trust: &Trust,
+    own: Option<&Identity>,
+    use_system_roots: bool,
+) -> Result<ClientConfig, AccessError> {
     let provider = provider();
     let loaded = own.map(Identity::read).transpose()?;
-    let verifier = CertificateVerifier::new(trust, loaded.as_ref(), provider.clone(), true)?;
+    let verifier =
+        CertificateVerifier::new(trust, loaded.as_ref(), provider.clone(), use_system_roots)?;
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder
         .with_safe_default_protocol_versions()

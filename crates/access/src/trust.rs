@@ -1,7 +1,7 @@
 //! Verification of peer certificates.
 //!
 //! A certificate is accepted if a trusted certificate authority (CA) signed it, or if it is itself
-//! one of the configured CA certificates. The latter supports the self-signed certificates from
+//! one of the trusted CA certificates. The latter supports the self-signed certificates from
 //! `openssl req -x509`, which act as their own CA.
 //!
 //! A certificate is also accepted, regardless of its host name, if it has this node's own public
@@ -99,16 +99,18 @@ impl CertificateVerifier {
         provider: Arc<CryptoProvider>,
         use_system_roots: bool,
     ) -> Result<Self, AccessError> {
-        let named = match &trust.authorities {
+        let mut named = match &trust.authorities {
             Some(path) => certificates::certificates(path)?,
             None => Vec::new(),
         };
+        if use_system_roots {
+            named.extend(rustls_native_certs::load_native_certs().certs);
+        }
         let secrets = own.map_or(&[][..], |own| &own.secrets);
         let own = own.and_then(|own| own.chain.first()).into_iter();
         let own = own.chain(secrets).filter_map(public_key).collect();
-        let secrets = certificates::roots(secrets, false);
-        let use_system_roots = use_system_roots && trust.authorities.is_none() && !trust.any;
-        let roots = Arc::new(certificates::roots(&named, use_system_roots));
+        let secrets = certificates::roots(secrets);
+        let roots = Arc::new(certificates::roots(&named));
         let clients =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         Ok(Self {

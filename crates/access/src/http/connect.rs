@@ -20,10 +20,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tower_service::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after which a host's next address is tried as well, as RFC 8305 recommends.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// Trusts the system's root certificates.
 static SYSTEM_TLS: LazyLock<Result<Connector, AccessError>> =
@@ -137,7 +141,7 @@ impl Dialer {
         for address in &addresses {
             self.check_address(host, address.ip())?;
         }
-        let stream = TcpStream::connect(&addresses[..]).await?;
+        let stream = connect_to_any(addresses, TcpStream::connect).await?;
         stream.set_nodelay(true)?;
         Ok(HttpStream::new(stream))
     }
@@ -156,6 +160,28 @@ impl Dialer {
              metadata services use them"
         );
         Err(io::Error::new(ErrorKind::PermissionDenied, why))
+    }
+}
+
+/// Returns the first connection that succeeds, so that a silent address doesn't hide the others.
+async fn connect_to_any<T: Send + 'static, F: Future<Output = io::Result<T>> + Send + 'static>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.spawn(connect(address));
+        }
+        match timeout(NEXT_ADDRESS_DELAY, attempts.join_next()).await {
+            Ok(Some(finished)) => match finished? {
+                Ok(connection) => return Ok(connection),
+                Err(error) => failure = error,
+            },
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
     }
 }
 
@@ -234,6 +260,25 @@ impl Write for HttpStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_and_refusing_addresses_do_not_hide_the_others() {
+        let connect = |ports: &[u16]| {
+            let addresses = ports.iter().map(|port| ([127, 0, 0, 1], *port).into());
+            let connected = connect_to_any(addresses.collect(), |address| async move {
+                match address.port() {
+                    1 => std::future::pending().await,
+                    2 => Err(ErrorKind::ConnectionRefused.into()),
+                    port => Ok(port),
+                }
+            });
+            timeout(Duration::from_secs(1), connected)
+        };
+        assert_eq!(connect(&[1, 2, 1, 3, 4]).await.unwrap().unwrap(), 3);
+        let refused = connect(&[2, 2]).await.unwrap().unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+        assert!(connect(&[2, 1]).await.is_err());
+    }
 
     #[test]
     fn metadata_service_addresses_are_recognized() {
