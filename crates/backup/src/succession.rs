@@ -30,7 +30,9 @@ pub enum Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Empty => "this cluster has no data yet",
+            Self::Empty => {
+                "this cluster has no data yet, which is expected while it is being restored"
+            }
             Self::Unrelated => "this database wasn't restored from it",
             Self::Stale => "the state from which this database was restored isn't its newest state",
             Self::Forked => "this database was changed while that owner was still running",
