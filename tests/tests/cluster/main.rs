@@ -68,6 +68,7 @@ mod settings;
 mod shell;
 mod single_node;
 mod snapshot;
+mod store_certificate;
 mod subcommands;
 mod succession;
 mod survivor;

@@ -1,5 +1,6 @@
 //! The sources of AWS credentials, and the protocol of each.
 
+use super::profiles::{ProfileFiles, Profiles, Section};
 use super::request::{Document, TokenRequest, header_text, lifetime_until};
 use super::{Clients, Source, read_trimmed};
 use crate::destination::Secret;
@@ -38,6 +39,18 @@ impl Keys {
         })
     }
 
+    pub(super) fn of_profile(profile: &Section) -> Result<Option<Self>, String> {
+        let setting = |name: &str| profile.get(name).map(String::as_str);
+        match (
+            setting("aws_access_key_id"),
+            setting("aws_secret_access_key"),
+        ) {
+            (Some(id), Some(key)) => Self::new(id, key, setting("aws_session_token")).map(Some),
+            (None, None) => Ok(None),
+            _ => Err("it needs both aws_access_key_id and aws_secret_access_key".into()),
+        }
+    }
+
     fn into_credential(self) -> AwsCredential {
         AwsCredential {
             key_id: self.id,
@@ -62,6 +75,8 @@ pub(crate) struct Role {
 #[derive(Clone, Debug)]
 pub(crate) enum AmazonSource {
     Keys(Keys),
+    /// The keys of the named profile, which another program may rotate.
+    Profile(ProfileFiles, String),
     /// A role that is assumed with the OpenID Connect token in a file, as on EKS.
     WebIdentity(Role, PathBuf),
     /// A role that is assumed with other credentials.
@@ -91,6 +106,15 @@ impl Source for AmazonSource {
     async fn fetch(&self, clients: &Clients) -> Result<(AwsCredential, Duration), String> {
         let (keys, lifetime) = match self {
             Self::Keys(keys) => (keys.clone(), Duration::MAX),
+            Self::Profile(files, name) => {
+                let profiles = Profiles::read_files(files.clone());
+                let keys = profiles
+                    .section("profile", name)
+                    .map_or(Ok(None), Keys::of_profile);
+                let keys = keys.and_then(|keys| keys.ok_or_else(|| "it has no keys".to_owned()));
+                let invalid = |why| format!("invalid AWS profile {name:?}: {why}");
+                (keys.map_err(invalid)?, Duration::MAX)
+            }
             Self::WebIdentity(role, path) => {
                 let token = read_trimmed(path)?;
                 let request = role.request("AssumeRoleWithWebIdentity", Some(&token));

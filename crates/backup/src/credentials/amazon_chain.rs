@@ -3,6 +3,7 @@
 
 use super::METADATA_ADDRESS;
 use super::amazon::{AmazonSource, Keys, Role};
+use super::amazon_hosts::AmazonHosts;
 use super::profiles::{Profiles, Section};
 use crate::destination::{Secret, Variables, expand_home};
 use std::path::PathBuf;
@@ -64,6 +65,18 @@ impl<'a> AmazonEnvironment<'a> {
         let region = (self.variables)("AWS_REGION");
         let region = region.or_else(|| (self.variables)("AWS_DEFAULT_REGION"));
         region.or_else(|| self.profile_setting("region"))
+    }
+
+    pub(crate) fn hosts(&self) -> AmazonHosts {
+        AmazonHosts {
+            is_fips: self.is_true("use_fips_endpoint"),
+            is_dual_stack: self.is_true("use_dualstack_endpoint"),
+        }
+    }
+
+    /// Returns the file of the certificates that are trusted besides the system's.
+    pub(crate) fn ca_bundle(&self) -> Option<PathBuf> {
+        Some(expand_home(&self.setting("ca_bundle")?, self.variables))
     }
 
     /// Returns the endpoint that is configured for a service such as `s3`.
@@ -158,8 +171,14 @@ impl<'a> AmazonEnvironment<'a> {
         let profile = profile.ok_or_else(|| format!("the AWS profile {name:?} doesn't exist"))?;
         let invalid = |why: &str| format!("invalid AWS profile {name:?}: {why}");
         let own = own_source(profile).map_err(|why| invalid(&why))?;
+        let own = own.map(|own| match own {
+            AmazonSource::Keys(_) => {
+                AmazonSource::Profile(self.profiles.files.clone(), name.to_owned())
+            }
+            other => other,
+        });
         // A profile that is the source of another profile contributes its keys, not its role.
-        let has_keys = depth > 0 && matches!(own, Some(AmazonSource::Keys(_)));
+        let has_keys = depth > 0 && matches!(own, Some(AmazonSource::Profile(..)));
         let Some(arn) = profile.get("role_arn").filter(|_| !has_keys) else {
             return Ok(own);
         };
@@ -196,8 +215,7 @@ impl<'a> AmazonEnvironment<'a> {
 
     fn role(&self, arn: &str, session: Option<&String>, region: &str) -> Result<Role, String> {
         let endpoint = self.endpoint("sts");
-        let endpoint =
-            endpoint.unwrap_or_else(|| format!("https://{}", regional_host("sts", region)));
+        let endpoint = endpoint.unwrap_or_else(|| format!("https://{}", self.hosts().sts(region)));
         Ok(Role {
             endpoint: parse_url("the STS endpoint", &endpoint)?.into(),
             region: region.to_owned(),
@@ -260,16 +278,8 @@ impl<'a> AmazonEnvironment<'a> {
 /// Returns the credentials that a profile has without assuming a role.
 fn own_source(profile: &Section) -> Result<Option<AmazonSource>, String> {
     let setting = |name: &str| profile.get(name).map(String::as_str);
-    match (
-        setting("aws_access_key_id"),
-        setting("aws_secret_access_key"),
-    ) {
-        (Some(id), Some(key)) => {
-            let keys = Keys::new(id, key, setting("aws_session_token"))?;
-            return Ok(Some(AmazonSource::Keys(keys)));
-        }
-        (None, None) => {}
-        _ => return Err("it needs both aws_access_key_id and aws_secret_access_key".into()),
+    if let Some(keys) = Keys::of_profile(profile)? {
+        return Ok(Some(AmazonSource::Keys(keys)));
     }
     if let Some(command) = setting("credential_process") {
         return Ok(Some(AmazonSource::Process(Secret::new(command.to_owned()))));
@@ -298,10 +308,4 @@ fn parse_url(what: &str, text: &str) -> Result<Url, String> {
 pub(crate) fn is_region(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     !text.is_empty() && text.bytes().all(is_allowed)
-}
-
-/// Returns the host of an AWS service in a region.
-pub(crate) fn regional_host(service: &str, region: &str) -> String {
-    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("{service}.{region}.amazonaws.com{suffix}")
 }

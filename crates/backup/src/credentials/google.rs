@@ -13,6 +13,10 @@ use std::time::Duration;
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
+const USER_TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
+
+const IMPERSONATION_URL_FIELD: &str = "service_account_impersonation_url";
+
 /// The place of the credentials. A file isn't read until the destination is opened.
 #[derive(Clone)]
 pub(crate) enum GoogleAccess {
@@ -54,6 +58,8 @@ pub(crate) enum GoogleSource {
     /// Workload Identity Federation, which exchanges another provider's token. The value is the
     /// credentials file.
     Federation(Value),
+    /// A user who acts as a service account. The value is the credentials file.
+    Impersonation(Value),
 }
 
 impl GoogleSource {
@@ -65,6 +71,14 @@ impl GoogleSource {
         match file.required("type").map_err(invalid)? {
             "service_account" | "authorized_user" => return Ok(None),
             "external_account" => {}
+            "impersonated_service_account" => {
+                if file.0["source_credentials"]["type"] != "authorized_user" {
+                    return Err(invalid(
+                        "source_credentials must have the type authorized_user".into(),
+                    ));
+                }
+                return Ok(Some(Self::Impersonation(file.0)));
+            }
             other => {
                 return Err(invalid(format!(
                     "unsupported type of credentials {other:?}"
@@ -108,6 +122,10 @@ impl Source for GoogleSource {
                 let token = federate(&Document(file.clone()), clients).await;
                 token.map_err(|why| format!("failed to get a federated Google token: {why}"))?
             }
+            Self::Impersonation(file) => {
+                let token = impersonate_as_user(&Document(file.clone()), clients).await;
+                token.map_err(|why| format!("failed to impersonate the service account: {why}"))?
+            }
         };
         Ok((GcpCredential { bearer }, lifetime))
     }
@@ -134,13 +152,47 @@ async fn federate(file: &Document, clients: &Clients) -> Result<(String, Duratio
     let request = TokenRequest::form(file.required("token_url")?, &fields).hide(&subject);
     let (token, lifetime) =
         Document::parse(&request.send(&clients.remote).await?)?.access_token()?;
-    let Some(url) = file.optional("service_account_impersonation_url") else {
-        return Ok((token, lifetime));
-    };
-    let request = TokenRequest::new(Method::POST, url)
+    match file.optional(IMPERSONATION_URL_FIELD) {
+        Some(_) => impersonate(file, &token, clients).await,
+        None => Ok((token, lifetime)),
+    }
+}
+
+async fn impersonate_as_user(
+    file: &Document,
+    clients: &Clients,
+) -> Result<(String, Duration), String> {
+    let user = Document(file.0["source_credentials"].clone());
+    let (secret, refresh) = (
+        user.required("client_secret")?,
+        user.required("refresh_token")?,
+    );
+    let fields = [
+        ("grant_type", "refresh_token"),
+        ("client_id", user.required("client_id")?),
+        ("client_secret", secret),
+        ("refresh_token", refresh),
+    ];
+    let url = user.optional("token_uri").unwrap_or(USER_TOKEN_URL);
+    let request = TokenRequest::form(url, &fields).hide(secret).hide(refresh);
+    let (token, _) = Document::parse(&request.send(&clients.remote).await?)?.access_token()?;
+    impersonate(file, &token, clients).await
+}
+
+/// Exchanges `token` for a token of the service account that `file` names.
+async fn impersonate(
+    file: &Document,
+    token: &str,
+    clients: &Clients,
+) -> Result<(String, Duration), String> {
+    let delegates = file.0["delegates"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    let body = json!({ "delegates": delegates, "scope": [SCOPE] });
+    let request = TokenRequest::new(Method::POST, file.required(IMPERSONATION_URL_FIELD)?)
         .header("authorization", &format!("Bearer {token}"))
-        .body("application/json", json!({ "scope": [SCOPE] }).to_string())
-        .hide(&token);
+        .body("application/json", body.to_string())
+        .hide(token);
     let response = Document::parse(&request.send(&clients.remote).await?)?;
     let lifetime = lifetime_until(response.required("expireTime")?)?;
     Ok((response.token("accessToken")?, lifetime))

@@ -10,13 +10,15 @@
 
 mod amazon;
 mod amazon_chain;
+mod amazon_hosts;
 mod azure;
 mod google;
 mod profiles;
 mod request;
 
 pub(crate) use amazon::AmazonSource;
-pub(crate) use amazon_chain::{AmazonEnvironment, is_region, regional_host};
+pub(crate) use amazon_chain::{AmazonEnvironment, is_region};
+pub(crate) use amazon_hosts::AmazonHosts;
 pub(crate) use azure::AzureSource;
 pub(crate) use google::{GoogleAccess, GoogleSource};
 
@@ -84,9 +86,9 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(variables: Variables<'_>) -> Self {
+    pub(crate) fn new(remote: &Https) -> Self {
         Self {
-            remote: Https::new(variables).client(),
+            remote: remote.client(),
             metadata: Https::for_metadata().client(),
         }
     }
@@ -136,7 +138,18 @@ impl<S: Source> Provider<S> {
         if let Some(cached) = cached.as_ref().filter(|cached| now < cached.refresh_at) {
             return Ok(cached.credential.clone());
         }
-        match (self.source.fetch(&self.clients).await, &mut *cached) {
+        let fetched = match cached.as_mut().filter(|old| now < old.expires_at) {
+            None => self.source.fetch(&self.clients).await,
+            Some(old) => {
+                // Other requests use the old credentials meanwhile.
+                old.refresh_at = old.expires_at.min(now + REFRESH_INTERVAL_MIN);
+                drop(cached);
+                let fetched = self.source.fetch(&self.clients).await;
+                cached = self.cached.lock().await;
+                fetched
+            }
+        };
+        match (fetched, &mut *cached) {
             (Ok((credential, lifetime)), cached) => {
                 let lifetime = lifetime.min(LIFETIME_MAX);
                 let usable = lifetime.saturating_sub(REFRESH_MARGIN).max(lifetime / 2);

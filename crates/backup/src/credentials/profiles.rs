@@ -4,41 +4,54 @@
 use super::read_trimmed;
 use crate::destination::{Variables, expand_home};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 /// The settings of a section. A nested setting has a name such as `s3.endpoint_url`.
 pub(super) type Section = BTreeMap<String, String>;
 
-/// The sections of both files, by kind and name.
+/// The paths of the configuration file and the credentials file.
+pub(super) type ProfileFiles = [Option<PathBuf>; 2];
+
 #[derive(Default)]
-pub(super) struct Profiles(BTreeMap<(String, String), Section>);
+pub(super) struct Profiles {
+    pub(super) files: ProfileFiles,
+    /// The sections of both files, by kind and name.
+    sections: BTreeMap<(String, String), Section>,
+}
 
 impl Profiles {
-    /// Reads both files. Like the SDKs, this skips a file that can't be read.
     pub(super) fn read(variables: Variables<'_>) -> Self {
-        let mut profiles = Self::default();
-        // The credentials file is read last, because its settings take precedence.
-        for (variable, name) in [
-            ("AWS_CONFIG_FILE", "config"),
-            ("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
-        ] {
+        let path = |variable, name| {
             let home = variables("HOME").or_else(|| variables("USERPROFILE"));
             let path = variables(variable).or(home.map(|home| format!("{home}/.aws/{name}")));
-            let path = path.map(|path| expand_home(&path, variables));
+            path.map(|path| expand_home(&path, variables))
+        };
+        Self::read_files([
+            path("AWS_CONFIG_FILE", "config"),
+            path("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
+        ])
+    }
+
+    /// Reads both files. Like the SDKs, this skips a file that can't be read.
+    pub(super) fn read_files(files: ProfileFiles) -> Self {
+        let mut profiles = Self::default();
+        // The credentials file is read last, because its settings take precedence.
+        for (path, is_config) in files.iter().zip([true, false]) {
             match path
-                .filter(|path| path.exists())
                 .as_deref()
+                .filter(|path| path.exists())
                 .map(read_trimmed)
             {
-                Some(Ok(text)) => profiles.add(&text, name == "config"),
+                Some(Ok(text)) => profiles.add(&text, is_config),
                 Some(Err(error)) => tracing::warn!(%error, "skipping a file of AWS profiles"),
                 None => {}
             }
         }
-        profiles
+        Self { files, ..profiles }
     }
 
     pub(super) fn section(&self, kind: &str, name: &str) -> Option<&Section> {
-        self.0.get(&(kind.to_owned(), name.to_owned()))
+        self.sections.get(&(kind.to_owned(), name.to_owned()))
     }
 
     fn add(&mut self, text: &str, is_config: bool) {
@@ -56,7 +69,7 @@ impl Profiles {
                     None if is_config && header != "default" => ("", header),
                     _ => ("profile", header),
                 };
-                section = Some(self.0.entry((kind.into(), name.into())).or_default());
+                section = Some(self.sections.entry((kind.into(), name.into())).or_default());
                 parent = None;
             } else if let (Some(section), Some((name, value))) =
                 (&mut section, line.split_once('='))

@@ -433,3 +433,105 @@ async fn azure_uses_a_secret_a_workload_identity_or_a_managed_identity() {
     assert_eq!(sent[2].header("x-identity-header"), "header");
     assert_eq!(sent[3].header("metadata"), "true");
 }
+
+/// The hosts are those that botocore resolves.
+#[tokio::test]
+async fn variables_select_fips_and_dual_stack_hosts() {
+    let directory = TempDir::new().unwrap();
+    let token = write(&directory, "token", "jwt");
+    for line in [
+        "us-east-2 true false sts-fips.us-east-2.amazonaws.com s3-fips.us-east-2.amazonaws.com",
+        "us-east-2 false true sts.us-east-2.api.aws s3.dualstack.us-east-2.amazonaws.com",
+        "us-east-2 true true sts-fips.us-east-2.api.aws s3-fips.dualstack.us-east-2.amazonaws.com",
+        "us-gov-west-1 true false sts.us-gov-west-1.amazonaws.com \
+         s3-fips.us-gov-west-1.amazonaws.com",
+        "cn-north-1 false true sts.cn-north-1.api.amazonwebservices.com.cn \
+         s3.dualstack.cn-north-1.amazonaws.com.cn",
+    ] {
+        let words = Vec::from_iter(line.split(' '));
+        let variables = [
+            ("AWS_REGION", words[0]),
+            ("AWS_USE_FIPS_ENDPOINT", words[1]),
+            ("AWS_USE_DUALSTACK_ENDPOINT", words[2]),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", &token),
+            ("AWS_ROLE_ARN", "web"),
+        ];
+        let sent = requests("s3://b/app", &variables).await.unwrap();
+        let hosts = Vec::from_iter(sent.iter().map(|sent| sent.head.uri.host().unwrap()));
+        assert_eq!(hosts, [words[3], &format!("b.{}", words[4])]);
+    }
+}
+
+#[tokio::test]
+async fn a_rotated_credentials_file_is_read_when_its_token_has_expired() {
+    let directory = TempDir::new().unwrap();
+    let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=hush");
+    let file = write(&directory, "credentials", &keys("old"));
+    let is_expired = Arc::new(AtomicBool::new(false));
+    let seen_expired = is_expired.clone();
+    let cloud = FakeCloud::new(move |request| match signer(request) {
+        "old" if seen_expired.load(Ordering::SeqCst) => response(400, "<Code>ExpiredToken</Code>"),
+        _ => response(404, ""),
+    });
+    let destination = cloud.destination("s3://b/app", &[("AWS_SHARED_CREDENTIALS_FILE", &file)]);
+    let store = destination.open().unwrap();
+    store.note("a").await.unwrap();
+    write(&directory, "credentials", &keys("new"));
+    is_expired.store(true, Ordering::SeqCst);
+    store.note("a").await.unwrap();
+    assert_eq!(
+        Vec::from_iter(cloud.take().iter().map(signer)),
+        ["old", "old", "new"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_refresh_does_not_delay_other_requests() {
+    struct Slow(AtomicUsize);
+
+    #[async_trait]
+    impl Source for Slow {
+        type Credential = usize;
+
+        async fn fetch(&self, _: &Clients) -> Result<(usize, Duration), String> {
+            tokio::time::sleep(Duration::from_secs(9)).await;
+            Ok((
+                self.0.fetch_add(1, Ordering::SeqCst),
+                Duration::from_secs(3600),
+            ))
+        }
+    }
+
+    let provider = Provider::new(Slow(AtomicUsize::new(0)), &FakeCloud::new(serve).clients());
+    let get = async || *provider.get().await.unwrap();
+    assert_eq!(tokio::join!(biased; get(), get()), (0, 0));
+    advance(Duration::from_secs(3400)).await;
+    assert_eq!(tokio::join!(biased; get(), get()), (1, 0));
+    assert_eq!(get().await, 1);
+}
+
+#[tokio::test]
+async fn a_google_user_can_impersonate_a_service_account() {
+    let directory = TempDir::new().unwrap();
+    let mut file = json!({
+        "type": "impersonated_service_account",
+        "service_account_impersonation_url": "https://iam.test/impersonate",
+        "delegates": ["between"],
+        "source_credentials": {
+            "type": "authorized_user", "client_id": "c", "client_secret": "s", "refresh_token": "r",
+        },
+    });
+    let path = write(&directory, "file", &file.to_string());
+    let variables = [("GOOGLE_APPLICATION_CREDENTIALS", &*path)];
+    let sent = requests("gs://b/app", &variables).await.unwrap();
+    assert_eq!(sent[0].line(), "POST https://oauth2.googleapis.com/token");
+    assert_eq!(sent[0].field("refresh_token").unwrap(), "r");
+    assert_eq!(sent[1].header("authorization"), "Bearer bearer");
+    assert!(sent[1].body.starts_with(br#"{"delegates":["between"]"#));
+    assert_eq!(sent[2].header("authorization"), "Bearer account");
+
+    file["source_credentials"]["type"] = "service_account".into();
+    write(&directory, "file", &file.to_string());
+    let error = requests("gs://b/app", &variables).await.err().unwrap();
+    assert!(error.contains("authorized_user"), "{error}");
+}

@@ -41,9 +41,9 @@ impl Amazon {
     pub(super) fn parse(
         bucket: &str,
         given: &mut Settings,
+        environment: &AmazonEnvironment<'_>,
         variables: Variables<'_>,
     ) -> Result<Self, BackupError> {
-        let environment = AmazonEnvironment::read(variables);
         let region = given.take("region").or_else(|| environment.region());
         let region = region.as_deref().map_or("us-east-1", str::trim);
         if !is_region(region) {
@@ -61,6 +61,7 @@ impl Amazon {
             bucket: bucket.to_owned(),
             region: region.to_owned(),
             endpoint: server.as_deref().map(endpoint).transpose()?,
+            hosts: environment.hosts(),
             is_path_style: given.flag("force-path-style")?.unwrap_or(is_path_style),
             signs_payload: given.flag("sign-payload")?.unwrap_or(true),
             sends_md5: given.flag("require-content-md5")?.unwrap_or(true),

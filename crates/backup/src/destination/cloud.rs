@@ -5,9 +5,11 @@ use super::amazon::Amazon;
 use super::settings::Settings;
 use super::url::endpoint;
 use super::{Secret, Variables};
-use crate::credentials::{self, AzureSource, Clients, GoogleAccess, GoogleSource, cloud_variables};
+use crate::credentials::{
+    self, AmazonEnvironment, AzureSource, Clients, GoogleAccess, GoogleSource, cloud_variables,
+};
 use crate::error::{BackupError, settings};
-use crate::store::{Bucket, KeyLayout, ObjectStorage, SharedClient};
+use crate::store::{Bucket, Https, KeyLayout, ObjectStorage, SharedClient};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::{BackoffConfig, RetryConfig, StaticCredentialProvider};
@@ -91,7 +93,12 @@ fn azure(given: &mut Settings, variables: Variables<'_>) -> Result<Provider, Bac
 /// on top of this.
 fn retry_policy() -> RetryConfig {
     RetryConfig {
-        backoff: BackoffConfig::default(),
+        // The retries must take more than a second, in which R2 allows one write per key.
+        backoff: BackoffConfig {
+            init_backoff: Duration::from_millis(250),
+            max_backoff: Duration::from_secs(1),
+            ..BackoffConfig::default()
+        },
         max_retries: 5,
         retry_timeout: Duration::from_secs(30),
     }
@@ -106,15 +113,29 @@ impl Cloud {
     ) -> Result<Self, BackupError> {
         let variables = &cloud_variables(variables);
         let bucket = given.require(kind, "bucket")?;
+        let mut https = Https::new(variables);
+        let provider = match kind {
+            "s3" => {
+                let environment = AmazonEnvironment::read(variables);
+                if let Some(file) = environment.ca_bundle() {
+                    let invalid = |error| settings(format!("invalid AWS_CA_BUNDLE: {error}"));
+                    https = https.trusting(file).map_err(invalid)?;
+                }
+                Provider::Amazon(Box::new(Amazon::parse(
+                    &bucket,
+                    given,
+                    &environment,
+                    variables,
+                )?))
+            }
+            "abs" => azure(given, variables)?,
+            _ => google(variables)?,
+        };
         Ok(Self {
             path: given.take("path").unwrap_or_default(),
-            provider: match kind {
-                "s3" => Provider::Amazon(Box::new(Amazon::parse(&bucket, given, variables)?)),
-                "abs" => azure(given, variables)?,
-                _ => google(variables)?,
-            },
+            provider,
             bucket,
-            clients: Clients::new(variables),
+            clients: Clients::new(&https),
             opened: Arc::default(),
         })
     }

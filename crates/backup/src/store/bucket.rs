@@ -3,15 +3,17 @@
 
 use super::Content;
 use super::s3::S3Client;
+use super::unlisted::Unlisted;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use object_store::client::HttpErrorKind;
 use object_store::list::PaginatedListStore;
 use object_store::path::Path;
 use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use object_store::{
-    Attributes, Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions,
-    PutOptions, PutPayload,
+    Attributes, Error, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    PutMultipartOptions, PutOptions, PutPayload,
 };
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -114,6 +116,7 @@ impl PartReader {
 pub(crate) struct Bucket {
     pub(super) store: Box<dyn ListingStore>,
     pub(super) parts: Parts,
+    pub(super) unlisted: Unlisted,
     s3: Option<S3Client>,
     conditions: Mutex<Conditions>,
     /// The keys of this process's multipart uploads in progress.
@@ -129,6 +132,7 @@ impl Bucket {
         Self {
             store: Box::new(store),
             parts: Parts::default(),
+            unlisted: Unlisted::default(),
             s3: None,
             conditions: Mutex::new(Conditions::Enforced),
             uploading: Mutex::default(),
@@ -180,6 +184,24 @@ impl Bucket {
         self.put_parts(path, options.attributes, first, parts)
             .await?;
         Ok(true)
+    }
+
+    /// Lists the objects below `directory`, including recent uploads that the store omits.
+    pub(super) async fn list(&self, directory: &Path) -> Result<Vec<ObjectMeta>, Error> {
+        let recent = self.unlisted.below(directory);
+        let mut objects: Vec<ObjectMeta> = self.store.list(Some(directory)).try_collect().await?;
+        for path in recent {
+            if objects.iter().rev().any(|object| object.location == path) {
+                self.unlisted.remove(&path);
+                continue;
+            }
+            match self.store.head(&path).await {
+                Ok(object) => objects.push(object),
+                Err(Error::NotFound { .. }) => self.unlisted.remove(&path),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(objects)
     }
 
     async fn exists(&self, path: &Path) -> Result<bool, Error> {

@@ -5,16 +5,18 @@ use crate::destination::Variables;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
-use hyper::Request;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use object_store::ClientOptions;
+use hyper::header::{HeaderValue, USER_AGENT};
+use hyper::{Method, Request};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpResponseBody, HttpService,
+    HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
+    HttpResponseBody, HttpService,
 };
 use sqlrep_access::http::{Client, Dialer, LinkLocal, Proxies, RequestError};
+use sqlrep_access::{AccessError, Connector};
 use std::future::Future;
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -22,9 +24,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Timeout between two frames of a request body, and between the last frame and the response
-/// headers. It includes the time that the socket's buffer takes to drain.
+/// The longest timeout between two frames of a request body, and between the last frame and the
+/// response headers. It includes the time that the socket's buffer takes to drain.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// That timeout for a request without a body. Each KiB of a body adds a second.
+const EMPTY_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout between two chunks of a response body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,6 +55,12 @@ impl Https {
         Self::with(Proxies::default(), LinkLocal::Allowed)
     }
 
+    /// Also trusts the certificates in `file`.
+    pub(crate) fn trusting(mut self, file: PathBuf) -> Result<Self, AccessError> {
+        self.0.tls = Some(Arc::new(Connector::with_more_roots(file)?));
+        Ok(self)
+    }
+
     fn with(proxies: Proxies, link_local: LinkLocal) -> Self {
         let mut dialer = Dialer::default();
         (dialer.proxies, dialer.link_local) = (Arc::new(proxies), link_local);
@@ -65,22 +76,14 @@ impl Https {
     }
 }
 
-/// Makes [`object_store`] use an existing client.
-#[derive(Debug)]
-pub(crate) struct SharedClient(pub(crate) HttpClient);
-
-impl HttpConnector for SharedClient {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.0.clone())
-    }
-}
-
 #[derive(Debug)]
 struct Service(Client<MeteredBody>);
 
 #[async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let agent = HeaderValue::from_static(concat!("sqlrep/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(USER_AGENT).or_insert(agent);
         let response = send_while_moving(request, |request| self.0.send(request)).await?;
         Ok(response.map_err(to_http_error)?.map(|body| {
             HttpResponseBody::new(TimedBody {
@@ -92,12 +95,21 @@ impl HttpService for Service {
     }
 }
 
+fn timeout_of(request: &HttpRequest) -> Duration {
+    let bytes = request.body().size_hint().lower();
+    // This request completes a multipart upload, and a store may first join the parts.
+    if request.method() == Method::POST && bytes > 0 {
+        return REQUEST_TIMEOUT;
+    }
+    REQUEST_TIMEOUT.min(EMPTY_REQUEST_TIMEOUT + Duration::from_secs(bytes >> 10))
+}
+
 /// Runs `send`, and fails if it neither takes a frame of the body nor completes in time.
 async fn send_while_moving<F: Future>(
     request: HttpRequest,
     send: impl FnOnce(Request<MeteredBody>) -> F,
 ) -> Result<F::Output, HttpError> {
-    let progress = Arc::new(Notify::new());
+    let (progress, timeout) = (Arc::new(Notify::new()), timeout_of(&request));
     let mut response = pin!(send(request.map(|body| MeteredBody {
         body,
         rest: Bytes::new(),
@@ -107,8 +119,8 @@ async fn send_while_moving<F: Future>(
         tokio::select! {
             response = &mut response => return Ok(response),
             () = progress.notified() => {}
-            () = sleep(REQUEST_TIMEOUT) => {
-                let why = format!("the request made no progress for {REQUEST_TIMEOUT:?}");
+            () = sleep(timeout) => {
+                let why = format!("the request made no progress for {timeout:?}");
                 return Err(HttpError::new_boxed(HttpErrorKind::Timeout, why.into()));
             }
         }
@@ -235,6 +247,24 @@ mod tests {
         assert_eq!(stalled.kind(), HttpErrorKind::Timeout);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_small_request_times_out_early_unless_it_completes_an_upload() {
+        for (method, bytes, seconds) in [
+            ("GET", 0, 20),
+            ("POST", 0, 20),
+            ("PUT", 10 << 10, 30),
+            ("POST", 100, 120),
+        ] {
+            let request = Request::builder()
+                .method(method)
+                .body(vec![7; bytes].into());
+            let began = Instant::now();
+            let sent = send_while_moving(request.unwrap(), |_| std::future::pending::<()>());
+            assert!(sent.await.is_err());
+            assert_eq!(began.elapsed().as_secs(), seconds, "{method} {bytes}");
+        }
+    }
+
     /// Requests `url` through a proxy that responds with `status`. Returns the header that the
     /// proxy received, and the result.
     async fn through_proxy(url: &str, status: &str) -> (String, Result<HttpResponse, HttpError>) {
@@ -265,6 +295,7 @@ mod tests {
         let (header, result) = through_proxy("http://store.test/a", "204 No Content").await;
         assert!(header.starts_with("get http://store.test/a "), "{header}");
         assert!(header.contains(authorization), "{header}");
+        assert!(header.contains("user-agent: sqlrep/"), "{header}");
         assert_eq!(result.unwrap().status(), 204);
 
         let (header, _) = through_proxy("https://store.test/a", "200 OK").await;

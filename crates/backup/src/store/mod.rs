@@ -6,6 +6,8 @@ mod content;
 #[cfg(feature = "places")]
 mod directory;
 #[cfg(feature = "places")]
+mod downloads;
+#[cfg(feature = "places")]
 mod foreign;
 #[cfg(feature = "places")]
 mod http;
@@ -20,6 +22,8 @@ mod sftp_session;
 #[cfg(feature = "places")]
 mod ssh;
 mod temp_file;
+#[cfg(feature = "places")]
+mod unlisted;
 
 #[cfg(feature = "places")]
 pub(crate) use bucket::{Bucket, Conditions, Parts};
@@ -27,7 +31,9 @@ pub use content::{Content, ContentWriter};
 #[cfg(feature = "places")]
 pub(crate) use directory::DirectoryStore;
 #[cfg(feature = "places")]
-pub(crate) use http::{Https, SharedClient, read_small_body};
+pub(crate) use downloads::SharedClient;
+#[cfg(feature = "places")]
+pub(crate) use http::{Https, read_small_body};
 #[cfg(feature = "places")]
 pub(crate) use object::{KeyLayout, ObjectStorage};
 #[cfg(feature = "places")]

@@ -135,25 +135,16 @@ impl Store for ObjectStorage {
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         let directory = self.path(&self.level(level))?;
-        let listed = self
-            .bucket
-            .store
-            .list(Some(&directory))
-            .try_filter_map(|object| async move {
-                let id = object
-                    .location
-                    .filename()
-                    .and_then(|name| FileId::parse(level, name));
-                Ok(id.map(|id| StoredFile {
-                    id,
-                    bytes: object.size,
-                    unix_ms: object.last_modified.timestamp_millis(),
-                }))
-            });
-        let mut files: Vec<StoredFile> = listed
-            .try_collect()
-            .await
-            .map_err(|error| self.store_error(error))?;
+        let objects = self.bucket.list(&directory).await;
+        let objects = objects.map_err(|error| self.store_error(error))?;
+        let files = objects.into_iter().filter_map(|object| {
+            Some(StoredFile {
+                id: FileId::parse(level, object.location.filename()?)?,
+                bytes: object.size,
+                unix_ms: object.last_modified.timestamp_millis(),
+            })
+        });
+        let mut files = Vec::from_iter(files);
         files.sort_unstable_by_key(|file| file.id);
         Ok(files)
     }
@@ -197,11 +188,15 @@ impl Store for ObjectStorage {
             .bucket
             .upload(&path, options, parts, (&prefix, is_own))
             .await;
-        stored.map_err(|error| self.store_error(error))
+        let is_new = stored.map_err(|error| self.store_error(error))?;
+        self.bucket.unlisted.add(path);
+        Ok(is_new)
     }
 
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        match self.bucket.store.delete(&self.file(file)?).await {
+        let path = self.file(file)?;
+        self.bucket.unlisted.remove(&path);
+        match self.bucket.store.delete(&path).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.store_error(error)),
         }

@@ -5,7 +5,7 @@
 
 use super::ABANDONED_AFTER;
 use super::http::read_small_body;
-use crate::credentials::{AmazonSource, Clients, Provider, is_region, regional_host, time_until};
+use crate::credentials::{AmazonHosts, AmazonSource, Clients, Provider, is_region, time_until};
 use crate::destination::Secret;
 use async_trait::async_trait;
 use base64::Engine;
@@ -34,6 +34,9 @@ const QUERY: &AsciiSet = &NON_ALPHANUMERIC
 
 const PATH: &AsciiSet = &QUERY.remove(b'/');
 
+/// The endpoints of Tigris, whose responses may be outdated unless a header forbids that.
+const TIGRIS: [&str; 2] = ["://fly.storage.tigris.dev", "://t3.storage.dev"];
+
 /// The address of a bucket, and the form of the requests to it.
 #[derive(Clone, Debug)]
 pub(crate) struct S3Options {
@@ -42,6 +45,7 @@ pub(crate) struct S3Options {
     pub(crate) region: String,
     /// Endpoint of an S3-compatible service, or `None` for Amazon S3.
     pub(crate) endpoint: Option<String>,
+    pub(crate) hosts: AmazonHosts,
     /// Whether the bucket's name is part of the path instead of the host name.
     pub(crate) is_path_style: bool,
     pub(crate) signs_payload: bool,
@@ -54,7 +58,7 @@ pub(crate) struct S3Options {
 impl S3Options {
     /// Returns the URL of the bucket if it is in `region`, without a trailing slash.
     pub(crate) fn url(&self, region: &str) -> String {
-        let amazon = || format!("https://{}", regional_host("s3", region));
+        let amazon = || format!("https://{}", self.hosts.s3(region));
         let (server, bucket) = (self.endpoint.clone().unwrap_or_else(amazon), &self.bucket);
         if self.is_path_style {
             return format!("{server}/{bucket}");
@@ -198,6 +202,11 @@ impl S3Client {
             let rest = rest.replace('+', "%20");
             let moved = format!("{}{rest}", options.url(region));
             *request.uri_mut() = moved.parse().map_err(permanent)?;
+        }
+        let endpoint = options.endpoint.as_deref().unwrap_or_default();
+        if TIGRIS.iter().any(|host| endpoint.ends_with(host)) {
+            let headers = request.headers_mut();
+            headers.insert("x-tigris-consistent", HeaderValue::from_static("true"));
         }
         let credential = self.0.credentials.get().await.map_err(permanent)?;
         AwsAuthorizer::new(&credential, "s3", region)

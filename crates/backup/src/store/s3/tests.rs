@@ -2,16 +2,22 @@
 
 use crate::fake_cloud::{FakeCloud, Received, content, put, response, snapshot};
 use crate::store::Parts;
-use crate::{Content, FullBackup, Header, PageSize, Store, Txid};
+use crate::{Content, FullBackup, Header, Level, PageSize, Store, Txid};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::StreamBody;
 use hyper::Method;
+use hyper::body::Frame;
+use hyper::header::CONTENT_RANGE;
 use md5::{Digest, Md5};
-use object_store::client::HttpResponse;
+use object_store::client::{HttpError, HttpErrorKind, HttpResponse, HttpResponseBody};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const KEYS: [(&str, &str); 3] = [
     ("AWS_ACCESS_KEY_ID", "id"),
@@ -320,7 +326,7 @@ async fn failed_and_cancelled_uploads_are_aborted() {
         let (writer, content) = Content::pipe();
         writer.send_chunk(vec![1; PART + 1].into()).await.unwrap();
         let _open = is_cancelled.then_some(writer);
-        let wait = std::time::Duration::from_secs(1);
+        let wait = Duration::from_secs(1);
         let result = tokio::time::timeout(wait, store.put(snapshot(1), 0, content)).await;
         assert_eq!(
             result.map(|stored| stored.is_err()).ok(),
@@ -368,4 +374,108 @@ async fn only_old_uploads_of_this_backup_are_aborted() {
         request.field("prefix").map(|_| response(403, ""))
     });
     assert!(put(&*open(&denied, UNHASHED), 1, vec![1; PART + 1]).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn downloads_outlast_half_a_minute_of_temporary_errors() {
+    for (status, seconds, succeeds) in [(503, 29, true), (429, 29, true), (503, 99, false)] {
+        let began = Instant::now();
+        let cloud = FakeCloud::new(move |_| match began.elapsed().as_secs() < seconds {
+            true => response(status, "SlowDown"),
+            false => response(200, "text"),
+        });
+        match open(&cloud, "").note("a").await {
+            Ok(text) => assert!(succeeds && text.unwrap() == "text"),
+            Err(error) => assert!(
+                !succeeds && error.to_string().contains("SlowDown"),
+                "{error}"
+            ),
+        }
+        assert!((29..35).contains(&began.elapsed().as_secs()));
+    }
+    let cloud = FakeCloud::new(|_| response(403, ""));
+    assert!(open(&cloud, "").note("a").await.is_err());
+    assert_eq!(cloud.take().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_that_is_cut_off_again_and_again_is_repeated() {
+    let attempts = AtomicUsize::new(0);
+    let cloud = FakeCloud::new(move |_| {
+        let cut = HttpError::new_boxed(HttpErrorKind::Interrupted, "reset".into());
+        let cut = StreamBody::new(stream::iter([Err::<Frame<Bytes>, _>(cut)]));
+        match attempts.fetch_add(1, Ordering::SeqCst) < 10 {
+            true => response(200, "text").map(|_| HttpResponseBody::new(cut)),
+            false => response(200, "text"),
+        }
+    });
+    assert_eq!(open(&cloud, "").note("a").await.unwrap().unwrap(), "text");
+}
+
+/// Cloudflare R2 allows one write per key and second.
+#[tokio::test(start_paused = true)]
+async fn an_upload_is_retried_for_more_than_a_second() {
+    for _ in 0..20 {
+        let began = Instant::now();
+        let cloud = bucket(true, move |_| {
+            (began.elapsed().as_millis() <= 1200).then(|| response(429, ""))
+        });
+        open(&cloud, "")
+            .set_note("a", Some("text".into()))
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_range_may_have_the_status_200_if_its_header_confirms_it() {
+    for (range, expected) in [
+        (Some("bytes 2-3/9"), Some("cd")),
+        (Some("bytes 0-1/9"), None),
+        (None, None),
+    ] {
+        let cloud = FakeCloud::new(move |_| {
+            let mut response = response(200, "cd");
+            let header = range.map(|range| (CONTENT_RANGE, range.parse().unwrap()));
+            response.headers_mut().extend(header);
+            response
+        });
+        let read = open(&cloud, "").read(snapshot(1), 2..4).await;
+        assert_eq!(read.ok(), expected.map(Bytes::from));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_that_lags_is_completed_with_the_own_uploads_that_exist() {
+    let lost = snapshot(2).name();
+    let cloud = bucket(true, move |request| match request.field("list-type") {
+        Some(_) => Some(response(200, "<ListBucketResult></ListBucketResult>")),
+        None => (request.head.method == "HEAD" && request.line().ends_with(&lost))
+            .then(|| response(404, "")),
+    });
+    let store = open(&cloud, "");
+    let listed = async |level| {
+        let files = store.list(level).await.unwrap();
+        Vec::from_iter(files.iter().map(|file| (file.id, file.bytes)))
+    };
+    assert!(put(&*store, 1, "kept").await && put(&*store, 2, "lost").await);
+    assert_eq!(listed(Level::SNAPSHOTS).await, [(snapshot(1), 4)]);
+    assert_eq!(listed(Level::CHANGES).await, []);
+    // A restore wouldn't find a file that is never listed.
+    tokio::time::advance(Duration::from_secs(61)).await;
+    assert_eq!(listed(Level::SNAPSHOTS).await, []);
+}
+
+#[tokio::test]
+async fn tigris_is_asked_for_consistent_responses() {
+    for (host, expected) in [
+        ("fly.storage.tigris.dev", "true"),
+        ("t3.storage.dev", "true"),
+        ("store.test", ""),
+    ] {
+        let cloud = bucket(true, |_| None);
+        let destination = cloud.destination(&format!("s3://b/app?endpoint=https://{host}"), &KEYS);
+        destination.open().unwrap().note("a").await.unwrap();
+        assert_eq!(cloud.take()[0].header("x-tigris-consistent"), expected);
+    }
 }

@@ -4,6 +4,9 @@
 
 use crate::fake_cloud::{content, lookup, put, snapshot};
 use crate::{Destination, Level, Store};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use ring::hmac;
 use russh::keys::ssh_key::private::Ed25519Keypair;
 use russh::keys::{Algorithm, EcdsaCurve, PrivateKey};
 use russh::server::{self, Auth, ChannelOpenHandle, Msg, Response, Session};
@@ -359,6 +362,17 @@ async fn the_host_key_and_the_password_are_verified() {
     fs::write(server.path("home/.ssh/known_hosts"), &line).unwrap();
     assert_eq!(list(&[("host-key", "")]).await, Ok(Vec::new()));
     assert_eq!(list(&[("host-key", &line)]).await, Ok(Vec::new()));
+
+    let (host, salt) = (format!("[127.0.0.1]:{}", server.port), [7; 20]);
+    let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, &salt);
+    let hash = BASE64_STANDARD.encode(hmac::sign(&key, host.as_bytes()));
+    let hashed = format!("|1|{}|{hash}", BASE64_STANDARD.encode(salt));
+    fs::write(
+        server.path("home/.ssh/known_hosts"),
+        line.replace(&host, &hashed),
+    )
+    .unwrap();
+    assert_eq!(list(&[("host-key", "")]).await, Ok(Vec::new()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,41 @@
+//! Remembers the objects that this process has uploaded until a listing shows them. Some stores
+//! list an object only seconds after it can be read, and the backup would seem damaged meanwhile.
+
+use object_store::path::Path;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time after which an object that isn't listed counts as lost, because no restore would find it.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of objects that are remembered.
+const OBJECTS_MAX: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Unlisted(Mutex<BTreeMap<Path, Instant>>);
+
+impl Unlisted {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Path, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, path: Path) {
+        let mut objects = self.lock();
+        if objects.len() < OBJECTS_MAX {
+            objects.insert(path, Instant::now());
+        }
+    }
+
+    pub(super) fn remove(&self, path: &Path) {
+        self.lock().remove(path);
+    }
+
+    pub(super) fn below(&self, directory: &Path) -> Vec<Path> {
+        let mut objects = self.lock();
+        objects.retain(|_, uploaded| uploaded.elapsed() <= LAG_MAX);
+        let paths = objects.keys().filter(|path| path.prefix_matches(directory));
+        paths.cloned().collect()
+    }
+}
