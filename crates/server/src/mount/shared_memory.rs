@@ -19,6 +19,8 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::UnixStream;
 
+const HUGE_PAGE: usize = 2 << 20;
+
 pub(super) struct SharedMemory {
     writable: File,
     read_only: File,
@@ -66,12 +68,9 @@ impl CacheMemory for SharedMemory {
 
     fn clear(&self) -> io::Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(rustix::fs::fallocate(
-            &self.writable,
-            flags,
-            0,
-            self.bytes as u64,
-        )?)
+        // The kernel only zeroes a page that the range covers in part, and a page may be huge.
+        let length = self.bytes.next_multiple_of(HUGE_PAGE) as u64;
+        Ok(rustix::fs::fallocate(&self.writable, flags, 0, length)?)
     }
 }
 
