@@ -1,13 +1,17 @@
 //! Schedules the maintenance of a backup: compaction, snapshots, retention and checks for damage.
 //! One job runs at a time, concurrently with the writer.
 
+mod progress;
+
 use crate::clock_steps::SKEW_MAX_MS;
 use crate::error::BackupError;
-use crate::levels::{Levels, compact, expire, is_due};
+use crate::levels::{Levels, compact, delete_expired, is_due};
 use crate::monitor::{Damage, Monitor};
 use crate::store::{Level, Store, StoredFile};
 use futures_util::FutureExt;
+use progress::Progress;
 use sqlrep_ltx::Txid;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +74,14 @@ impl Observer {
 /// A check for damage, which returns its monitor for the next check.
 type Check = JoinHandle<(Monitor, Result<Option<Damage>, BackupError>)>;
 
+/// The result of a job.
+#[derive(Debug)]
+struct Finished {
+    progress: Progress,
+    /// The levels in which files may have been added or deleted.
+    changed: BTreeSet<Level>,
+}
+
 /// Runs the background maintenance of a backup. Dropping it cancels the job in progress, which
 /// leaves no partial file.
 #[derive(Debug)]
@@ -79,7 +91,10 @@ pub struct Compactor {
     expiry_interval: Duration,
     /// Time at which the schedule was last evaluated, in milliseconds since 1970.
     tick_ms: i64,
-    job: Option<JoinHandle<()>>,
+    job: Option<JoinHandle<Finished>>,
+    progress: Progress,
+    /// The levels that jobs have changed since the start of the latest check.
+    changed: BTreeSet<Level>,
     observer: Observer,
     pending_snapshot: Option<PendingSnapshot>,
     /// `None` before the first check and during a check.
@@ -111,6 +126,8 @@ impl Compactor {
             expiry_interval: EXPIRY_INTERVAL,
             tick_ms: 0,
             job: None,
+            progress: Progress::new(),
+            changed: BTreeSet::new(),
             observer: Observer(None),
             pending_snapshot: None,
             monitor: None,
@@ -157,9 +174,10 @@ impl Compactor {
         let is_due = |checked_ms: i64| checked_ms.abs_diff(now_ms) >= CHECK_INTERVAL_MS;
         if self.checked_ms.is_none_or(is_due) {
             self.checked_ms = Some(now_ms);
-            let mut monitor = self.take_monitor();
+            self.collect_job();
+            let (mut monitor, changed) = (self.take_monitor(), std::mem::take(&mut self.changed));
             self.check = Some(tokio::spawn(async move {
-                let result = monitor.check(stored).await;
+                let result = monitor.check_again(stored, changed).await;
                 (monitor, result)
             }));
         }
@@ -183,7 +201,9 @@ impl Compactor {
 
     /// Returns the highest transaction that the latest check listed, or 0 while a check is in
     /// progress.
-    pub(crate) fn listed_newest(&self) -> Txid {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listed_newest(&self) -> Txid {
         self.monitor
             .as_ref()
             .map_or(Txid(0), |monitor| monitor.newest)
@@ -202,8 +222,28 @@ impl Compactor {
 
     /// Starts `job` in the background, unless another job is in progress.
     pub fn begin(&mut self, job: impl Future<Output = ()> + Send + 'static) {
-        if !self.is_busy() {
-            self.job = Some(tokio::spawn(job));
+        if self.is_busy() {
+            return;
+        }
+        self.collect_job();
+        // The job may store a snapshot.
+        self.progress.require_expiry();
+        let (progress, changed) = (self.progress.clone(), [Level::SNAPSHOTS].into());
+        self.job = Some(tokio::spawn(job.map(|()| Finished { progress, changed })));
+    }
+
+    /// Records the result of a job that has ended.
+    fn collect_job(&mut self) {
+        let Some(ended) = self.job.as_mut().and_then(FutureExt::now_or_never) else {
+            return;
+        };
+        self.job = None;
+        match ended {
+            Ok(finished) => {
+                self.progress = finished.progress;
+                self.changed.extend(finished.changed);
+            }
+            Err(error) => tracing::warn!(%error, "failed to maintain the backup"),
         }
     }
 
@@ -261,8 +301,14 @@ impl Compactor {
             .collect();
         if last > 0 && (!due.is_empty() || is_due(self.expiry_interval, last, now_ms)) {
             let (store, levels) = (self.store.clone(), self.levels.clone());
-            let observer = self.observer.clone();
-            self.begin(compact_and_expire(store, levels, due, now_ms, observer));
+            self.collect_job();
+            let (progress, observer) = (self.progress.clone(), self.observer.clone());
+            let is_needed = |level: &Level| progress.needs_compaction(*level, newest);
+            if due.iter().any(is_needed) || progress.needs_expiry(newest, now_ms) {
+                let job =
+                    compact_and_expire(store, levels, due, progress, newest, now_ms, observer);
+                self.job = Some(tokio::spawn(job));
+            }
         }
         false
     }
@@ -335,36 +381,63 @@ pub(crate) async fn compact_overdue(
             .ok()
             .and_then(|mut files| files.pop());
         if all || last.is_none_or(|last| is_outdated(&last, *every, now_ms)) {
-            compact_or_warn(store, level).await;
+            // The failure is logged, and the next run tries again.
+            compact_or_warn(store, level).await.ok();
         }
     }
 }
 
-/// Compacts one level, and logs and returns the error if that fails.
-pub(crate) async fn compact_or_warn(store: &Arc<dyn Store>, level: Level) -> Option<BackupError> {
-    let error = compact(store, level).await.err()?;
-    tracing::warn!(level = level.0, %error, "failed to compact backup files");
-    Some(error)
+/// Compacts one level, and logs the error if that fails. Returns the number of files merged.
+pub(crate) async fn compact_or_warn(
+    store: &Arc<dyn Store>,
+    level: Level,
+) -> Result<usize, BackupError> {
+    compact(store, level).await.inspect_err(|error| {
+        tracing::warn!(level = level.0, %error, "failed to compact backup files");
+    })
 }
 
 async fn compact_and_expire(
     store: Arc<dyn Store>,
     levels: Levels,
     due: Vec<Level>,
+    mut progress: Progress,
+    newest: Txid,
     now_ms: i64,
     observer: Observer,
-) {
-    if !due.is_empty() {
-        let mut first_error = None;
-        for level in due {
-            let error = compact_or_warn(&store, level).await;
-            first_error = first_error.or(error);
+) -> Finished {
+    let (mut changed, mut results) = (BTreeSet::new(), Vec::new());
+    for level in due {
+        if !progress.needs_compaction(level, newest) {
+            continue;
         }
+        let merged = compact_or_warn(&store, level).await;
+        if merged.is_ok() {
+            progress.record_compaction(level, newest);
+        }
+        if !matches!(merged, Ok(0)) {
+            changed.insert(level);
+        }
+        results.push(merged);
+    }
+    if !results.is_empty() {
+        let first_error = results.into_iter().find_map(Result::err);
         observer.report(Job::Compaction, first_error.as_ref());
     }
-    let error = expire(&*store, &levels, now_ms).await.err();
-    if let Some(error) = &error {
-        tracing::warn!(%error, "failed to delete expired backup files");
+    // Level 0 files can expire once level 1 has their transactions.
+    if changed.contains(&Level(1)) {
+        progress.require_expiry();
     }
-    observer.report(Job::Retention, error.as_ref());
+    if progress.needs_expiry(newest, now_ms) {
+        let expired = delete_expired(&*store, &levels, now_ms).await;
+        match &expired {
+            Ok(expiry) => {
+                progress.record_expiry(newest, expiry.next_ms);
+                changed.extend(expiry.files.iter().map(|file| file.level));
+            }
+            Err(error) => tracing::warn!(%error, "failed to delete expired backup files"),
+        }
+        observer.report(Job::Retention, expired.as_ref().err());
+    }
+    Finished { progress, changed }
 }

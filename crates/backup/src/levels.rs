@@ -9,11 +9,15 @@ use crate::store::{FileId, Level, Store, StoredFile};
 use crate::writer;
 use sqlrep_ltx::Txid;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of files in one merge. Each input buffers a few chunks in memory.
 const FILES_MAX: usize = 64;
+
+/// Delay before a snapshot is examined again that is old by its listed time, but not by its header.
+const DOUBTFUL_AGE_DELAY_MS: i64 = 3_600_000;
 
 /// The compaction schedule and retention policy of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,12 +155,33 @@ async fn merge(
 ///
 /// Fails if a request to the destination fails.
 pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<usize, BackupError> {
+    Ok(delete_expired(store, levels, now_ms).await?.files.len())
+}
+
+/// The result of a search for expired files.
+pub(crate) struct Expiry {
+    /// The deleted files.
+    pub(crate) files: BTreeSet<FileId>,
+    /// The time of the next search if no file is added, in milliseconds since 1970.
+    pub(crate) next_ms: i64,
+}
+
+pub(crate) async fn delete_expired(
+    store: &dyn Store,
+    levels: &Levels,
+    now_ms: i64,
+) -> Result<Expiry, BackupError> {
     if !levels.delete {
-        return Ok(0);
+        let (files, next_ms) = (BTreeSet::new(), i64::MAX);
+        return Ok(Expiry { files, next_ms });
     }
     let snapshots = store.list(Level::SNAPSHOTS).await?;
     let expired = expired_snapshots(store, &snapshots, levels.keep, now_ms).await?;
-    let mut old = old_changes(store, &snapshots, levels, now_ms).await?;
+    let (merged, changes) = (
+        store.list(Level(1)).await?,
+        store.list(Level::CHANGES).await?,
+    );
+    let mut old = old_changes(&changes, merged, &snapshots, levels, now_ms);
     if let Some(last) = expired.last() {
         old.extend(expired.iter().map(|file| file.id));
         // A restore in progress may still read the files that follow the last expired snapshot.
@@ -169,7 +194,34 @@ pub async fn expire(store: &dyn Store, levels: &Levels, now_ms: i64) -> Result<u
     for file in &old {
         store.delete(*file).await?;
     }
-    Ok(old.len())
+    let next_ms = match expired {
+        [] => next_expiry(&changes, &snapshots, levels, now_ms),
+        // The new base may make more level 0 files unnecessary.
+        _ => now_ms,
+    };
+    let files = old.into_iter().collect();
+    Ok(Expiry { files, next_ms })
+}
+
+/// Returns the next time at which a snapshot leaves the retention window, or all level 0 files but
+/// the newest have expired. Those files are deleted together, because each search costs requests.
+fn next_expiry(
+    changes: &[StoredFile],
+    snapshots: &[StoredFile],
+    levels: &Levels,
+    now_ms: i64,
+) -> i64 {
+    let end = |file: &StoredFile, keep: Duration| {
+        let keep_ms = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
+        file.unix_ms.saturating_add(keep_ms).saturating_add(1)
+    };
+    let change = changes.iter().nth_back(1);
+    let change = change.map(|file| end(file, levels.keep_changes));
+    let snapshots = snapshots.iter().map(|file| end(file, levels.keep));
+    let is_doubtful = snapshots.clone().skip(1).any(|end_ms| end_ms <= now_ms);
+    let retry = is_doubtful.then(|| now_ms.saturating_add(DOUBTFUL_AGE_DELAY_MS));
+    let times = snapshots.chain(change).chain(retry);
+    times.filter(|at| *at > now_ms).min().unwrap_or(i64::MAX)
 }
 
 /// Returns the snapshots that precede the base of the retention window. The base is the newest
@@ -206,13 +258,13 @@ async fn expired_snapshots<'a>(
 
 /// Returns the expired level 0 files that other files have superseded. The newest file is kept
 /// regardless of its age, because the next writer continues from it.
-async fn old_changes(
-    store: &dyn Store,
+fn old_changes(
+    changes: &[StoredFile],
+    mut merged: Vec<StoredFile>,
     snapshots: &[StoredFile],
     levels: &Levels,
     now_ms: i64,
-) -> Result<Vec<FileId>, BackupError> {
-    let mut merged = store.list(Level(1)).await?;
+) -> Vec<FileId> {
     merged.sort_unstable_by_key(|file| file.id.max);
     // No restore inside the retention window needs a file from before this snapshot.
     let base = snapshots.first();
@@ -224,7 +276,6 @@ async fn old_changes(
             || !merged.is_empty() && snapshots.iter().any(|snapshot| snapshot.id.max == max)
             || base.is_some_and(|base| max < base.id.max)
     };
-    let changes = store.list(Level::CHANGES).await?;
     let kept = changes.len().saturating_sub(1);
     // A file with a future time expires together with the next file that is old enough.
     let is_old = |file: &StoredFile| is_older(file.unix_ms, levels.keep_changes, now_ms);
@@ -240,7 +291,7 @@ async fn old_changes(
     });
     let is_needed = |max| needed.as_ref().is_some_and(|range| range.contains(&max));
     let old = old.iter().filter(|file| !is_needed(file.id.max));
-    Ok(old.filter(is_replaced).map(|file| file.id).collect())
+    old.filter(is_replaced).map(|file| file.id).collect()
 }
 
 fn is_older(unix_ms: i64, keep: Duration, now_ms: i64) -> bool {

@@ -74,6 +74,8 @@ pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
 pub use monitor::{Damage, Monitor};
 pub use owner::{Grant, Owner, Provenance};
+#[doc(hidden)]
+pub use plan::list_uploads;
 pub use plan::{Goal, Plan, list_files};
 pub use redact::redact_url;
 pub use restore::{Restored, restore, restore_goal};

@@ -2,7 +2,9 @@
 //! several times a minute.
 //!
 //! A check lists the backup, plans the restore, and verifies the files of that plan that are new or
-//! have changed since the previous check.
+//! have changed since the previous check. `idle` has a cheaper form for an unchanged backup.
+
+mod idle;
 
 use crate::error::BackupError;
 use crate::plan::{Plan, header, list_files};
@@ -67,6 +69,7 @@ pub struct Monitor {
     verified: BTreeMap<FileId, StoredFile>,
     /// The highest transaction in the latest listing.
     pub(crate) newest: Txid,
+    intact: Option<idle::Intact>,
 }
 
 impl Monitor {
@@ -77,6 +80,7 @@ impl Monitor {
             store,
             verified: BTreeMap::new(),
             newest: Txid(0),
+            intact: None,
         }
     }
 
@@ -101,7 +105,7 @@ impl Monitor {
         let mut attempts = 0;
         loop {
             let files = list_files(&*self.store).await?;
-            let damage = self.find_damage(&files, stored, depth).await?;
+            let damage = self.find_damage(&files, stored, depth, true).await?;
             attempts += 1;
             if damage.is_none() || attempts == ATTEMPTS {
                 return Ok((files, damage));
@@ -114,6 +118,7 @@ impl Monitor {
         files: &[StoredFile],
         stored: Txid,
         depth: usize,
+        rereads_newest: bool,
     ) -> Result<Option<Damage>, BackupError> {
         let newest = files.iter().map(|file| file.id.max).max();
         let newest = newest.unwrap_or_default();
@@ -138,7 +143,8 @@ impl Monitor {
         self.verified = planned.collect();
         let mut read_bytes = 0;
         for file in plan.files.into_iter().rev().take(depth) {
-            let is_reread = file.id.max == newest && file.bytes <= REREAD_BYTES_MAX;
+            let is_reread =
+                rereads_newest && file.id.max == newest && file.bytes <= REREAD_BYTES_MAX;
             let verified = match self.verified.get(&file.id) {
                 Some(before) if *before != file || is_reread => verify(&self.store, file).await,
                 Some(_) => continue,

@@ -52,6 +52,13 @@ pub async fn list_files(store: &dyn Store) -> Result<Vec<StoredFile>, BackupErro
     Ok(lists.concat())
 }
 
+/// Lists level 0 and the snapshots. Every new transaction appears in one of them.
+#[doc(hidden)]
+pub async fn list_uploads(store: &dyn Store) -> Result<Vec<StoredFile>, BackupError> {
+    let lists = tokio::try_join!(store.list(Level::CHANGES), store.list(Level::SNAPSHOTS))?;
+    Ok([lists.0, lists.1].concat())
+}
+
 /// Returns the file that ends with the newest transaction, or `None` if the backup is empty. The
 /// lowest level is preferred, because the header of a level 0 file records its origin.
 pub(crate) async fn newest(store: &dyn Store) -> Result<Option<FileId>, BackupError> {

@@ -12,7 +12,7 @@ use super::{Run, checksum, identity};
 use crate::error::BackupError;
 use crate::lease::{Lease, LeaseFile};
 use crate::owner::Owner;
-use crate::plan::{Goal, Plan, listed_header};
+use crate::plan::{Goal, Plan, list_uploads, listed_header};
 use crate::stamp::Stamp;
 use crate::store::Level;
 use crate::succession::{Rejection, RestoreRecord};
@@ -211,6 +211,7 @@ impl Run {
         lease: &LeaseFile,
         has_changed: impl Fn() -> bool,
     ) -> Result<(), BackupError> {
+        let mut seen = None;
         loop {
             let rival = lease.rival().await?;
             if let Some(rival) = &rival {
@@ -230,6 +231,12 @@ impl Run {
                 }
                 sleep(DATABASE_POLL).await;
             }
+            // A plan needs a listing of every level, and object stores charge for each of them.
+            let uploads = Some(list_uploads(&*self.store).await?);
+            if seen == uploads {
+                continue;
+            }
+            seen = uploads;
             // The caller inspects the destination again, and reports any error.
             let plan = Plan::find(&self.store, Goal::Newest).await;
             if !plan.is_ok_and(|plan| plan.txid == last.max) {

@@ -406,7 +406,7 @@ impl<'a> Replicator<'a> {
     /// gap in level 0 ends a later merge at the same state.
     async fn preserve_newest_state(&mut self) -> bool {
         let is_compacted = !self.run.settings.levels.merge.is_empty();
-        !is_compacted || compact_or_warn(&self.run.store, Level(1)).await.is_none()
+        !is_compacted || compact_or_warn(&self.run.store, Level(1)).await.is_ok()
     }
 
     /// Uploads the next transaction as a change or a snapshot, and retries with the same pages

@@ -201,6 +201,14 @@ pub trait Store: fmt::Debug + Send + Sync {
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         Ok(None)
     }
+
+    /// Returns whether the last byte of a listed file can be read, without a listing.
+    #[doc(hidden)]
+    async fn has_last_byte(&self, file: StoredFile) -> bool {
+        let last = file.bytes.saturating_sub(1);
+        let read = self.read(file.id, last..last + 1).await;
+        read.is_ok_and(|bytes| bytes.len() == 1)
+    }
 }
 
 #[cfg(feature = "places")]

@@ -15,6 +15,7 @@ pub(crate) enum Call {
     Put(FileId),
     Delete,
     Note,
+    SetNote,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +103,7 @@ impl Store for FaultyStore {
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        self.begin(Call::Note)?;
+        self.begin(Call::SetNote)?;
         self.store.set_note(name, text).await
     }
 }

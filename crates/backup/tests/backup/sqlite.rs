@@ -3,6 +3,7 @@
 mod faults;
 mod follow;
 mod history;
+mod idle;
 mod tuning;
 
 use rusqlite::Connection;

@@ -5,11 +5,14 @@ use super::POLL_INTERVAL;
 use super::authority::Authority;
 use super::manager::BackupManager;
 use super::tracker::index;
-use sqlrep_backup::{BackupError, Goal, Lease, LeaseFile, Plan, Provenance, Rejection};
+use sqlrep_backup::{
+    BackupError, Goal, Grant, Lease, LeaseFile, Plan, Provenance, Rejection, StoredFile,
+    list_uploads,
+};
 use sqlrep_core::{ClusterId, LogIndex, Term};
 use sqlrep_env::Retry;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Interval at which an unchanged successor inspects the destination.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(15);
@@ -25,7 +28,7 @@ impl BackupManager {
         cluster: ClusterId,
         term: Term,
     ) -> Result<Lease, BackupError> {
-        let lease = self.lease_file(cluster, term);
+        let (lease, mut seen) = (self.lease_file(cluster, term), None);
         loop {
             // Authorize first, because even taking the lease writes to the destination.
             let provenance = Provenance::read(&self.backup.store).await?;
@@ -55,10 +58,39 @@ impl BackupManager {
                 // Files were lost, and this cluster has the data to repair the backup.
                 Err(_) => return lease.take().await,
             }
-            // After the timeout, the destination is inspected again too.
-            timeout(INSPECT_INTERVAL, self.stand_by(checksum, rival.is_none()))
-                .await
-                .ok();
+            let grant = Grant {
+                successor: cluster.0,
+                predecessor: owner,
+            };
+            tokio::select! {
+                biased;
+                () = self.stand_by(checksum, rival.is_none()) => {}
+                changed = self.watch_destination(&lease, rival.is_some(), grant, &mut seen) => {
+                    changed?;
+                }
+            }
+        }
+    }
+
+    /// Waits until the destination has to be inspected again, which takes many more requests than
+    /// this. `seen` is a listing from before the latest inspection.
+    async fn watch_destination(
+        &self,
+        lease: &LeaseFile,
+        had_rival: bool,
+        grant: Grant,
+        seen: &mut Option<Vec<StoredFile>>,
+    ) -> Result<(), BackupError> {
+        let store = &*self.backup.store;
+        loop {
+            sleep(INSPECT_INTERVAL).await;
+            let uploads = Some(list_uploads(store).await?);
+            if std::mem::replace(seen, uploads) != *seen
+                || lease.rival().await?.is_some() != had_rival
+                || grant.is_stored(store).await?
+            {
+                return Ok(());
+            }
         }
     }
 

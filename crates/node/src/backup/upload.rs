@@ -6,7 +6,7 @@ use super::chain::BackupChain;
 use super::manager::BackupManager;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::{BackupError, Compactor, Grant, Job, Owner, Provenance, Writer};
+use sqlrep_backup::{BackupError, Compactor, Grant, Job, Owner, Provenance, Txid, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use sqlrep_service::{Task, TaskOutcome};
@@ -22,6 +22,10 @@ const TICK: Duration = Duration::from_secs(5);
 
 /// Time between two checks that the newest file at the destination belongs to this history.
 const AUDIT: Duration = Duration::from_secs(20);
+
+/// Time after an upload for which that check continues, so that it sees a late upload of a former
+/// leader. An idle leader leaves it to the monitor to notice new files, which costs fewer requests.
+const AUDIT_AFTER_UPLOAD: Duration = Duration::from_secs(50);
 
 /// A new cluster reports a foreign destination only once the backoff has reached this value. Until
 /// then, a node may be about to load the backup and record that restore.
@@ -94,6 +98,8 @@ impl BackupManager {
         let (mut chain, mut predecessor) = self.open(cluster).await?;
         let mut compactor = self.compactor();
         let (mut audited, mut stored) = (clock.now(), Moment::default());
+        // The newest transactions that the monitor has listed, and that an audit has covered.
+        let (opened, mut listed, mut covered) = (audited, Txid(0), Txid(0));
         loop {
             applied.borrow_and_update();
             let was_current = chain.index().is_some();
@@ -116,9 +122,15 @@ impl BackupManager {
             }
             if clock.now().since(audited) >= AUDIT {
                 audited = clock.now();
-                self.audit(&chain).await?;
+                check_quorum(&self.member).await?;
+                let is_active = audited.since(stored.max(opened)) < AUDIT_AFTER_UPLOAD;
+                if is_active || listed > covered.max(chain.newest()) {
+                    self.audit(&chain).await?;
+                    covered = listed;
+                }
             }
             self.monitor(&mut compactor, &chain);
+            listed = listed.max(compactor.listed_newest());
             // Retention must not delete files of a chain that this cluster hasn't continued.
             if chain.index().is_some() {
                 self.maintain(&mut compactor, &chain, &mut verifications)
@@ -198,9 +210,8 @@ impl BackupManager {
         }
     }
 
-    /// Fails if this node has lost its majority, or if another writer has stored newer files.
+    /// Fails if another writer has stored newer files.
     async fn audit(&self, chain: &BackupChain) -> Result<(), BackupError> {
-        check_quorum(&self.member).await?;
         let store = &self.backup.store;
         if chain.index().is_none() || chain.matches(&Provenance::read(store).await?, &self.tracker)
         {

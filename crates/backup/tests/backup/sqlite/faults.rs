@@ -154,7 +154,7 @@ async fn a_lease_that_cannot_be_released_does_not_fail_the_run() {
     let (store, mut has_uploaded) = (fixture.store.clone(), false);
     fixture.store = faulty(&store, move |call| {
         has_uploaded |= matches!(call, Call::Put(_));
-        (has_uploaded && call == Call::Note).then_some(Fault::Outage)
+        (has_uploaded && matches!(call, Call::Note | Call::SetNote)).then_some(Fault::Outage)
     });
     fixture.replicate_once().await;
     assert!(store.note("lock.json").await.unwrap().is_some());
