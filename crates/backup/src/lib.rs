@@ -55,6 +55,8 @@ mod succession;
 mod verify;
 mod writer;
 
+#[doc(hidden)]
+pub use blocking::limit_blocking_jobs;
 pub use compactor::{Compactor, Job};
 pub use deprecated::*;
 #[cfg(feature = "places")]

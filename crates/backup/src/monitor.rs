@@ -6,6 +6,7 @@
 
 mod idle;
 
+use crate::blocking::{self, Kind};
 use crate::error::BackupError;
 use crate::plan::{Plan, header, list_files};
 use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
@@ -169,8 +170,10 @@ impl Monitor {
 
 /// Reads a file in full and verifies its checksum.
 pub(crate) async fn verify(store: &Arc<dyn Store>, file: StoredFile) -> Result<(), BackupError> {
+    let slot = blocking::admit(Kind::Check).await;
     let reader = Reader::start(store.clone(), file, SEQUENTIAL);
-    let read = crate::blocking::spawn(store.is_inline(), move || {
+    let read = blocking::spawn(store.is_inline(), move || {
+        let _slot = slot;
         let mut decoder = Decoder::new(reader)?;
         check_name(file.id, decoder.header())?;
         let mut page = vec![0; decoder.header().page_size.length()];

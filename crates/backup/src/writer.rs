@@ -6,6 +6,7 @@
 //! Invariant: a writer never overwrites or unknowingly continues another writer's file. It stops if
 //! a different file already has the name that it wants to use.
 
+use crate::blocking::{self, Kind};
 use crate::clock_steps::{ClockStep, SKEW_MAX_MS};
 use crate::error::BackupError;
 use crate::monitor::{Damage, Monitor};
@@ -433,7 +434,13 @@ pub(crate) async fn put(
         continues: Some(continues),
         end,
     };
-    let encoded = crate::blocking::spawn(store.is_inline(), move || {
+    let kind = match id.level {
+        Level::CHANGES => Kind::Changes,
+        _ => Kind::Maintenance,
+    };
+    let slot = blocking::admit(kind).await;
+    let encoded = blocking::spawn(store.is_inline(), move || {
+        let _slot = slot;
         let mut recorder = produce(recorder)?;
         if let Some(Err(error)) = recorder.to.take().map(ContentWriter::finish) {
             recorder.detach(error).map_err(pipe_error)?;

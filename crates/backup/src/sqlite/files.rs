@@ -55,6 +55,8 @@ impl Version {
 #[derive(Clone)]
 pub(super) struct Files {
     database: (PathBuf, Identity),
+    /// The path of the database without symbolic links.
+    resolved: PathBuf,
     wal: (PathBuf, Identity),
     shm: (PathBuf, Identity),
 }
@@ -72,6 +74,7 @@ impl Files {
         };
         Self {
             database: (given.to_owned(), Some(identify(database))),
+            resolved: resolved.to_owned(),
             wal: sibling("-wal"),
             shm: sibling("-shm"),
         }
@@ -79,6 +82,11 @@ impl Files {
 
     pub(super) fn wal_path(&self) -> &Path {
         &self.wal.0
+    }
+
+    /// Returns both paths of the database, and those of its WAL and the WAL's index.
+    pub(super) fn paths(&self) -> [&Path; 4] {
+        [&self.database.0, &self.resolved, &self.wal.0, &self.shm.0]
     }
 
     /// Returns whether the database was removed, or any of the paths refers to a different file.

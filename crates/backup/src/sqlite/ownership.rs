@@ -8,7 +8,8 @@
 
 use super::capture::{self, Capture};
 use super::files::Version;
-use super::{Run, checksum, identity};
+use super::watcher::ChangeWatcher;
+use super::{Run, checksum, identity, wait_for_shutdown};
 use crate::error::BackupError;
 use crate::lease::{Lease, LeaseFile};
 use crate::owner::Owner;
@@ -20,10 +21,9 @@ use crate::writer::Writer;
 use sqlrep_ltx::Header;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
-/// Intervals at which an unchanged successor checks its database and the destination.
-const DATABASE_POLL: Duration = Duration::from_millis(50);
+/// Interval at which an unchanged successor checks the destination.
 const DESTINATION_POLL: Duration = Duration::from_secs(15);
 
 /// A copy of the local records. It outlives a replaced directory, and their removal by the
@@ -145,7 +145,8 @@ impl Run {
                 return Ok(Admission::Complete);
             }
             let has_changed = || self.is_ending() || self.versions(capture) != versions;
-            self.stand_by(last, &lease, has_changed).await?;
+            let watcher = ChangeWatcher::new(&capture.files().paths());
+            self.stand_by(last, &lease, &watcher, has_changed).await?;
         }
     }
 
@@ -209,9 +210,10 @@ impl Run {
         &self,
         last: &Header,
         lease: &LeaseFile,
+        watcher: &ChangeWatcher,
         has_changed: impl Fn() -> bool,
     ) -> Result<(), BackupError> {
-        let mut seen = None;
+        let (mut seen, mut stop) = (None, self.stop.clone());
         loop {
             let rival = lease.rival().await?;
             if let Some(rival) = &rival {
@@ -229,7 +231,11 @@ impl Run {
                 if rival.is_none() {
                     self.control.report_sync(last.max, self.env.clock.wall().0);
                 }
-                sleep(DATABASE_POLL).await;
+                tokio::select! {
+                    _ = watcher.wait() => {}
+                    () = wait_for_shutdown(&mut stop) => {}
+                    () = sleep_until(next) => {}
+                }
             }
             // A plan needs a listing of every level, and object stores charge for each of them.
             let uploads = Some(list_uploads(&*self.store).await?);

@@ -145,8 +145,7 @@ impl<'a> Replicator<'a> {
     }
 
     async fn follow(&mut self) -> Result<(), Interrupt> {
-        // If the path is a symbolic link, SQLite writes next to the link's target.
-        let paths = [&self.run.path, self.capture.files().wal_path()];
+        let paths = self.capture.files().paths();
         let (watcher, mut stop) = (ChangeWatcher::new(&paths), self.run.stop.clone());
         if let Some(gap) = self.run.abandoned.gap_after(self.writer.newest()) {
             self.writer.set_damage(gap);

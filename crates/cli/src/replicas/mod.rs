@@ -68,6 +68,7 @@ pub(crate) fn normalize_dashes(words: Vec<OsString>) -> Vec<OsString> {
 fn block_on<T>(work: impl Future<Output = Result<T, BackupError>>) -> Result<T, Exit> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
+        .max_blocking_threads(sqlrep_backup::limit_blocking_jobs())
         .enable_all()
         .build();
     match runtime {

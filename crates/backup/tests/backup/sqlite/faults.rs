@@ -26,7 +26,10 @@ impl Fixture {
     pub(super) async fn until_awake(&self, condition: impl Fn() -> bool) {
         let reached = async {
             while !condition() {
-                fs::write(self.directory.path().join("wake"), [0]).unwrap();
+                // An event for the directory itself wakes all of its databases.
+                let directory = self.directory.path();
+                let permissions = directory.metadata().unwrap().permissions();
+                fs::set_permissions(directory, permissions).unwrap();
                 sleep(Duration::from_millis(5)).await;
             }
         };
