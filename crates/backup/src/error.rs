@@ -31,6 +31,15 @@ pub enum BackupError {
         /// The decoding or checksum error.
         source: LtxError,
     },
+    /// A backup file needs another key than the configured one, or none.
+    #[doc(hidden)]
+    #[error("failed to read {file}: {what}")]
+    Key {
+        /// Name of the file.
+        file: String,
+        /// The cause and its remedy.
+        what: String,
+    },
     /// Files that a restore needs are missing.
     #[error("the backup at {place} is incomplete: transactions {from} to {to} are missing")]
     Missing {

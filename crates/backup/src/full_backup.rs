@@ -2,9 +2,11 @@
 //! under a user-chosen name and replaced by each new upload.
 
 use crate::destination::Destination;
+use crate::encryption::{BackupKey, HEADER_BYTES_MAX, check_key, decrypt_download};
 use crate::error::{BackupError, local, settings};
 use crate::owner::Owner;
 use crate::store::{Content, NamedFiles, Store};
+use bytes::Bytes;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::Path;
@@ -43,6 +45,36 @@ impl FullBackup {
         })
     }
 
+    /// Encrypts the backup with `key`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
+        self.destination = self.destination.with_key(key);
+        self
+    }
+
+    /// Fails if the existing file was stored with another key, or with a key and now there is none,
+    /// or the reverse. An upload would then replace a backup that this process can't have read.
+    #[doc(hidden)]
+    pub async fn check_key(&self) -> Result<(), BackupError> {
+        if self.size().await?.is_none() {
+            return Ok(());
+        }
+        let (place, mut start) = (self.location()?, Vec::new());
+        let mut chunks = self.store()?.read_named(&self.name).await?;
+        while start.len() < HEADER_BYTES_MAX {
+            match chunks.next().await {
+                Ok(Some(chunk)) => start.extend_from_slice(&chunk),
+                Ok(None) => break,
+                Err(error) => {
+                    let source = error.into();
+                    return Err(BackupError::Store { place, source });
+                }
+            }
+        }
+        check_key(&place, &start, self.destination.key())
+    }
+
     /// Uploads `content`, and replaces any existing file once the upload is complete. `prefix` is
     /// prepended to the file name.
     ///
@@ -52,7 +84,15 @@ impl FullBackup {
     /// is then unchanged.
     pub async fn put(&self, prefix: &str, content: Content) -> Result<(), BackupError> {
         let name = format!("{prefix}{}", self.name);
-        self.store()?.put_named(&name, content).await
+        let store = self.store()?;
+        let put = |content| store.put_named(&name, content);
+        match self.destination.key() {
+            Some(key) => {
+                key.upload(&self.location()?, Bytes::new(), content, put)
+                    .await
+            }
+            None => put(content).await,
+        }
     }
 
     /// Downloads the file to a local temporary file, which is deleted when the result is dropped.
@@ -75,7 +115,11 @@ impl FullBackup {
             let written = write.await.unwrap_or_else(|error| Err(error.into()));
             file = written.map_err(failed)?;
         }
-        Ok(file)
+        let (name, failed) = (self.location()?, local(directory));
+        let (directory, key) = (directory.to_owned(), self.destination.key().cloned());
+        let decrypt = move || decrypt_download(&name, file, &directory, key.as_ref());
+        let decrypted = tokio::task::spawn_blocking(decrypt).await;
+        decrypted.map_err(|error| failed(error.into()))?
     }
 
     /// Returns the size of the file, or `None` if it doesn't exist.

@@ -29,6 +29,7 @@ mod credentials;
 mod deprecated;
 #[cfg(feature = "places")]
 mod destination;
+mod encryption;
 mod error;
 #[cfg(test)]
 #[cfg(feature = "places")]
@@ -63,6 +64,11 @@ pub use deprecated::*;
 pub use destination::{
     Config, ConfigEntry, Database, DatabaseDirectory, Destination, LogSettings, Secret,
 };
+#[doc(hidden)]
+pub use encryption::is_encrypted;
+#[cfg(feature = "places")]
+#[doc(hidden)]
+pub use encryption::{BackupKey, decrypt_if_encrypted, generate_age_key};
 pub use error::BackupError;
 pub use follow::{Follower, Pages};
 #[cfg(feature = "places")]

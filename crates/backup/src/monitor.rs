@@ -198,7 +198,7 @@ async fn verify_ends(store: &dyn Store, file: StoredFile) -> Result<(), BackupEr
         source: LtxError::Short { part: "pages" },
     };
     header(store, file.id).await?;
-    let index_end = file.bytes - TRAILER_BYTES as u64 - 8;
+    let index_end = store.content_bytes(file).await? - TRAILER_BYTES as u64 - 8;
     let length = store.read(file.id, index_end..index_end + 8).await?;
     let length = u64::from_be_bytes(*length.first_chunk().ok_or_else(truncated)?);
     let index_start = index_end.saturating_sub(length);

@@ -8,6 +8,7 @@
 //! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
 //! next file continues from it; otherwise a lost file might have come closer to the goal.
 
+use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
 use crate::point_in_time::files_before;
 use crate::restore::check_name;
@@ -228,6 +229,7 @@ pub(crate) async fn header(store: &dyn Store, file: FileId) -> Result<Header, Ba
 }
 
 fn decode_header(store: &dyn Store, file: FileId, bytes: &[u8]) -> Result<Header, BackupError> {
+    reject_ciphertext(&format_args!("{file} of {}", store.name()), bytes)?;
     let header = match bytes.first_chunk() {
         Some(bytes) => Header::decode(bytes),
         None => Err(sqlrep_ltx::LtxError::Short { part: "header" }),

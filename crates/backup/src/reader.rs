@@ -1,11 +1,13 @@
 //! A blocking reader for backup files, with asynchronous read-ahead.
 
+use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
-use crate::store::{Store, StoredFile};
+use crate::store::{FileId, Store, StoredFile};
 use bytes::{Buf, Bytes};
 use futures_util::{FutureExt, StreamExt, stream};
 use sqlrep_ltx::LtxError;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -43,7 +45,7 @@ impl Reader {
     pub(crate) fn start(store: Arc<dyn Store>, file: StoredFile, read_ahead: ReadAhead) -> Self {
         let (to, chunks) = mpsc::channel(QUEUED_CHUNKS);
         if store.is_inline() {
-            let whole = store.read(file.id, 0..file.bytes).now_or_never();
+            let whole = download(&*store, file.id, 0..file.bytes).now_or_never();
             let whole = whole.expect("an inline store reads without waiting");
             to.try_send(whole).expect("a new channel has free capacity");
             let chunk = Bytes::new();
@@ -54,7 +56,7 @@ impl Reader {
             let starts = (0..file.bytes.div_ceil(length)).map(|chunk| chunk * length);
             let read = |start: u64| {
                 let (store, end) = (store.clone(), file.bytes.min(start + length));
-                async move { store.read(file.id, start..end).await }
+                async move { download(&*store, file.id, start..end).await }
             };
             let mut chunks = stream::iter(starts).map(read).buffered(read_ahead.requests);
             while let Some(chunk) = chunks.next().await {
@@ -69,6 +71,20 @@ impl Reader {
             chunk: Bytes::new(),
         }
     }
+}
+
+/// Reads a range of a file, and keeps an encrypted file from being reported as damaged.
+async fn download(
+    store: &dyn Store,
+    file: FileId,
+    range: Range<u64>,
+) -> Result<Bytes, BackupError> {
+    let is_first = range.start == 0;
+    let bytes = store.read(file, range).await?;
+    if is_first {
+        reject_ciphertext(&format_args!("{file} of {}", store.name()), &bytes)?;
+    }
+    Ok(bytes)
 }
 
 impl Read for Reader {

@@ -342,7 +342,7 @@ impl Writer {
         // Some stores reject a range beyond the end of a shorter file.
         let files = self.store.list(id.level).await?;
         match files.iter().find(|file| file.id == id) {
-            Some(file) if file.bytes == bytes => Err(error),
+            Some(file) if self.store.content_bytes(*file).await? == bytes => Err(error),
             Some(_) => Ok(false),
             // S3 reports a conflict while another request for the same name is in progress.
             None => Err(conflict()),

@@ -3,7 +3,7 @@
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
-use crate::replicas::{ConfigArguments, variable};
+use crate::replicas::{ConfigArguments, KeyArgument, variable};
 use crate::terminal::{self, escape_control};
 use clap::Args;
 use serde_json::{Value, json};
@@ -28,6 +28,9 @@ pub(crate) struct StatusArguments {
     pub(crate) no_expand_env: bool,
 
     #[command(flatten)]
+    pub(crate) key: KeyArgument,
+
+    #[command(flatten)]
     pub(crate) node: NodeAddress,
 
     /// Print the whole status as one JSON object. Default: a short summary
@@ -44,7 +47,8 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
             config: arguments.config.clone().or_else(variable),
             no_expand_env: arguments.no_expand_env,
         };
-        return crate::replicas::status(&config, arguments.database.as_deref(), arguments.json);
+        let database = arguments.database.as_deref();
+        return crate::replicas::status(&config, &arguments.key, database, arguments.json);
     }
     let client = match arguments.node.client() {
         Ok(client) => client,

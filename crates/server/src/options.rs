@@ -7,7 +7,7 @@ use crate::metrics_exporter::MetricsExporter;
 use crate::mount::Mount;
 use crate::protocol::{Protocol, Registration};
 use sqlrep_access::JwtKeys;
-use sqlrep_backup::Destination;
+use sqlrep_backup::{BackupKey, Destination};
 use sqlrep_node::NodeOptions;
 use sqlrep_webhook::Webhook;
 use std::collections::BTreeSet;
@@ -70,6 +70,9 @@ pub struct ServerOptions {
     pub mounts: Vec<Mount>,
     /// The initial database of a new cluster. Clients are served only after it has been loaded.
     pub seed: Option<Seed>,
+    /// The key that decrypts a [`Seed::File`].
+    #[doc(hidden)]
+    pub seed_key: Option<BackupKey>,
     /// Scheduled uploads of the whole database, which the leader performs.
     pub auto_backup: Option<AutoBackup>,
     /// The interval at which the leader runs VACUUM. Default: never.
@@ -107,6 +110,7 @@ impl ServerOptions {
             peers_are_authenticated: false,
             mounts: Vec::new(),
             seed: None,
+            seed_key: None,
             auto_backup: None,
             vacuum_interval: None,
             optimize_interval: None,

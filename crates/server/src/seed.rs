@@ -12,14 +12,16 @@ use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{
-    BackupError, Destination, Goal, Owner, Plan, Provenance, Restored, restore_goal,
+    BackupError, BackupKey, Destination, Goal, Owner, Plan, Provenance, Restored, create_temp_file,
+    decrypt_if_encrypted, is_encrypted, restore_goal,
 };
 use sqlrep_core::ClusterId;
 use sqlrep_node::Node;
 use sqlrep_node::initial_data::{InitialDataError, Source, SourceError};
 use sqlrep_service::ByteStream;
 use std::convert::Infallible;
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -64,6 +66,8 @@ impl ByteStream for FileChunks {
 /// A seed that is available as a local file. A downloaded file is deleted when this is dropped.
 enum Fetched<'a> {
     File(&'a Path),
+    /// An encrypted file, and its contents.
+    Decrypted(&'a Path, NamedTempFile),
     Backup(Restored, RestoredBackup),
     Upload(NamedTempFile),
 }
@@ -73,7 +77,7 @@ impl Fetched<'_> {
         match self {
             Self::File(path) => path,
             Self::Backup(restored, _) => restored.path(),
-            Self::Upload(file) => file.path(),
+            Self::Decrypted(_, file) | Self::Upload(file) => file.path(),
         }
     }
 
@@ -82,7 +86,7 @@ impl Fetched<'_> {
     async fn inherit_destination(&self, node: &Node, options: &ServerOptions) {
         let cluster = node.status().cluster;
         match self {
-            Self::File(_) => {}
+            Self::File(_) | Self::Decrypted(..) => {}
             Self::Backup(_, source) => succession::record(cluster, options, Some(source)).await,
             Self::Upload(_) => succession::record(cluster, options, None).await,
         }
@@ -110,15 +114,41 @@ async fn fetch<'a>(
     seed: &'a Seed,
     node: &Node,
     directory: &Path,
+    key: Option<BackupKey>,
 ) -> Result<Option<Fetched<'a>>, SourceError> {
     Ok(match seed {
-        Seed::File(file) => Some(Fetched::File(file)),
+        Seed::File(file) => {
+            let (path, directory) = (file.clone(), directory.to_owned());
+            let plain = tokio::task::spawn_blocking(move || decrypt(&path, &directory, key));
+            let plain = plain.await??;
+            Some(plain.map_or(Fetched::File(file), |plain| Fetched::Decrypted(file, plain)))
+        }
         Seed::Backup {
             source,
             may_be_empty,
         } => restore_newest(source, *may_be_empty, directory).await?,
         Seed::AutoRestore(restore) => restore.fetch(node, directory).await?.map(Fetched::Upload),
     })
+}
+
+/// Decrypts a file into `directory`. Returns `None` if the file isn't encrypted.
+fn decrypt(
+    path: &Path,
+    directory: &Path,
+    key: Option<BackupKey>,
+) -> Result<Option<NamedTempFile>, SourceError> {
+    // A pipe can't be read again.
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let mut file = BufReader::new(File::open(path)?);
+    if !is_encrypted(file.fill_buf()?) {
+        return Ok(None);
+    }
+    let mut contents = decrypt_if_encrypted(path, file, key.as_ref())?;
+    let mut plain = create_temp_file(directory, RESTORED)?;
+    io::copy(&mut contents, &mut plain)?;
+    Ok(Some(plain))
 }
 
 async fn restore_newest(
@@ -171,7 +201,7 @@ impl SeedSource<'_> {
     /// Returns the cluster whose backup `fetched` is. A successor uploads nothing until it changes,
     /// so the backup of a marker's cluster can still have the previous owner.
     async fn find_origin(&self, fetched: &Fetched<'_>) -> Result<Option<ClusterId>, SourceError> {
-        if let Fetched::File(file) = fetched {
+        if let Fetched::File(file) | Fetched::Decrypted(file, _) = fetched {
             return Ok(origin_of(file));
         }
         let owner = find_owner(self.seed).await?;
@@ -207,8 +237,9 @@ impl Source for SeedSource<'_> {
     async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError> {
         let scratch = scratch_directory(self.options);
         if self.fetched.is_none() {
+            let key = self.options.seed_key.clone();
             self.fetched = tokio::select! {
-                fetched = fetch(self.seed, self.node, &scratch) => fetched?,
+                fetched = fetch(self.seed, self.node, &scratch, key) => fetched?,
                 never = log_download(&scratch) => match never {},
             };
         }

@@ -24,6 +24,7 @@ mod disk;
 mod divergence;
 mod dqlite;
 mod dump_warnings;
+mod encrypted_backups;
 mod exits;
 #[cfg(target_os = "linux")]
 mod extension;

@@ -274,7 +274,7 @@ impl Cloud {
 impl super::Destination {
     /// Replaces the HTTP clients of a cloud destination, so that no request leaves the process.
     pub(crate) fn with_clients(mut self, clients: Clients) -> Self {
-        let super::Kind::Cloud(cloud) = &mut self.0 else {
+        let super::Kind::Cloud(cloud) = &mut self.kind else {
             panic!("{self} is not a cloud destination");
         };
         cloud.clients = clients;

@@ -170,6 +170,7 @@ impl Config {
         entry::read_recovery(&mut top, &mut config.warnings)?;
         let mut defaults = Defaults {
             variables,
+            key: entry::read_key(&mut top)?,
             destination: Settings::default(),
             schedule: Schedule::default(),
             tuning: Tuning {

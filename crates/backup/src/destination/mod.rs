@@ -24,6 +24,7 @@ mod yaml;
 pub use config::{Config, ConfigEntry, Database, DatabaseDirectory, LogSettings};
 pub use secret::Secret;
 
+use crate::encryption::BackupKey;
 use crate::error::{BackupError, settings};
 use crate::store::{DirectoryStore, Login, NamedFiles, Sftp, Store};
 use settings::Settings;
@@ -36,7 +37,10 @@ pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A validated backup destination. Creating one doesn't contact the destination.
 #[derive(Clone)]
-pub struct Destination(Kind);
+pub struct Destination {
+    kind: Kind,
+    key: Option<BackupKey>,
+}
 
 #[derive(Clone)]
 enum Kind {
@@ -54,7 +58,7 @@ impl fmt::Debug for Destination {
 /// Formats the destination for display, without keys or passwords.
 impl fmt::Display for Destination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
+        match &self.kind {
             Kind::Directory(path) => write!(f, "{}", path.display()),
             Kind::Cloud(cloud) => f.write_str(&cloud.name()),
             Kind::Sftp(login, path) => f.write_str(&login.url(path)),
@@ -119,7 +123,22 @@ impl Destination {
             }
         };
         settings.end(&kind)?;
-        Ok(Self(destination))
+        Ok(Self {
+            kind: destination,
+            key: None,
+        })
+    }
+
+    /// Encrypts the backup with `key`, unless the destination has a key already.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
+        self.key = self.key.or_else(|| key.cloned());
+        self
+    }
+
+    pub(crate) fn key(&self) -> Option<&BackupKey> {
+        self.key.as_ref()
     }
 
     /// Creates the [`Store`] for this destination, without sending a request.
@@ -128,16 +147,20 @@ impl Destination {
     ///
     /// Fails if credentials are missing or invalid.
     pub fn open(&self) -> Result<Arc<dyn Store>, BackupError> {
-        Ok(match &self.0 {
+        let store: Arc<dyn Store> = match &self.kind {
             Kind::Directory(path) => Arc::new(DirectoryStore::new(path.clone())),
             Kind::Cloud(cloud) => Arc::new(cloud.open()?),
             Kind::Sftp(login, path) => Arc::new(Sftp::new((**login).clone(), path.clone())),
+        };
+        Ok(match &self.key {
+            Some(key) => key.wrap(store),
+            None => store,
         })
     }
 
     /// Creates a client for files with user-chosen names at this destination.
     pub(crate) fn open_named_files(&self) -> Result<Arc<dyn NamedFiles>, BackupError> {
-        match &self.0 {
+        match &self.kind {
             Kind::Directory(path) => Ok(Arc::new(DirectoryStore::new(path.clone()))),
             Kind::Cloud(cloud) => Ok(Arc::new(cloud.open()?)),
             Kind::Sftp(..) => Err(settings("single-file backups are not supported over SFTP")),

@@ -143,7 +143,7 @@ fn configuration_maps_databases_to_destinations() {
     assert_eq!(app.levels.keep, Duration::from_secs(48 * 3600));
     let other = config.database("/srv/other.db".as_ref()).unwrap();
     assert_eq!(other.place.to_string(), "sftp://ann@host:2222/~/srv/backup");
-    let Kind::Sftp(login, _) = &other.place.0 else {
+    let Kind::Sftp(login, _) = &other.place.kind else {
         panic!("{other:?}");
     };
     assert_eq!(login.password.as_ref().unwrap().reveal(), "hush: #1");
@@ -167,7 +167,7 @@ fn invalid_configuration_is_rejected_with_a_specific_error() {
         ("dbs: [{path: a, replica: {path: b, colour: c}}]", "colour"),
         (
             "dbs: [{path: a, replica: {path: b, age: {recipients: [x]}}}]",
-            "age isn't supported",
+            "age: recipient 1 is invalid",
         ),
         (
             "dbs: [{path: a, replica: {url: 'file:///b', path: c}}]",

@@ -67,7 +67,7 @@ impl Content {
     }
 
     #[cfg(feature = "places")]
-    pub(super) fn expected_bytes(&self) -> u64 {
+    pub(crate) fn expected_bytes(&self) -> u64 {
         self.expected_bytes
     }
 

@@ -231,7 +231,10 @@ impl NamedFiles for DirectoryStore {
 /// reports as an error.
 fn copy(mut from: File, mut to: ContentWriter) {
     let copied = io::copy(&mut from, &mut to).and_then(|_| to.finish());
-    if let Err(error) = copied {
+    // The receiver may need only the start of the file.
+    if let Err(error) = copied
+        && error.kind() != ErrorKind::BrokenPipe
+    {
         tracing::warn!(%error, "failed to read the backup file");
     }
 }

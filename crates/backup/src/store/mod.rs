@@ -35,7 +35,7 @@ pub(crate) use downloads::SharedClient;
 #[cfg(feature = "places")]
 pub(crate) use http::{Https, read_small_body};
 #[cfg(feature = "places")]
-pub(crate) use object::{KeyLayout, ObjectStorage};
+pub(crate) use object::{KeyLayout, ObjectStorage, database_bytes};
 #[cfg(feature = "places")]
 pub(crate) use s3::{S3Client, S3Options};
 #[cfg(feature = "places")]
@@ -118,7 +118,7 @@ impl fmt::Display for FileId {
 pub struct StoredFile {
     /// The id of the file.
     pub id: FileId,
-    /// Size of the file in bytes.
+    /// Size of the file at the destination in bytes.
     pub bytes: u64,
     /// Modification time reported by the destination, in milliseconds since 1970. Copies and
     /// uploads can change this time, so the time in the file's header is authoritative.
@@ -208,6 +208,13 @@ pub trait Store: fmt::Debug + Send + Sync {
         let last = file.bytes.saturating_sub(1);
         let read = self.read(file.id, last..last + 1).await;
         read.is_ok_and(|bytes| bytes.len() == 1)
+    }
+
+    /// Returns the number of bytes that [`read`](Self::read) yields for a listed file. An encrypted
+    /// file has fewer than its listed size.
+    #[doc(hidden)]
+    async fn content_bytes(&self, file: StoredFile) -> Result<u64, BackupError> {
+        Ok(file.bytes)
     }
 }
 

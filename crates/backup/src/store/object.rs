@@ -114,7 +114,7 @@ impl ObjectStorage {
 }
 
 /// Returns the size of the database that an LTX file describes, given the start of the file.
-fn database_bytes(start: &[u8]) -> Option<u64> {
+pub(crate) fn database_bytes(start: &[u8]) -> Option<u64> {
     let header = Header::decode(start.first_chunk::<HEADER_BYTES>()?).ok()?;
     Some(u64::from(header.pages) * u64::from(header.page_size.bytes()))
 }
@@ -172,7 +172,7 @@ impl Store for ObjectStorage {
         let part_bytes = self
             .bucket
             .parts
-            .bytes_for(database_bytes(&first).unwrap_or_default());
+            .bytes_for(database_bytes(&first).unwrap_or(content.expected_bytes()));
         let parts = PartReader::new(first, content, part_bytes);
         // Only S3 is searched for abandoned uploads. Its keys have the form `000L/NAME`.
         let prefix = self.key("000");

@@ -4,6 +4,7 @@
 mod clock;
 mod concurrent;
 mod damage;
+mod encrypted;
 mod local_files;
 
 use proptest::prelude::*;

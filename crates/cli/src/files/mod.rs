@@ -12,12 +12,14 @@ pub(crate) use progress::Progress;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
+use crate::replicas::KeyArgument;
 use crate::terminal;
 use clap::Args;
 use paced::Paced;
+use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
 use sqlrep_server::{LocalFile, Mount};
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 /// The file name that stands for standard input or output.
@@ -37,6 +39,14 @@ pub(crate) struct BackupArguments {
     /// Omit free pages, as VACUUM does. Default: copy all pages, which is faster
     #[arg(long)]
     pub(crate) vacuum: bool,
+
+    /// Download this node's own copy, which needs no leader or quorum but may lack the newest
+    /// writes. Default: the cluster's newest state
+    #[arg(long)]
+    pub(crate) local: bool,
+
+    #[command(flatten)]
+    pub(crate) key: KeyArgument,
 }
 
 /// Flags of `sqlrep load`.
@@ -49,6 +59,17 @@ pub(crate) struct LoadArguments {
 
     #[command(flatten)]
     pub(crate) node: NodeAddress,
+
+    #[command(flatten)]
+    pub(crate) key: KeyArgument,
+}
+
+/// The options of a download, apart from those that the file name selects.
+#[derive(Default)]
+struct SaveOptions {
+    vacuum: bool,
+    local: bool,
+    key: Option<BackupKey>,
 }
 
 /// The reason why a file transfer failed.
@@ -58,6 +79,8 @@ pub(crate) enum FileError {
     File { file: String, source: io::Error },
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
 }
 
 fn file_error(path: &Path) -> impl Fn(io::Error) -> FileError {
@@ -74,7 +97,13 @@ pub(crate) fn backup(arguments: &BackupArguments) -> Exit {
         Ok(client) => client.unlimited(),
         Err(exit) => return exit,
     };
-    exit_code(save(&client, &arguments.file, arguments.vacuum))
+    let options = arguments.key.read().map(|key| SaveOptions {
+        vacuum: arguments.vacuum,
+        local: arguments.local,
+        key,
+    });
+    let options = options.map_err(FileError::from);
+    exit_code(options.and_then(|options| save_with(&client, &arguments.file, &options)))
 }
 
 /// Runs `sqlrep load`.
@@ -83,15 +112,19 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
         Ok(client) => client.unlimited(),
         Err(exit) => return exit,
     };
-    exit_code(restore(&client, &arguments.file))
+    let key = arguments.key.read().map_err(FileError::from);
+    exit_code(key.and_then(|key| restore_with(&client, &arguments.file, key.as_ref())))
 }
 
 fn exit_code(done: Result<(), FileError>) -> Exit {
     match done {
         Ok(()) => Exit::Ok,
         Err(error) => {
-            terminal::error(error);
-            Exit::Failed
+            terminal::error(&error);
+            match error {
+                FileError::Backup(BackupError::Settings { .. }) => Exit::Usage,
+                _ => Exit::Failed,
+            }
         }
     }
 }
@@ -99,8 +132,24 @@ fn exit_code(done: Result<(), FileError>) -> Exit {
 /// Downloads the node's database to a file. The extension `.sql` selects a SQL script, and `.gz`
 /// selects compression.
 pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), FileError> {
-    let name = file.to_string_lossy().to_ascii_lowercase();
-    let plain = name.strip_suffix(".gz").unwrap_or(&name);
+    let options = SaveOptions {
+        vacuum,
+        ..SaveOptions::default()
+    };
+    save_with(client, file, &options)
+}
+
+fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), FileError> {
+    let (name, key) = (
+        file.to_string_lossy().to_ascii_lowercase(),
+        options.key.as_ref(),
+    );
+    if name.ends_with(".age") && key.is_none() {
+        let what = "the name ends in .age, but there is no key; use sqlrep backup --backup-key";
+        return Err(file_error(file)(io::Error::other(what)));
+    }
+    let name = name.strip_suffix(".age").unwrap_or(&name);
+    let plain = name.strip_suffix(".gz").unwrap_or(name);
     let mut path = "/db/backup?fmt=".to_owned();
     path.push_str(if plain.ends_with(".sql") {
         "sql"
@@ -110,11 +159,14 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     if plain != name {
         path.push_str("&compress");
     }
-    if vacuum {
+    if options.vacuum {
         path.push_str("&vacuum");
     }
+    if options.local {
+        path.push_str("&noleader");
+    }
     if file == Path::new(STDIO) {
-        return download(client, &path, &mut terminal::stdout(), file).map(drop);
+        return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
     check_no_journal(file)?;
     let directory = file
@@ -122,7 +174,7 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
         .filter(|directory| *directory != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
     let new = sqlrep_backup::create_temp_file(directory, ".backup").map_err(file_error(file))?;
-    if let Some(cluster) = download(client, &path, &mut Paced::new(new.as_file()), file)? {
+    if let Some(cluster) = download_with(client, &path, Paced::new(new.as_file()), file, key)? {
         Mount::record_origin(new.path(), cluster);
     }
     new.as_file().sync_all().map_err(file_error(file))?;
@@ -131,6 +183,23 @@ pub(crate) fn save(client: &Client, file: &Path, vacuum: bool) -> Result<(), Fil
     // Replacing a marker moves the database out of its cluster.
     Mount::remove_guard(file).map_err(file_error(file))?;
     sync_directory(directory).map_err(file_error(directory))
+}
+
+/// Like [`download`], but encrypts the backup if there is a key.
+fn download_with(
+    client: &Client,
+    path: &str,
+    mut to: impl Write,
+    file: &Path,
+    key: Option<&BackupKey>,
+) -> Result<Option<u64>, FileError> {
+    let Some(key) = key else {
+        return download(client, path, &mut to, file);
+    };
+    let mut encrypted = key.encrypt(to).map_err(file_error(file))?;
+    let cluster = download(client, path, &mut encrypted, file)?;
+    let finished = encrypted.finish().and_then(|mut to| to.flush());
+    finished.map(|()| cluster).map_err(file_error(file))
 }
 
 /// Fails if SQLite would apply the WAL or journal of an earlier database to a new one at `file`.
@@ -205,11 +274,20 @@ pub(crate) fn download(
 
 /// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
+    restore_with(client, file, None)
+}
+
+fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result<(), FileError> {
     let warnings = if file == Path::new(STDIO) {
-        client.upload("/db/load", &mut io::stdin().lock())?
+        send(client, io::stdin().lock(), file, key)?
     } else {
         let local = LocalFile::open(file).map_err(file_error(file))?;
-        send(client, local.file(), file)?
+        let bytes = local.file().metadata().map_err(file_error(file))?.len();
+        let from = ProgressReader {
+            progress: Progress::new("sent", Some(bytes)),
+            from: local.file(),
+        };
+        send(client, from, file, key)?
     };
     for warning in warnings {
         terminal::note(&format!("warning: {warning}\n"));
@@ -217,13 +295,41 @@ pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-fn send(client: &Client, from: &File, file: &Path) -> Result<Vec<String>, FileError> {
-    let bytes = from.metadata().map_err(file_error(file))?.len();
-    let mut from = ProgressReader {
-        progress: Progress::new("sent", Some(bytes)),
-        from,
-    };
-    Ok(client.upload("/db/load", &mut from)?)
+fn send(
+    client: &Client,
+    from: impl Read,
+    file: &Path,
+    key: Option<&BackupKey>,
+) -> Result<Vec<String>, FileError> {
+    let mut from = BufReader::new(decrypt_if_encrypted(file, from, key)?);
+    // Earlier releases accept an empty load, which hides a failed export.
+    if from.fill_buf().map_err(file_error(file))?.is_empty() {
+        let what = "the file is empty: expected a SQLite database or SQL text";
+        return Err(file_error(file)(io::Error::other(what)));
+    }
+    let mut source = Source { from, error: None };
+    let uploaded = client.upload("/db/load", &mut source);
+    match source.error {
+        // The upload is incomplete, so the node has certainly loaded nothing.
+        Some(error) => Err(file_error(file)(error)),
+        None => Ok(uploaded?),
+    }
+}
+
+/// A reader that keeps its error, which the client would report as an unknown outcome.
+struct Source<R> {
+    from: R,
+    error: Option<io::Error>,
+}
+
+impl<R: Read> Read for Source<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.from.read(into).map_err(|error| {
+            let kind = error.kind();
+            self.error = (kind != io::ErrorKind::Interrupted).then_some(error);
+            kind.into()
+        })
+    }
 }
 
 struct ProgressReader<'a> {

@@ -345,6 +345,11 @@ pub(crate) struct NodeArguments {
           help_heading = BACKUP)]
     pub(crate) backup_proof_interval: Option<Period>,
 
+    /// Identity file from age-keygen. Its first identity encrypts --backup and --auto-backup, and
+    /// all of them decrypt backups. Use the same file on all nodes. Default: no encryption
+    #[arg(long, env = "SQLREP_BACKUP_KEY", value_name = "FILE", help_heading = BACKUP)]
+    pub(crate) backup_key: Option<PathBuf>,
+
     /// Allow this cluster to replace the backup of another owner at the destination of --backup or
     /// --auto-backup. OWNER is the cluster ID, `external` or `unknown`, as shown in the error.
     /// Default: none

@@ -1,8 +1,8 @@
 //! The flags for backups, and for the initial database of a new cluster.
 
 use super::arguments::NodeArguments;
-use crate::replicas::variable;
-use sqlrep_backup::{BackupError, Destination, Levels, Owner};
+use crate::replicas::{read_key, variable};
+use sqlrep_backup::{BackupError, BackupKey, Destination, Levels, Owner};
 use sqlrep_node::ContinuousBackup;
 use sqlrep_server::{AutoBackup, AutoRestore, Seed, ServerOptions};
 use std::time::Duration;
@@ -17,11 +17,14 @@ pub(super) fn configure(
     arguments: &NodeArguments,
     server: &mut ServerOptions,
 ) -> Result<(), String> {
-    server.node.backup = continuous_backup(arguments)?;
+    let key = read_key(arguments.backup_key.as_deref()).map_err(|error| error.to_string())?;
+    server.node.backup = continuous_backup(arguments, key.as_ref())?;
     server.node.backup_takeover = parse_takeover(arguments)?;
     let auto_backup = arguments.auto_backup.as_deref().map(AutoBackup::read);
-    server.auto_backup = auto_backup.transpose().map_err(|error| error.to_string())?;
-    server.seed = seed(arguments)?;
+    let auto_backup = auto_backup.transpose().map_err(|error| error.to_string())?;
+    server.auto_backup = auto_backup.map(|backup| backup.with_key(key.as_ref()));
+    server.seed = seed(arguments, key.as_ref())?;
+    server.seed_key = key;
     Ok(())
 }
 
@@ -30,7 +33,10 @@ fn parse_url(url: &str) -> Result<Destination, BackupError> {
 }
 
 /// Returns the continuous backup settings, or `None` if `--backup` is not set.
-fn continuous_backup(arguments: &NodeArguments) -> Result<Option<ContinuousBackup>, String> {
+fn continuous_backup(
+    arguments: &NodeArguments,
+    key: Option<&BackupKey>,
+) -> Result<Option<ContinuousBackup>, String> {
     let mut levels = Levels::default();
     if let Some(interval) = arguments.backup_snapshot_interval {
         if interval.0.is_zero() {
@@ -45,7 +51,7 @@ fn continuous_backup(arguments: &NodeArguments) -> Result<Option<ContinuousBacku
     let Some(url) = &arguments.backup else {
         return Ok(None);
     };
-    let store = parse_url(url).and_then(|destination| destination.open());
+    let store = parse_url(url).and_then(|destination| destination.with_key(key).open());
     let (interval, verify) = (arguments.backup_interval, arguments.backup_proof_interval);
     let verify = verify.map_or(DEFAULT_VERIFY_INTERVAL, |period| period.0);
     Ok(Some(ContinuousBackup {
@@ -69,15 +75,15 @@ fn parse_takeover(arguments: &NodeArguments) -> Result<Vec<Owner>, String> {
 /// Returns the source of the initial database. The flags for it are mutually exclusive, but the
 /// configuration file can set several. All of them are validated, and the first of `init-from`,
 /// `auto-restore` and `restore-from` is used.
-fn seed(arguments: &NodeArguments) -> Result<Option<Seed>, String> {
+fn seed(arguments: &NodeArguments, key: Option<&BackupKey>) -> Result<Option<Seed>, String> {
     let file = arguments.init_from.clone().map(Seed::File);
     let upload = arguments.auto_restore.as_deref().map(AutoRestore::read);
     let upload = upload.transpose().map_err(|error| error.to_string())?;
-    let upload = upload.map(|restore| Seed::AutoRestore(Box::new(restore)));
+    let upload = upload.map(|restore| Seed::AutoRestore(Box::new(restore.with_key(key))));
     let source = arguments.restore_from.as_deref().map(parse_url).transpose();
     let source = source.map_err(|error| format!("--restore-from: {error}"))?;
     let backup = source.map(|source| Seed::Backup {
-        source: Box::new(source),
+        source: Box::new(source.with_key(key)),
         may_be_empty: arguments.backup == arguments.restore_from,
     });
     Ok(file.or(upload).or(backup))

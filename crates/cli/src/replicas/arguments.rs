@@ -1,5 +1,6 @@
 //! The flags of the commands for continuous backups.
 
+use super::key::KeyArgument;
 use crate::units::{Delay, Period};
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
@@ -45,6 +46,9 @@ pub(crate) struct ReplicaAddress {
 
     #[command(flatten)]
     pub(crate) config: ConfigArguments,
+
+    #[command(flatten)]
+    pub(crate) key: KeyArgument,
 }
 
 /// Flags of `sqlrep backups`.
@@ -175,6 +179,9 @@ pub(crate) struct ReplicateArguments {
 
     #[command(flatten)]
     pub(crate) config: ConfigArguments,
+
+    #[command(flatten)]
+    pub(crate) key: KeyArgument,
 
     /// Run this command. When it exits, upload its remaining writes and exit too
     #[arg(long, value_name = "CMD")]

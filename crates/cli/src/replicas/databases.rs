@@ -2,6 +2,7 @@
 //! the state of their backups.
 
 use super::arguments::{ConfigArguments, DatabasesArguments};
+use super::key::KeyArgument;
 use super::list::plain;
 use super::{block_on, discovery, report_error, resolve};
 use crate::exit::Exit;
@@ -28,12 +29,21 @@ pub(crate) fn run(arguments: &DatabasesArguments) -> Exit {
 }
 
 /// Prints the backup status of `database`, or of all databases in the configuration file.
-pub(crate) fn status(config: &ConfigArguments, database: Option<&Path>, as_json: bool) -> Exit {
-    let databases = match configured_databases(config, database) {
+pub(crate) fn status(
+    config: &ConfigArguments,
+    key: &KeyArgument,
+    database: Option<&Path>,
+    as_json: bool,
+) -> Exit {
+    let mut databases = match configured_databases(config, database) {
         Ok(databases) => databases,
         Err(error) => return report_error(&error),
     };
     let rows = block_on(async {
+        let key = key.read()?;
+        for database in &mut databases {
+            database.place = database.place.clone().with_key(key.as_ref());
+        }
         let all = databases.iter().map(status_row);
         Ok(futures_util::future::join_all(all).await)
     });

@@ -8,6 +8,7 @@ mod databases;
 mod discovery;
 mod follow;
 mod health;
+mod key;
 mod list;
 mod metrics;
 mod replicate;
@@ -19,6 +20,7 @@ pub(crate) use arguments::{
     BackupsArguments, ConfigArguments, DatabasesArguments, ReplicateArguments, RestoreArguments,
 };
 pub(crate) use databases::{run as databases, status};
+pub(crate) use key::{KeyArgument, read_key};
 pub(crate) use list::run as backups;
 pub(crate) use replicate::run as replicate;
 pub(crate) use resolve::variable;

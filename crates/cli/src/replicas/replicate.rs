@@ -21,7 +21,7 @@ use tracing::Level;
 
 /// Replicates until the process receives a signal or the `--exec` command exits.
 pub(crate) fn run(arguments: &ReplicateArguments) -> Exit {
-    let config = match configuration(arguments) {
+    let config = match configuration(arguments).and_then(|config| add_key(config, arguments)) {
         Ok(config) => config,
         Err(error) => return report_error(&error),
     };
@@ -64,6 +64,15 @@ fn configuration(arguments: &ReplicateArguments) -> Result<Config, BackupError> 
         );
     }
     config.check().map(|()| config)
+}
+
+/// Applies `--backup-key` to the destinations that have no key of their own.
+fn add_key(mut config: Config, arguments: &ReplicateArguments) -> Result<Config, BackupError> {
+    let key = arguments.key.read()?;
+    for ConfigEntry { database, .. } in &mut config.entries {
+        database.place = database.place.clone().with_key(key.as_ref());
+    }
+    Ok(config)
 }
 
 fn start_logging(arguments: &ReplicateArguments, settings: &LogSettings) -> Result<(), String> {

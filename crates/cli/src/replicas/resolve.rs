@@ -47,13 +47,13 @@ pub(super) fn config(arguments: &ConfigArguments) -> Result<Option<Config>, Back
 
 /// Resolves a URL, the path of a database in the configuration file, or a backup directory.
 pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, BackupError> {
-    let name = &address.replica.0;
+    let (name, key) = (&address.replica.0, address.key.read()?);
     if !Destination::is_url(name) {
         let path = PathBuf::from(name);
         let config = config(&address.config)?.unwrap_or_default();
         if let Some(database) = config.find(&path, &variable)? {
             return Ok(BackupLocation {
-                place: database.place,
+                place: database.place.with_key(key.as_ref()),
                 database: Some(path),
             });
         }
@@ -65,7 +65,7 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, Backup
             return Err(BackupError::Settings { what });
         }
     }
-    let place = Destination::parse(name, &variable)?;
+    let place = Destination::parse(name, &variable)?.with_key(key.as_ref());
     let database = None;
     Ok(BackupLocation { place, database })
 }

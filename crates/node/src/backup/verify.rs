@@ -107,9 +107,9 @@ impl Verifier {
     }
 }
 
-/// Returns whether the error indicates damage rather than a transient failure.
+/// Returns whether the error indicates damage rather than a transient failure or a wrong key.
 fn is_damage(why: &VerifyError) -> bool {
-    why.error.retry() != Retry::Safe
+    why.error.retry() != Retry::Safe && !matches!(why.error, BackupError::Key { .. })
 }
 
 /// Publishes a successful verification in the backup status.

@@ -12,7 +12,7 @@ use crate::error::ServerError;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use sqlrep_access::read_text;
-use sqlrep_backup::{BackupError, Destination, FullBackup, Owner};
+use sqlrep_backup::{BackupError, BackupKey, Destination, FullBackup, Owner};
 use sqlrep_env::expand_variables;
 use sqlrep_http_api::duration;
 use sqlrep_node::Node;
@@ -185,6 +185,14 @@ impl AutoBackup {
         })
     }
 
+    /// Encrypts the uploads with `key`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
+        self.destination = self.destination.with_key(key);
+        self
+    }
+
     /// Allows this cluster to replace the uploads of these owners.
     pub(crate) fn with_takeover(self, takeover: Vec<Owner>) -> Self {
         // Options may be cloned for several servers, which must not share any state.
@@ -228,6 +236,14 @@ impl AutoRestore {
         })
     }
 
+    /// Decrypts the backup with `key`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_key(mut self, key: Option<&BackupKey>) -> Self {
+        self.source = self.source.with_key(key);
+        self
+    }
+
     /// Downloads the backup. Returns `None` if that fails and `continue_on_failure` is set.
     pub(crate) async fn fetch(
         &self,
@@ -235,6 +251,11 @@ impl AutoRestore {
         scratch: &Path,
     ) -> Result<Option<NamedTempFile>, String> {
         let fetched = tokio::time::timeout(self.timeout, self.source.fetch_in(scratch)).await;
+        // A backup that can't be decrypted exists, so the cluster must not start without it.
+        let exists = matches!(
+            fetched,
+            Ok(Err(BackupError::Key { .. } | BackupError::Damaged { .. }))
+        );
         let late = |_| format!("the download timed out after {:?}", self.timeout);
         let fetched = fetched
             .map_err(late)
@@ -251,7 +272,7 @@ impl AutoRestore {
                 *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(fingerprint);
                 Ok(Some(file))
             }
-            Err(why) if self.continue_on_failure => {
+            Err(why) if self.continue_on_failure && !exists => {
                 tracing::warn!(%why, "failed to download the backup; starting with an empty database");
                 Ok(None)
             }

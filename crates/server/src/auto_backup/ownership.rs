@@ -302,6 +302,7 @@ impl AutoBackup {
 
     /// Records the node's cluster as the owner in the marker.
     async fn take_ownership(&self, node: &Node) -> Result<Claim, UploadError> {
+        self.destination.check_key().await?;
         let status = node.status();
         // The lease only informs successors, so the owner's uploads don't depend on it.
         if let Err(error) = self

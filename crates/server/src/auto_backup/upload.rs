@@ -232,6 +232,9 @@ impl AutoBackup {
         node: &Node,
         confirm: impl Future<Output = Result<(), UploadError>>,
     ) -> Result<u64, UploadError> {
+        if !self.timestamp {
+            self.destination.check_key().await?;
+        }
         let mut backup = read_database(node, self.vacuum, self.compress).await?;
         let now = i64::try_from(Env::real().clock.wall().0).unwrap_or(i64::MAX);
         let prefix = match jiff::Timestamp::from_millisecond(now) {
@@ -290,7 +293,7 @@ pub(super) async fn within<T>(
 mod tests {
     use super::*;
     use rusqlite::Connection;
-    use sqlrep_backup::{Destination, FullBackup};
+    use sqlrep_backup::{BackupKey, Destination, FullBackup, generate_age_key};
     use sqlrep_node::{Mode, Profile};
     use sqlrep_sql::Request;
     use std::path::Path;
@@ -380,6 +383,31 @@ mod tests {
         for node in [first, second] {
             Box::pin(node.stop()).await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_encrypted_upload_is_replaced_only_with_its_key() {
+        let directory = TempDir::new().unwrap();
+        let (plain, file) = (
+            auto_backup(directory.path()),
+            directory.path().join("app.db"),
+        );
+        let [ours, other] = [(); 2].map(|()| {
+            let key = BackupKey::parse(&generate_age_key(), "").unwrap();
+            plain.clone().with_key(Some(&key))
+        });
+        let node = start(&directory.path().join("node")).await;
+        execute(&node, SCHEMA).await;
+        ours.upload_if_changed(&node, None).await.unwrap();
+        let before = std::fs::read(&file).unwrap();
+        assert!(sqlrep_backup::is_encrypted(&before));
+        for wrong in [plain, other] {
+            let error = wrong.upload_if_changed(&node, None).await.unwrap_err();
+            assert!(error.to_string().contains("--backup-key"), "{error}");
+        }
+        assert_eq!(std::fs::read(&file).unwrap(), before);
+        assert!(ours.upload_if_changed(&node, None).await.unwrap().is_some());
+        Box::pin(node.stop()).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

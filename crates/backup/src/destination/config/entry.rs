@@ -7,6 +7,7 @@ use super::{Config, Database};
 use crate::destination::settings::{Settings, is_common};
 use crate::destination::yaml::Node;
 use crate::destination::{Destination, Variables, expand_home, url};
+use crate::encryption::BackupKey;
 use crate::error::{BackupError, settings};
 use crate::redact::redact_url;
 use crate::sqlite::Tuning;
@@ -58,9 +59,10 @@ impl ConfigEntry {
         let Some(directory) = directory.filter(|directory| directory.matches(relative)) else {
             return Ok(None);
         };
+        let place = directory.destination(relative, variables)?;
         let database = Database {
             path: self.database.path.join(relative),
-            place: directory.destination(relative, variables)?,
+            place: place.with_key(self.database.place.key()),
             ..self.database.clone()
         };
         Ok(Some(Self {
@@ -74,6 +76,7 @@ impl ConfigEntry {
 /// The top-level settings that apply to every entry.
 pub(super) struct Defaults<'a> {
     pub(super) variables: Variables<'a>,
+    pub(super) key: Option<BackupKey>,
     pub(super) destination: Settings,
     pub(super) schedule: Schedule,
     pub(super) tuning: Tuning,
@@ -127,6 +130,7 @@ fn read(
     schedule.read(&mut replica)?;
     let name = replica.text("name")?;
     read_recovery(&mut replica, warnings)?;
+    let key = read_key(&mut replica)?.or_else(|| defaults.key.clone());
     let mut destination = destination_settings(replica)?;
     destination.inherit_defaults(&defaults.destination);
 
@@ -158,7 +162,7 @@ fn read(
     Ok(ConfigEntry {
         database: Database {
             path: expand_home(path, defaults.variables),
-            place: Destination::of(destination, defaults.variables)?,
+            place: Destination::of(destination, defaults.variables)?.with_key(key.as_ref()),
             sync_interval,
             levels: schedule.levels(warnings),
         },
@@ -231,12 +235,29 @@ pub(super) fn read_recovery(
             section.name("auto-recover")
         ));
     }
-    if section.take("age").is_some_and(|age| !age.is_empty()) {
-        return Err(settings(
-            "age isn't supported: backup files are not encrypted",
-        ));
-    }
     Ok(())
+}
+
+/// Reads the section `age` of a replica or of the top level.
+pub(super) fn read_key(parent: &mut Section) -> Result<Option<BackupKey>, BackupError> {
+    let (name, mut age) = (parent.name("age"), parent.section("age")?);
+    let mut lines = |list: &str| {
+        let nodes = age.list(list)?.unwrap_or_default();
+        let lines = nodes.into_iter().map(|node| match node {
+            // An unset variable must not turn the encryption off.
+            Node::Text(text) if !text.trim().is_empty() => Ok(text + "\n"),
+            _ => Err(age.invalid(list, "a list of keys, none of which is empty")),
+        });
+        lines.collect::<Result<String, _>>()
+    };
+    let (identities, recipients) = (lines("identities")?, lines("recipients")?);
+    age.end()?;
+    if identities.is_empty() && recipients.is_empty() {
+        return Ok(None);
+    }
+    let key = BackupKey::parse(&identities, &recipients);
+    key.map(Some)
+        .map_err(|error| settings(format!("{name}: {error}")))
 }
 
 /// Returns the remaining settings of a replica, combined with those of its URL.

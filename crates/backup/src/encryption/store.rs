@@ -1,0 +1,163 @@
+//! A [`Store`] that encrypts the files of another store.
+//!
+//! A listing has the stored sizes, which exceed those of the contents. The length of a header is
+//! random, so an exact size takes a request, and [`Store::content_bytes`] makes it when needed.
+
+use super::range::{Parts, stored_range};
+use super::{BackupKey, HEADER_BYTES_MAX};
+use crate::error::BackupError;
+use crate::store::{Content, FileId, Level, Store, StoredFile, database_bytes};
+use async_trait::async_trait;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+#[derive(Debug)]
+struct EncryptedStore {
+    inner: Arc<dyn Store>,
+    key: BackupKey,
+    /// The stored sizes in the latest listing of each level. Some stores reject a range that starts
+    /// after the end of a file.
+    sizes: Mutex<BTreeMap<FileId, u64>>,
+}
+
+#[doc(hidden)]
+impl BackupKey {
+    /// Returns a store that keeps its files in `inner`, encrypted with this key.
+    #[must_use]
+    pub fn wrap(&self, inner: Arc<dyn Store>) -> Arc<dyn Store> {
+        Arc::new(EncryptedStore {
+            inner,
+            key: self.clone(),
+            sizes: Mutex::default(),
+        })
+    }
+}
+
+impl EncryptedStore {
+    fn sizes(&self) -> MutexGuard<'_, BTreeMap<FileId, u64>> {
+        // A missing size is looked up again.
+        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn error(&self, source: impl Into<Box<dyn Error + Send + Sync>>) -> BackupError {
+        BackupError::Store {
+            place: self.name(),
+            source: source.into(),
+        }
+    }
+
+    /// Decrypts a range of a file, and also returns the size of all its contents.
+    async fn decrypt(&self, file: FileId, range: Range<u64>) -> Result<(u64, Bytes), BackupError> {
+        let known = self.sizes().get(&file).copied();
+        if let Some(stored_bytes) = known {
+            match self.decrypt_sized(file, stored_bytes, &range).await {
+                // A repair may have replaced the file since it was listed.
+                Err(BackupError::Damaged { .. }) => {}
+                done => return done,
+            }
+        }
+        let files = self.list(file.level).await?;
+        match files.iter().find(|listed| listed.id == file) {
+            Some(listed) => self.decrypt_sized(file, listed.bytes, &range).await,
+            None => Err(self.error(format!("{file} doesn't exist"))),
+        }
+    }
+
+    async fn decrypt_sized(
+        &self,
+        file: FileId,
+        stored_bytes: u64,
+        range: &Range<u64>,
+    ) -> Result<(u64, Bytes), BackupError> {
+        let stored = stored_range(range, stored_bytes);
+        let body_at = stored.start;
+        let (head, body) = if body_at == 0 {
+            let body = self.read_stored(file, stored).await?;
+            (body.clone(), body)
+        } else {
+            let head = self.read_stored(file, 0..stored_bytes.min(HEADER_BYTES_MAX as u64));
+            tokio::try_join!(head, self.read_stored(file, stored))?
+        };
+        let parts = Parts {
+            stored_bytes,
+            head,
+            body,
+            body_at,
+        };
+        parts.decrypt(&self.key, &format!("{file} of {}", self.name()), range)
+    }
+
+    async fn read_stored(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        match range.is_empty() {
+            true => Ok(Bytes::new()),
+            false => self.inner.read(file, range).await,
+        }
+    }
+}
+
+#[async_trait]
+impl Store for EncryptedStore {
+    fn name(&self) -> String {
+        self.inner.name()
+    }
+
+    fn is_inline(&self) -> bool {
+        self.inner.is_inline()
+    }
+
+    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
+        let files = self.inner.list(level).await?;
+        let mut sizes = self.sizes();
+        sizes.retain(|file, _| file.level != level);
+        sizes.extend(files.iter().map(|file| (file.id, file.bytes)));
+        Ok(files)
+    }
+
+    async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        Ok(self.decrypt(file, range).await?.1)
+    }
+
+    async fn put(
+        &self,
+        file: FileId,
+        unix_ms: i64,
+        mut content: Content,
+    ) -> Result<bool, BackupError> {
+        // An object store chooses its part size by the header, which it can no longer read.
+        let first = content.next().await.map_err(|error| self.error(error))?;
+        let first = first.ok_or_else(|| self.error(format!("{file} is empty")))?;
+        let content = content.with_expected_bytes(database_bytes(&first).unwrap_or_default());
+        let put = |encrypted| self.inner.put(file, unix_ms, encrypted);
+        let stored = self.key.upload(&self.name(), first, content, put).await;
+        self.sizes().remove(&file);
+        stored
+    }
+
+    async fn delete(&self, file: FileId) -> Result<(), BackupError> {
+        self.sizes().remove(&file);
+        self.inner.delete(file).await
+    }
+
+    async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+        self.inner.note(name).await
+    }
+
+    async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
+        self.inner.set_note(name, text).await
+    }
+
+    async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        self.inner.find_unsupported().await
+    }
+
+    async fn has_last_byte(&self, file: StoredFile) -> bool {
+        self.inner.has_last_byte(file).await
+    }
+
+    async fn content_bytes(&self, file: StoredFile) -> Result<u64, BackupError> {
+        Ok(self.decrypt(file.id, 0..0).await?.0)
+    }
+}

@@ -1,0 +1,335 @@
+//! Backups that are encrypted with age.
+
+use super::*;
+use crate::faulty_store::{Call, Fault, faulty};
+use bytes::Bytes;
+use sqlrep_backup::{
+    BackupKey, Config, Content, Follower, FullBackup, Monitor, Provenance, decrypt_if_encrypted,
+    generate_age_key,
+};
+use sqlrep_env::{Entropy, SimulatedEntropy};
+use std::io::Read;
+use std::process::Command;
+
+const CHUNK: usize = 64 << 10;
+
+fn key(text: &str) -> BackupKey {
+    BackupKey::parse(text, "").unwrap()
+}
+
+fn public_key(identity_file: &str) -> &str {
+    let comment = identity_file.lines().next().unwrap();
+    comment.strip_prefix("# public key: ").unwrap()
+}
+
+fn noise(bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    SimulatedEntropy::new(1).fill(&mut noise);
+    noise
+}
+
+async fn content(bytes: &[u8]) -> Content {
+    let (to, content) = Content::pipe();
+    to.send_chunk(Bytes::copy_from_slice(bytes)).await.unwrap();
+    to.end().await;
+    content
+}
+
+#[track_caller]
+fn assert_key_error<T>(result: Result<T, BackupError>, expected: &str) {
+    let error = result.err().unwrap();
+    let is_expected = error.to_string().contains(expected);
+    assert!(
+        is_expected && matches!(error, BackupError::Key { .. }),
+        "{error}"
+    );
+}
+
+impl TestBackup {
+    /// Continues the backup with other identities.
+    async fn use_key(&mut self, text: &str) {
+        self.store = key(text).wrap(open_store(self.directory.path()));
+        self.writer = Writer::open(self.store.clone()).await.unwrap();
+    }
+
+    /// Creates an encrypted backup with a snapshot, a compacted file and three transactions.
+    async fn encrypted(text: &str) -> Self {
+        let mut backup = Self::new().await;
+        backup.use_key(text).await;
+        backup.change(4, &[(1, 1)]).await;
+        backup.snapshot().await;
+        backup.change(4, &[(2, 2)]).await;
+        compact(&backup.store, Level(1)).await.unwrap();
+        backup.change(5, &[(3, 3)]).await;
+        backup
+    }
+
+    async fn assert_complete(&self) {
+        let (_, restored) = self.restored(Goal::Newest).await.unwrap();
+        assert_eq!(&restored, self.states.last().unwrap());
+    }
+}
+
+#[tokio::test]
+async fn every_file_is_encrypted_and_every_state_is_restored() {
+    let mut backup = TestBackup::encrypted(&generate_age_key()).await;
+    let files = list_files(&*backup.store).await.unwrap();
+    assert_eq!(files.len(), 5);
+    for file in files {
+        let stored = fs::read(backup.path(file.id)).unwrap();
+        assert!(stored.starts_with(b"age-encryption.org/v1\n"));
+    }
+    for txid in 1..=3_u8 {
+        let goal = Goal::Before(i64::from(txid) * MINUTE_MS + 1);
+        let (_, restored) = backup.restored(goal).await.unwrap();
+        assert_eq!(restored, backup.states[usize::from(txid)]);
+    }
+    let mut follower = Follower::new(backup.store.clone(), backup.directory.path().join("copy"));
+    assert_eq!(follower.poll().await.unwrap().unwrap().0.max, Txid(3));
+    backup.change(5, &[(4, 4)]).await;
+    let (_, pages) = follower.poll().await.unwrap().unwrap();
+    assert!(matches!(pages, sqlrep_backup::Pages::Changed { numbers, .. } if numbers == [4]));
+}
+
+#[tokio::test]
+async fn any_range_of_a_file_can_be_read() {
+    let directory = TempDir::new().unwrap();
+    let store = key(&generate_age_key()).wrap(open_store(directory.path()));
+    for (txid, length) in (1..).zip([1, CHUNK, 2 * CHUNK, 2 * CHUNK + 1, 4 * CHUNK - 1]) {
+        let (level, min, max) = (Level::CHANGES, Txid(txid), Txid(txid));
+        let (id, bytes) = (FileId { level, min, max }, noise(length));
+        assert!(store.put(id, 0, content(&bytes).await).await.unwrap());
+        let edges = [
+            0,
+            CHUNK - 1,
+            CHUNK,
+            2 * CHUNK,
+            length - 1,
+            length,
+            9 * CHUNK,
+        ];
+        for (start, count) in edges.into_iter().flat_map(|at| [(at, 2), (at, CHUNK)]) {
+            let read = store.read(id, start as u64..(start + count) as u64).await;
+            let expected = &bytes[start.min(length)..(start + count).min(length)];
+            assert!(read.unwrap() == expected, "{start}+{count} of {length}");
+        }
+        let listed = store.list(level).await.unwrap().pop().unwrap();
+        assert_eq!(store.content_bytes(listed).await.unwrap(), length as u64);
+    }
+}
+
+#[tokio::test]
+async fn an_incomplete_upload_stores_nothing() {
+    let directory = TempDir::new().unwrap();
+    let store = key(&generate_age_key()).wrap(open_store(directory.path()));
+    let (level, min, max) = (Level::CHANGES, Txid(1), Txid(1));
+    let (to, content) = Content::pipe();
+    to.send_chunk(noise(100).into()).await.unwrap();
+    drop(to);
+    let put = store.put(FileId { level, min, max }, 0, content).await;
+    assert!(put.unwrap_err().to_string().contains("ended before"));
+    assert_eq!(list_files(&*store).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_key_that_does_not_fit_is_neither_damage_nor_an_empty_backup() {
+    let (encrypted, other) = (
+        TestBackup::encrypted(&generate_age_key()).await,
+        generate_age_key(),
+    );
+    let mut plain = TestBackup::new().await;
+    plain.change(2, &[]).await;
+    let raw = |backup: &TestBackup| open_store(backup.directory.path());
+    for (store, expected) in [
+        (raw(&encrypted), "it is encrypted"),
+        (key(&other).wrap(raw(&encrypted)), "another key"),
+        (key(&other).wrap(raw(&plain)), "isn't encrypted"),
+    ] {
+        assert_key_error(Provenance::read(&store).await, expected);
+        assert_key_error(Writer::resume(store.clone()).await, expected);
+        assert_key_error(Monitor::new(store.clone()).check(Txid(1)).await, expected);
+        assert_key_error(compact(&store, Level(1)).await, expected);
+        let plan = Plan::find(&store, Goal::Newest).await.unwrap();
+        let to = plain.directory.path().join("restored.db");
+        assert_key_error(restore(store.clone(), plan, to).await, expected);
+        assert_key_error(Plan::find(&store, Goal::Before(i64::MAX)).await, expected);
+    }
+    // Real damage doesn't hide the wrong key.
+    let newest = encrypted.store.list(Level::CHANGES).await.unwrap().pop();
+    fs::write(encrypted.path(newest.unwrap().id), []).unwrap();
+    let resumed = Writer::resume(key(&other).wrap(raw(&encrypted))).await;
+    assert_key_error(resumed, "another key");
+}
+
+#[tokio::test]
+async fn damage_to_an_encrypted_file_is_reported_as_damage() {
+    let damages: [fn(&mut Vec<u8>); 5] = [
+        Vec::clear,
+        |bytes| bytes.truncate(40),
+        |bytes| bytes.truncate(bytes.len() - 1),
+        |bytes| bytes[0] ^= 1,
+        |bytes| *bytes.last_mut().unwrap() ^= 1,
+    ];
+    for damage in damages {
+        let backup = TestBackup::encrypted(&generate_age_key()).await;
+        let snapshot = backup.store.list(Level::SNAPSHOTS).await.unwrap()[0].id;
+        let mut bytes = fs::read(backup.path(snapshot)).unwrap();
+        damage(&mut bytes);
+        fs::write(backup.path(snapshot), bytes).unwrap();
+        let found = Monitor::new(backup.store.clone()).check(Txid(3)).await;
+        assert_eq!(found.unwrap().unwrap().file, Some(snapshot));
+    }
+}
+
+#[tokio::test]
+async fn a_retried_upload_is_recognized_by_its_contents() {
+    let directory = TempDir::new().unwrap();
+    let (mut lost, mut outage) = (Some(Fault::LostResponse), Some(Fault::Outage));
+    let inner = faulty(&open_store(directory.path()), move |call| match call {
+        Call::Put(_) => lost.take(),
+        Call::Read(_) => outage.take(),
+        _ => None,
+    });
+    let writer = Writer::open(key(&generate_age_key()).wrap(inner)).await;
+    let (mut writer, origin) = (writer.unwrap(), Origin::default());
+    let mut rival = writer.clone();
+    let page = |seed| source(1, &Pages::from([(1, vec![seed; BYTES])]));
+    for _ in 0..2 {
+        let error = writer.put(page(1), 0, origin).await.unwrap_err();
+        assert!(matches!(error, BackupError::Store { .. }), "{error}");
+    }
+    assert_eq!(writer.put(page(1), 0, origin).await.unwrap(), Txid(1));
+    let error = rival.put(page(2), 0, origin).await.unwrap_err();
+    assert!(matches!(error, BackupError::Taken { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn an_old_key_is_needed_only_for_old_files() {
+    let (old, new) = (generate_age_key(), generate_age_key());
+    let mut backup = TestBackup::encrypted(&old).await;
+    backup.use_key(&format!("{new}{old}")).await;
+    backup.change(5, &[(1, 9)]).await;
+    compact(&backup.store, Level(1)).await.unwrap();
+    backup.assert_complete().await;
+    backup.use_key(&new).await;
+    assert_key_error(backup.restored(Goal::Newest).await, "another key");
+    backup.snapshot().await;
+    backup.assert_complete().await;
+}
+
+#[tokio::test]
+async fn a_single_file_backup_needs_the_same_key_setting() {
+    let directory = TempDir::new().unwrap();
+    let place = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let plain = FullBackup::new(place, "app.db").unwrap();
+    let [ours, other] = [(); 2].map(|()| plain.clone().with_key(Some(&key(&generate_age_key()))));
+    let database = [&b"SQLite format 3\0"[..], &noise(2 * CHUNK)].concat();
+    ours.check_key().await.unwrap();
+    ours.put("", content(&database).await).await.unwrap();
+    ours.check_key().await.unwrap();
+    assert!(fs::read(ours.fetch().await.unwrap()).unwrap() == database);
+    for (backup, expected) in [(&plain, "it is encrypted"), (&other, "another key")] {
+        assert_key_error(backup.fetch().await, expected);
+        assert_key_error(backup.check_key().await, expected);
+    }
+    let path = directory.path().join("app.db");
+    fs::write(&path, &fs::read(&path).unwrap()[..CHUNK]).unwrap();
+    let error = ours.fetch().await.unwrap_err();
+    assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+    ours.check_key().await.unwrap();
+    plain.put("", content(&database).await).await.unwrap();
+    assert_key_error(ours.fetch().await, "isn't encrypted");
+    assert_key_error(ours.check_key().await, "isn't encrypted");
+}
+
+#[tokio::test]
+async fn the_age_settings_of_a_configuration_file_apply_to_each_database() {
+    let directory = TempDir::new().unwrap();
+    let [own, offline, default] = [(); 3].map(|()| generate_age_key());
+    let secret = |file: &str| file.lines().last().unwrap().to_owned();
+    let text = format!(
+        "age: {{identities: [{}]}}
+dbs:
+  - {{path: /a.db, replica: {{path: {root}/a}}}}
+  - dir: /all
+    pattern: '*'
+    replica: {{path: {root}/all, age: {{identities: [{}], recipients: [{}, {}]}}}}",
+        secret(&default),
+        secret(&own),
+        public_key(&offline),
+        public_key(&own),
+        root = directory.path().display(),
+    );
+    let config = Config::parse(&text, &|_| None).unwrap();
+    assert!(!format!("{config:?}").contains("AGE-SECRET"));
+    for (path, name, reader) in [("/a.db", "a", &default), ("/all/b", "all/b", &offline)] {
+        let database = config.find(Path::new(path), &|_| None).unwrap().unwrap();
+        let mut writer = Writer::open(database.place.open().unwrap()).await.unwrap();
+        let pages = source(1, &Pages::from([(1, vec![1; BYTES])]));
+        writer.put(pages, 0, Origin::default()).await.unwrap();
+        let store = key(reader).wrap(open_store(&directory.path().join(name)));
+        assert_eq!(Writer::open(store).await.unwrap().newest(), Txid(1));
+    }
+}
+
+#[test]
+fn unusable_keys_are_rejected_without_being_quoted() {
+    let (one, other) = (generate_age_key(), generate_age_key());
+    let mistyped = format!("{other}{}X", one.trim_end());
+    for (identities, recipients, expected) in [
+        ("# nothing", "", "no identity"),
+        ("", public_key(&one), "no identity"),
+        (&mistyped, "", "identity 2 is invalid"),
+        (&one, &other, "recipient 1 is invalid"),
+        (&one, public_key(&other), "belongs to a recipient"),
+    ] {
+        let error = BackupKey::parse(identities, recipients).unwrap_err();
+        let error = error.to_string();
+        assert!(
+            error.contains(expected) && !error.contains("KEY-1"),
+            "{error}"
+        );
+    }
+    let error = BackupKey::read(Path::new(&one)).unwrap_err().to_string();
+    assert!(
+        error.contains("not a key") && !error.contains("KEY-1"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs the commands age and age-keygen"]
+async fn the_age_command_converts_a_backup_in_both_directions() {
+    let (keys, mut plain) = (TempDir::new().unwrap(), TestBackup::new().await);
+    let identity = keys.path().join("key");
+    let age = |flag: &str, from: &Path, to: &Path| {
+        fs::create_dir_all(to.parent().unwrap()).unwrap();
+        let mut age = Command::new("age");
+        age.args([flag, "-i"])
+            .arg(&identity)
+            .arg("-o")
+            .args([to, from]);
+        assert!(age.status().unwrap().success());
+    };
+    let generated = Command::new("age-keygen").output().unwrap().stdout;
+    for text in [String::from_utf8(generated).unwrap(), generate_age_key()] {
+        fs::write(&identity, &text).unwrap();
+        let backup = TestBackup::encrypted(&text).await;
+        plain.states.clone_from(&backup.states);
+        let files = list_files(&*backup.store).await.unwrap();
+        for file in &files {
+            age("-d", &backup.path(file.id), &plain.path(file.id));
+        }
+        plain.assert_complete().await;
+        for file in &files {
+            age("-e", &plain.path(file.id), &backup.path(file.id));
+        }
+        backup.assert_complete().await;
+
+        let (path, mut read) = (backup.path(files[0].id), Vec::new());
+        let (file, key) = (fs::File::open(&path), BackupKey::read(&identity));
+        let reader = decrypt_if_encrypted(&path, file.unwrap(), Some(&key.unwrap()));
+        reader.unwrap().read_to_end(&mut read).unwrap();
+        assert_eq!(read, fs::read(plain.path(files[0].id)).unwrap());
+    }
+}
