@@ -87,6 +87,15 @@ async fn search(
 }
 
 impl Plan {
+    /// Returns the time of the state that this plan restores, in milliseconds since 1970.
+    #[doc(hidden)]
+    pub async fn unix_ms(&self, store: &dyn Store) -> Result<i64, BackupError> {
+        let last = self.files.last().ok_or_else(|| BackupError::Empty {
+            place: store.name(),
+        })?;
+        Ok(listed_header(store, last).await?.unix_ms)
+    }
+
     /// Returns a warning if a wrong clock may have affected this plan, which was selected by time.
     ///
     /// # Errors

@@ -51,6 +51,12 @@ impl Restored {
         self.file.path()
     }
 
+    /// Opens the temporary file for reading.
+    #[doc(hidden)]
+    pub fn open(&self) -> Result<File, BackupError> {
+        self.file.reopen().map_err(local(self.path()))
+    }
+
     /// Moves the database to its final path. With `replace`, an existing database is overwritten;
     /// no process may have that database open.
     ///

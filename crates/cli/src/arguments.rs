@@ -69,6 +69,8 @@ pub(crate) enum Command {
     Replicate(ReplicateArguments),
     /// Restore a database from a continuous backup, optionally to a point in time
     Restore(RestoreArguments),
+    /// Return a running cluster to an earlier state from its continuous backup
+    Rewind(crate::replicas::RewindArguments),
     /// List the files of a continuous backup
     #[command(visible_alias = "ltx")]
     Backups(BackupsArguments),

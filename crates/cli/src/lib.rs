@@ -17,6 +17,7 @@
 //! | `sqlrep backup`, `sqlrep load` | Download and upload a whole database |
 //! | `sqlrep replicate` | Continuously backs up a SQLite file that another program writes |
 //! | `sqlrep restore`, `backups`, `databases` | Restore and list continuous backups |
+//! | `sqlrep rewind` | Returns a running cluster to an earlier state from its backup |
 //! | `sqlrep check` | Verifies a data directory, or that all nodes have identical data |
 //! | `sqlrep recover` | Recovers from quorum loss, or skips a log entry that crashes a node |
 //! | `sqlrep bench` | Runs benchmarks on the local host |
@@ -109,6 +110,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Load(arguments) => files::load(&arguments),
         Command::Replicate(arguments) => replicas::replicate(&arguments),
         Command::Restore(arguments) => replicas::restore(&arguments),
+        Command::Rewind(arguments) => replicas::rewind(&arguments),
         Command::Backups(arguments) => replicas::backups(&arguments),
         Command::Databases(arguments) => replicas::databases(&arguments),
         Command::Check(arguments) => check::run(&arguments),

@@ -4,7 +4,7 @@
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
 use crate::access::client_limits::ConnectionPermit;
-use crate::admin::{backup, checkpoint, members, settings};
+use crate::admin::{backup, checkpoint, members, rewind, settings};
 use crate::changes;
 use crate::monitoring::{check, console, metrics, status, vars};
 use crate::options::RELEASE;
@@ -168,6 +168,8 @@ routes! {
             backup::backup(router, call).await,
         Dump(Exact("/dump"), GET, CheckedByHandler) =>
             backup::dump(router, call).await,
+        Rewind(Exact("/v1/rewind"), POST, Needs(&[Load])) =>
+            Box::pin(rewind::handle(router, call, &body)).await,
         // A stream checks its permission again before each message.
         Changes(Exact("/v1/changes"), GET, CheckedByHandler) =>
             Box::pin(changes::handle(router, call, permit)).await,

@@ -440,6 +440,13 @@ pub trait Admin: Send + Sync {
         Ok((self.load(file, options).await?, Counters::default()))
     }
 
+    /// Replaces the database with an earlier state from the continuous backup.
+    #[doc(hidden)]
+    async fn rewind(&self, options: crate::RewindOptions) -> Result<crate::Rewound, FileError> {
+        let _ = options;
+        Err(FileError::Input(NO_BACKUP.to_owned()))
+    }
+
     /// Describes each module, function and collation that the schema needs and this node lacks.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ mod metrics;
 pub mod mock;
 #[doc(hidden)]
 pub mod release;
+mod rewind;
 mod session;
 mod tasks;
 mod writer;
@@ -46,6 +47,8 @@ pub use extensions::{ExtensionFile, ExtensionStatus};
 pub use files::{Backup, BackupFormat, BackupOptions, ByteStream, FileError, LoadOptions, Loaded};
 pub use listener::{ClientProtocol, Listener, ShutdownSignal};
 pub use metrics::{METRICS, Metric, MetricValue, RENAMED_METRICS, all_metrics, metric_help};
+#[doc(hidden)]
+pub use rewind::{RewindOptions, RewindTarget, Rewound};
 pub use session::{
     CALLS_BYTES_MAX, CallNumber, CommitName, Committed, End, FoundCommit, InvalidSessionId,
     SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, Session, SessionError, SessionId, SessionOptions,

@@ -60,6 +60,7 @@ mod released;
 mod replicate_exec;
 mod requests;
 mod retry_timeouts;
+mod rewind;
 mod rqlite_start;
 mod rqlited;
 mod schemas;

@@ -1,6 +1,7 @@
 //! The flags of the commands for continuous backups.
 
 use super::key::KeyArgument;
+use super::time::parse_time;
 use crate::units::{Delay, Period};
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
@@ -115,9 +116,9 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "INDEX", conflicts_with_all = ["txid", "timestamp"])]
     pub(crate) raft_index: Option<u64>,
 
-    /// Restore the newest state before this time, such as 2026-01-31T12:00:00Z. Default: the newest
-    /// state
-    #[arg(long, value_name = "TIME", conflicts_with = "txid")]
+    /// Restore the newest state before this time, such as '10m ago' or 2026-01-31T12:00:00Z.
+    /// Default: the newest state
+    #[arg(long, value_name = "TIME", conflicts_with = "txid", value_parser = parse_time)]
     pub(crate) timestamp: Option<Timestamp>,
 
     /// Exit successfully without restoring if the output file already exists
@@ -236,7 +237,7 @@ fn interval(text: &str) -> Result<Period, String> {
     }
 }
 
-fn txid(text: &str) -> Result<Txid, String> {
+pub(super) fn txid(text: &str) -> Result<Txid, String> {
     let is_whole = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let number = is_whole
         .then(|| u64::from_str_radix(text, 16).ok())

@@ -15,6 +15,8 @@ mod replicate;
 mod replications;
 mod resolve;
 mod restore;
+mod rewind;
+mod time;
 
 pub(crate) use arguments::{
     BackupsArguments, ConfigArguments, DatabasesArguments, ReplicateArguments, RestoreArguments,
@@ -25,6 +27,7 @@ pub(crate) use list::run as backups;
 pub(crate) use replicate::run as replicate;
 pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;
+pub(crate) use rewind::{RewindArguments, run as rewind};
 
 use crate::exit::Exit;
 use crate::terminal;

@@ -3,4 +3,5 @@
 pub(crate) mod backup;
 pub(crate) mod checkpoint;
 pub(crate) mod members;
+pub(crate) mod rewind;
 pub(crate) mod settings;

@@ -27,7 +27,7 @@ const PERMISSIONS: [&str; 15] = [
 ];
 
 /// Method, path and required permissions of each endpoint.
-pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 27] = [
+pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 28] = [
     ("POST", "/db/execute", &["execute"]),
     ("POST", "/db/query", &["query"]),
     ("GET", "/db/query?q=x", &["query"]),
@@ -39,6 +39,7 @@ pub(super) const ENDPOINTS: [(&str, &str, &[&str]); 27] = [
     ("POST", "/v1/split", &["query"]),
     ("POST", "/db/load", &["load"]),
     ("POST", "/boot", &["load"]),
+    ("POST", "/v1/rewind", &["load"]),
     ("GET", "/db/sql", &["query"]),
     ("DELETE", "/remove", &["remove"]),
     ("GET", "/status", &["status"]),

@@ -28,6 +28,8 @@ pub(crate) struct Backups {
     pub(super) store: Arc<Store>,
     /// `None` if no continuous backup is configured.
     pub(crate) continuous: Option<Arc<BackupState>>,
+    /// The destination of the continuous backup.
+    pub(crate) destination: Option<Arc<dyn sqlrep_backup::Store>>,
     /// `None` if no scheduled uploads are configured.
     pub(crate) scheduled: watch::Sender<Option<AutoBackupStatus>>,
     /// Set when Raft stops. Holds `None` if another node continues the backups.
@@ -44,6 +46,7 @@ impl Backups {
             member,
             store,
             continuous: backup.map(|backup| Arc::new(BackupState::new(backup.store.name()))),
+            destination: backup.map(|backup| backup.store.clone()),
             scheduled: watch::Sender::new(None),
             last_node: OnceLock::new(),
         }

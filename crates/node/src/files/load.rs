@@ -13,6 +13,8 @@
 //!    the same result. If the request fails, the script is run on a copy, which reports the error.
 //! 2. A script is run on a copy only if its request certainly changed nothing.
 
+mod replace;
+
 use super::missing::log_missing_parts;
 use super::replicate::Replicator;
 use super::scratch::{Scratch, ScratchSpace};

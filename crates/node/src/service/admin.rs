@@ -166,6 +166,13 @@ impl Admin for NodeService {
         self.database.loads.load(file, options).await
     }
 
+    async fn rewind(
+        &self,
+        options: sqlrep_service::RewindOptions,
+    ) -> Result<sqlrep_service::Rewound, FileError> {
+        self.rewind_database(options).await
+    }
+
     async fn missing_parts(&self) -> Result<Vec<String>, FileError> {
         find_missing_parts(&self.database.storage.replica).await
     }

@@ -5,6 +5,7 @@
 mod admin;
 mod database;
 mod dispatch;
+mod rewind;
 mod status;
 
 pub(crate) use admin::NodeService;

@@ -106,6 +106,7 @@ impl Cluster {
                 options.log_segment_bytes = SEGMENT_BYTES;
                 let disk = Arc::new(RealDisk::open(&options.directory).unwrap());
                 self.disks[at] = Arc::downgrade(&disk);
+                options.scratch_directory = Some(options.directory.clone());
                 options.surroundings = Some(Platform {
                     disk,
                     network: Net::Sockets(

@@ -6,6 +6,7 @@ mod crash_points;
 mod flaky_store;
 mod inline;
 mod ownership;
+mod rewind;
 
 use crate::wait_until;
 use cluster::{Cluster, JUMP_MAX_MS};

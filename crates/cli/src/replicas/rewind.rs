@@ -1,0 +1,110 @@
+//! `sqlrep rewind`: returns a running cluster to an earlier state of its continuous backup. The
+//! node does the work, because it has the destination, the credentials and the key.
+
+use super::arguments::txid;
+use super::time::parse_time;
+use crate::client::{Client, ClientError};
+use crate::exit::Exit;
+use crate::remote::NodeAddress;
+use crate::terminal::{self, escape_control};
+use clap::{ArgGroup, Args};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use sqlrep_backup::Txid;
+use std::io::{self, IsTerminal};
+
+/// Flags of `sqlrep rewind`.
+#[derive(Args, Clone, Debug)]
+#[command(group(ArgGroup::new("state").required(true).args(["to", "txid"])))]
+pub(crate) struct RewindArguments {
+    /// Return to the newest state before this time, such as '10m ago' or 2026-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to: Option<Timestamp>,
+
+    /// Return to the state after this transaction, as listed by `sqlrep backups`
+    #[arg(long, value_name = "TXID", value_parser = txid)]
+    txid: Option<Txid>,
+
+    /// Don't ask for confirmation
+    #[arg(long)]
+    yes: bool,
+
+    /// Rewind even while writes keep arriving. The last of those writes can't be recovered
+    #[arg(long)]
+    force: bool,
+
+    #[command(flatten)]
+    node: NodeAddress,
+}
+
+/// Runs `sqlrep rewind`.
+pub(crate) fn run(arguments: &RewindArguments) -> Exit {
+    match arguments.node.client() {
+        Ok(client) => terminal::print_result(rewind(&client.unlimited(), arguments)),
+        Err(exit) => exit,
+    }
+}
+
+fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String> {
+    let mut request = match (arguments.to, arguments.txid) {
+        (Some(time), _) => json!({ "timestamp": time.to_string() }),
+        (None, txid) => json!({ "txid": txid.map(|txid| txid.to_string()) }),
+    };
+    request["dry_run"] = true.into();
+    let plan = send(client, &request)?;
+    let warnings = plan["warnings"].as_array().into_iter().flatten();
+    for warning in warnings.filter_map(Value::as_str) {
+        terminal::note(&format!("warning: {warning}\n"));
+    }
+    let (txid, target) = (field(&plan, "txid")?, client.target());
+    let state = format!(
+        "its state from {} (transaction {txid})",
+        field(&plan, "timestamp")?
+    );
+    if !arguments.yes {
+        confirm(&format!(
+            "This returns the cluster at {target} to {state}, and discards all later writes."
+        ))?;
+    }
+    // The transaction selects exactly the confirmed state, even if files were compacted since.
+    let done = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
+    let replaced = field(&done, "replaced_txid")?;
+    Ok(format!(
+        "The cluster was returned to {state}.\n\
+         To undo this: sqlrep rewind --addr {target} --txid {replaced}\n"
+    ))
+}
+
+fn send(client: &Client, request: &Value) -> Result<Value, String> {
+    let response = client.change("/v1/rewind", request);
+    let response = response.map_err(|error| match error {
+        ClientError::Rejected(why) if why.starts_with("404") => {
+            "the node's release can't rewind; use sqlrep restore and sqlrep load".to_owned()
+        }
+        error => error.to_string(),
+    })?;
+    match response["error"].as_str() {
+        Some(error) => Err(format!("{error}; check the database before you retry")),
+        None => Ok(response),
+    }
+}
+
+fn field(response: &Value, name: &str) -> Result<String, String> {
+    let text = response[name].as_str().map(escape_control);
+    text.ok_or_else(|| ClientError::Malformed(format!("{name} is missing")).to_string())
+}
+
+fn confirm(effect: &str) -> Result<(), String> {
+    terminal::note(&format!("{effect}\n"));
+    if !io::stdin().is_terminal() {
+        return Err("there is no terminal to confirm this; pass --yes".to_owned());
+    }
+    terminal::note("Continue? [y/N] ");
+    let mut answer = String::new();
+    let read = io::stdin().read_line(&mut answer);
+    read.map_err(|error| format!("failed to read the answer: {error}"))?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err("the rewind was cancelled".to_owned()),
+    }
+}

@@ -1,0 +1,74 @@
+//! A load of a local SQLite file in two steps, so that the caller can act between the validation
+//! and the replacement, and can try again.
+
+use super::{Loads, Replacement, Upload, WRITE_BYTES, Worker};
+use crate::WRITE_WAIT_MAX;
+use crate::files::failed;
+use crate::files::missing::log_missing_parts;
+use sqlrep_core::LogIndex;
+use sqlrep_service::FileError;
+use std::io::{self, BufReader, Read};
+use std::path::PathBuf;
+use tokio::sync::MutexGuard;
+
+/// The exclusive right to load a database through this node.
+pub(crate) struct Replacer<'a> {
+    loads: &'a Loads,
+    _guard: MutexGuard<'a, ()>,
+}
+
+/// A database that has been validated.
+pub(crate) struct Prepared(Replacement);
+
+impl Loads {
+    pub(crate) async fn start_replacement(&self) -> Result<Replacer<'_>, FileError> {
+        self.gate.admit(WRITE_WAIT_MAX).await?;
+        Ok(Replacer {
+            loads: self,
+            _guard: self.lock.try_lock().map_err(|_| FileError::Busy)?,
+        })
+    }
+}
+
+impl Replacer<'_> {
+    /// Returns an unused path in the directory for temporary files.
+    pub(crate) fn scratch_path(&self) -> Result<PathBuf, FileError> {
+        Ok(self.loads.scratch.file()?.path()?.to_owned())
+    }
+
+    /// Copies and validates a SQLite file. Then waits until this node has applied every write that
+    /// has been acknowledged.
+    pub(crate) async fn prepare(
+        &self,
+        from: impl Read + Send + 'static,
+    ) -> Result<Prepared, FileError> {
+        let (scratch, storage) = (self.loads.scratch.clone(), &self.loads.storage);
+        let upload = Upload {
+            file: scratch.file()?,
+            bytes: 0,
+            scratch,
+        };
+        let (replica, mode) = (storage.replica.clone(), storage.mode);
+        let ready = Worker::start(&*storage.env().executor, upload).end(move |upload| {
+            let mut from = BufReader::with_capacity(WRITE_BYTES, from);
+            io::copy(&mut from, &mut upload.file.cursor()).map_err(failed)?;
+            upload.into_file(&replica, mode)
+        });
+        let ready = ready.await?;
+        self.loads.catch_up().await?;
+        Ok(Prepared(ready))
+    }
+
+    /// Replaces the cluster's database. With `base`, fails with [`FileError::Conflict`] unless the
+    /// database has that checksum.
+    pub(crate) async fn replace(
+        &self,
+        Prepared(ready): Prepared,
+        base: Option<u64>,
+    ) -> Result<LogIndex, FileError> {
+        let loads = self.loads;
+        let entry = Box::pin(loads.replicator.replicate(ready.chunks, base)).await?;
+        log_missing_parts(&loads.member, &loads.storage.replica, entry.index).await;
+        Ok(entry.index)
+    }
+}

@@ -1,0 +1,147 @@
+//! Replaces the database with an earlier state from the continuous backup.
+//!
+//! Invariant: unless it is forced, a rewind replaces only a state that the backup has. The load is
+//! conditional on the checksum of the newest backup file, so any later write makes it fail. A load
+//! also makes the backup continue with a snapshot, and compaction never merges across the gap that
+//! this leaves, so the replaced state stays restorable until it expires.
+
+use super::NodeService;
+use sqlrep_backup::{BackupError, Goal, Plan, Provenance, Store, Txid, restore};
+use sqlrep_core::LogIndex;
+use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of times that the load is tried while other writes arrive.
+const ATTEMPTS: u32 = 3;
+
+fn failed(error: impl ToString) -> FileError {
+    FileError::Failed(error.to_string())
+}
+
+fn backup_error(error: BackupError) -> FileError {
+    match error {
+        BackupError::Unknown { .. } | BackupError::Empty { .. } => {
+            FileError::Input(error.to_string())
+        }
+        error => failed(error),
+    }
+}
+
+impl NodeService {
+    pub(super) async fn rewind_database(
+        &self,
+        options: RewindOptions,
+    ) -> Result<Rewound, FileError> {
+        let Some(store) = &self.database.backups.destination else {
+            return Err(FileError::Input(NO_BACKUP.to_owned()));
+        };
+        let selected = self.select_state(store, options.target).await;
+        let (plan, mut rewound) = selected.map_err(backup_error)?;
+        if !options.dry_run {
+            let (index, replaced) = self.load_state(store, plan, options).await?;
+            tracing::warn!(restored = %Txid(rewound.txid), %replaced, "rewound the database");
+            rewound.replaced = Some((index, replaced.0));
+        }
+        Ok(rewound)
+    }
+
+    async fn select_state(
+        &self,
+        store: &Arc<dyn Store>,
+        target: RewindTarget,
+    ) -> Result<(Plan, Rewound), BackupError> {
+        let goal = match target {
+            RewindTarget::Before(unix_ms) => Goal::Before(unix_ms),
+            RewindTarget::Txid(txid) => Goal::Txid(Txid(txid)),
+        };
+        let plan = Plan::find(store, goal).await?;
+        let now_ms = self.database.storage.env().clock.wall().0;
+        let warning = match target {
+            RewindTarget::Before(_) => plan.clock_warning(&**store, now_ms).await?,
+            RewindTarget::Txid(_) => None,
+        };
+        let rewound = Rewound {
+            txid: plan.txid.0,
+            unix_ms: plan.unix_ms(&**store).await?,
+            warning,
+            replaced: None,
+        };
+        Ok((plan, rewound))
+    }
+
+    /// Restores and loads `plan`. Returns the load's entry, and the transaction that it replaced.
+    async fn load_state(
+        &self,
+        store: &Arc<dyn Store>,
+        plan: Plan,
+        options: RewindOptions,
+    ) -> Result<(LogIndex, Txid), FileError> {
+        let loads = &self.database.loads;
+        let replacer = loads.start_replacement().await?;
+        let restored = restore(store.clone(), plan, replacer.scratch_path()?).await;
+        let restored = restored.map_err(backup_error)?;
+        for _ in 0..ATTEMPTS {
+            // The slow part comes first, so that few writes can fall between the next two steps.
+            let prepared = replacer.prepare(restored.open().map_err(failed)?).await?;
+            let (txid, checksum) = self.back_up_current_state(store, options.wait_max).await?;
+            let base = (!options.force).then_some(checksum);
+            match replacer.replace(prepared, base).await {
+                Ok(index) if options.force => {
+                    let last = self.find_state_before(store, index, options.wait_max).await;
+                    // The load is done, so a failure only makes the result less exact.
+                    let last = last.inspect_err(|error| {
+                        tracing::warn!(%error, "failed to find the last state before the rewind");
+                    });
+                    return Ok((index, last.unwrap_or(txid)));
+                }
+                Ok(index) => return Ok((index, txid)),
+                Err(FileError::Conflict) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(failed(
+            "the database wasn't rewound, because new writes kept arriving before the backup had \
+             them; pause the writes, or use --force to discard the last of them for good",
+        ))
+    }
+
+    /// Waits until the backup has every committed write. Returns its newest transaction, and the
+    /// checksum of the database after that transaction.
+    async fn back_up_current_state(
+        &self,
+        store: &Arc<dyn Store>,
+        wait_max: Duration,
+    ) -> Result<(Txid, u64), FileError> {
+        let not_stored = |cause: &dyn std::fmt::Display| {
+            failed(format!(
+                "failed to rewind, because the current state isn't in the backup: {cause}"
+            ))
+        };
+        let applied = *self.peers.member.applied().borrow();
+        let index = applied.map_or(LogIndex(0), |entry| entry.index);
+        let stored = self.database.backups.wait_until_stored(index, wait_max);
+        stored.await.map_err(|error| not_stored(&error))?;
+        let newest = Provenance::read(store).await;
+        let newest = newest.map_err(|error| not_stored(&error))?.stamp;
+        let (txid, stamp) =
+            newest.ok_or_else(|| not_stored(&"no cluster wrote the newest file"))?;
+        let plan = Plan::find(store, Goal::Txid(txid)).await;
+        plan.map_err(|error| not_stored(&error))?;
+        Ok((txid, stamp.checksum))
+    }
+
+    /// Returns the last transaction that the backup has from before the log entry `load`.
+    async fn find_state_before(
+        &self,
+        store: &Arc<dyn Store>,
+        load: LogIndex,
+        wait_max: Duration,
+    ) -> Result<Txid, FileError> {
+        let stored = self.database.backups.wait_until_stored(load, wait_max);
+        stored.await.map_err(failed)?;
+        let goal = Goal::at_log_index(&**store, load.0.saturating_sub(1)).await;
+        let plan = Plan::find(store, goal.map_err(failed)?).await;
+        Ok(plan.map_err(failed)?.txid)
+    }
+}

@@ -1,0 +1,180 @@
+//! A rewind returns all nodes to an earlier state, and keeps the replaced state restorable.
+
+use super::cluster::Cluster;
+use super::{LIMIT, ids};
+use sqlrep_backup::{
+    Destination, Goal, Level, Levels, Plan, Store, Txid, compact, expire, restore,
+};
+use sqlrep_node::{ContinuousBackup, Mode, Node};
+use sqlrep_service::{FileError, RewindOptions, RewindTarget, Rewound, Role};
+use sqlrep_sql::Request;
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A cluster that uploads only on request, and whose backup has the row 1.
+struct Fixture {
+    directory: TempDir,
+    store: Arc<dyn Store>,
+    cluster: Cluster,
+    /// Options that return to the state with only the row 1.
+    back: RewindOptions,
+}
+
+impl Fixture {
+    async fn start(mode: Mode) -> Self {
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().join("backup");
+        let destination = Destination::parse(path.to_str().unwrap(), &|_| None).unwrap();
+        let store = destination.open().unwrap();
+        let backup = ContinuousBackup {
+            store: store.clone(),
+            interval: Duration::from_secs(3600),
+            levels: Levels::default(),
+            prove: None,
+        };
+        let cluster = Cluster::start(mode, Box::new(move |_| backup.clone())).await;
+        let (index, admin) = (cluster.write(1).await, cluster.node(0).admin());
+        admin.backed_up(index, LIMIT).await.unwrap();
+        let plan = RewindOptions {
+            target: RewindTarget::Before(i64::MAX),
+            dry_run: true,
+            force: false,
+            wait_max: LIMIT,
+        };
+        let planned = admin.rewind(plan).await.unwrap();
+        assert_eq!(planned.replaced, None);
+        let back = RewindOptions {
+            target: RewindTarget::Txid(planned.txid),
+            dry_run: false,
+            ..plan
+        };
+        Self {
+            directory,
+            store,
+            cluster,
+            back,
+        }
+    }
+
+    fn follower(&self) -> &Node {
+        let mut nodes = self.cluster.running();
+        nodes.find(|it| it.admin().role() != Role::Leader).unwrap()
+    }
+
+    async fn rewind(&self, options: RewindOptions) -> Result<Rewound, FileError> {
+        self.follower().admin().rewind(options).await
+    }
+
+    async fn ids_at(&self, goal: Goal) -> Vec<i64> {
+        let plan = Plan::find(&self.store, goal).await.unwrap();
+        let to = self.directory.path().join("restored.db");
+        ids(restore(self.store.clone(), plan, to).await.unwrap().path())
+    }
+
+    /// Writes the row `id`, and returns the rows that the backup then has.
+    async fn ids_after_write(&self, id: i64) -> Vec<i64> {
+        let (index, admin) = (self.cluster.write(id).await, self.follower().admin());
+        admin.backed_up(index, LIMIT).await.unwrap();
+        self.ids_at(Goal::Newest).await
+    }
+
+    /// Compacts every level, and deletes the level 0 files that this makes unnecessary.
+    async fn age(&self) {
+        for level in 1..=3 {
+            compact(&self.store, Level(level)).await.unwrap();
+        }
+        let levels = Levels {
+            keep: Duration::MAX,
+            ..Levels::default()
+        };
+        expire(&*self.store, &levels, i64::MAX).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_can_be_undone_after_compaction() {
+    for mode in [Mode::Page, Mode::Statement] {
+        let fixture = Box::pin(Fixture::start(mode)).await;
+        fixture.cluster.write(2).await;
+        let (_, replaced) = fixture
+            .rewind(fixture.back)
+            .await
+            .unwrap()
+            .replaced
+            .unwrap();
+        assert_eq!(fixture.ids_after_write(3).await, [1, 3]);
+        assert_eq!(fixture.ids_after_write(4).await, [1, 3, 4]);
+        fixture.age().await;
+        let undo = RewindOptions {
+            target: RewindTarget::Txid(replaced),
+            ..fixture.back
+        };
+        fixture.rewind(undo).await.unwrap();
+        assert_eq!(fixture.ids_after_write(5).await, [1, 2, 5]);
+        fixture.cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_that_cannot_be_backed_up_is_not_replaced() {
+    let fixture = Box::pin(Fixture::start(Mode::Page)).await;
+    fixture.ids_after_write(2).await;
+    // A directory in the place of each possible next file makes the uploads fail.
+    let newest = Plan::find(&fixture.store, Goal::Newest).await.unwrap().txid;
+    let names = (1..100).map(|more| format!("{}-{}.ltx", newest.next(), Txid(newest.0 + more)));
+    let paths = names.map(|name| fixture.directory.path().join("backup/ltx/0").join(name));
+    let paths: Vec<_> = paths.collect();
+    paths.iter().for_each(|path| fs::create_dir(path).unwrap());
+    fixture.cluster.write(3).await;
+    let options = RewindOptions {
+        wait_max: Duration::from_secs(1),
+        ..fixture.back
+    };
+    let error = fixture.rewind(options).await.unwrap_err().to_string();
+    assert!(error.contains("isn't in the backup"), "{error}");
+    paths.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    assert_eq!(fixture.ids_after_write(4).await, [1, 2, 3, 4]);
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writes_are_lost_only_by_force() {
+    for force in [false, true] {
+        let fixture = Box::pin(Fixture::start(Mode::Page)).await;
+        let mut acknowledged = Vec::new();
+        let write = async {
+            for id in 2.. {
+                let insert = Request::execute(format!("INSERT INTO t (id) VALUES ({id})"));
+                if let Ok(response) = fixture.follower().execute(insert).await {
+                    acknowledged.push((id, response.entry.unwrap().index));
+                }
+            }
+        };
+        let options = RewindOptions {
+            force,
+            ..fixture.back
+        };
+        let rewound = tokio::select! {
+            rewound = fixture.rewind(options) => rewound,
+            () = write => unreachable!(),
+        };
+        let current = fixture.ids_after_write(0).await;
+        fixture.age().await;
+        let kept = match rewound {
+            Ok(Rewound { replaced, .. }) => {
+                let (load, txid) = replaced.unwrap();
+                acknowledged.retain(|(_, index)| *index < load);
+                assert!(acknowledged.iter().all(|(id, _)| !current.contains(id)));
+                fixture.ids_at(Goal::Txid(Txid(txid))).await
+            }
+            Err(error) => {
+                assert!(!force && error.to_string().contains("--force"), "{error}");
+                current
+            }
+        };
+        assert!(force || acknowledged.iter().all(|(id, _)| kept.contains(id)));
+        fixture.cluster.stop().await;
+    }
+}
