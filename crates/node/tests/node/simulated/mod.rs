@@ -11,6 +11,7 @@ mod disk_full;
 mod divergence;
 mod failover;
 mod health;
+mod idle_backup;
 mod internal_error;
 mod locking_transactions;
 mod lost_log;

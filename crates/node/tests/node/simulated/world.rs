@@ -6,7 +6,7 @@ use sqlrep_core::memory::{MemoryNetwork, RuntimeTimer};
 use sqlrep_core::{NodeId, ReadBound, ReadLevel};
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, Timer};
-use sqlrep_node::{Net, Node, NodeError, NodeOptions, Platform};
+use sqlrep_node::{ContinuousBackup, Net, Node, NodeError, NodeOptions, Platform};
 use sqlrep_service::QueryOptions;
 use sqlrep_sql::{Outcome, Request, Rules, Value};
 use std::collections::BTreeMap;
@@ -35,6 +35,7 @@ pub(crate) struct World {
     pub(crate) cluster_settings: BTreeMap<String, String>,
     pub(crate) rules_max: Rules,
     pub(crate) change_feed_bytes_max: u64,
+    pub(crate) backup: Option<ContinuousBackup>,
     /// Number of nodes that form the cluster. The nodes of later disks join it.
     founders: u64,
     runs: u64,
@@ -59,6 +60,7 @@ impl World {
             cluster_settings: BTreeMap::new(),
             rules_max: Rules::default(),
             change_feed_bytes_max: 256 << 20,
+            backup: None,
             founders: size,
             runs: 0,
         }
@@ -104,6 +106,7 @@ impl World {
         options.log_retention_entries = self.log_retention_entries;
         options.cluster_settings = self.cluster_settings.clone();
         options.rules_max = self.rules_max;
+        options.backup.clone_from(&self.backup);
         options.surroundings = Some(Platform {
             disk: Arc::new(self.disks[at].clone()) as Arc<dyn Disk>,
             network: Net::Links(Arc::new(self.network.plug(node))),
