@@ -33,11 +33,10 @@ pub enum ServerError {
     /// cluster's data.
     #[error(
         "rqlite's data was not taken over, and its files are unchanged: {reason}\n\
-         Either run rqlited on all nodes until they have caught up, stop it gracefully and try \
-         again. Or choose the node with the newest data, which is rqlite's last leader, and start \
-         it with --init-from {} and without --join or --bootstrap-expect. Then start the other \
-         nodes with their usual command lines, adding --join with the chosen node's Raft address \
-         where it isn't listed. See docs/migrating-from-rqlite.md",
+         The node with the newest data is rqlite's last leader. To choose a node, start it with \
+         --init-from {} and without --join or --bootstrap-expect. Then start the other nodes with \
+         their usual command lines, adding --join with the chosen node's Raft address where it \
+         isn't listed. See docs/migrating-from-rqlite.md",
         database.display()
     )]
     RqliteUnverified {

@@ -9,6 +9,7 @@
 //! and it has seen all of them with the same digest. The others wait until they see it running.
 
 use super::CHOSEN;
+use super::difference::Parts;
 use super::files::{self, Content, DATABASE};
 use crate::error::ServerError;
 use futures_util::future::join_all;
@@ -45,6 +46,9 @@ struct Notice {
     joins: bool,
     digest: String,
     rows: u64,
+    /// See [`Parts::sketch`]. Earlier releases send none.
+    #[serde(default)]
+    sketch: String,
     /// The number of voters in the rqlite cluster, or zero if this node doesn't know it.
     voters: usize,
     /// Addresses of the other voters that the node saw in its last round.
@@ -80,6 +84,7 @@ pub(super) async fn compare(options: &NodeOptions, content: &Content) -> Result<
         joins: !options.forms_alone(),
         digest: content.digest.clone(),
         rows: content.rows,
+        sketch: content.parts.sketch(),
         voters: listed
             .len()
             .max(options.bootstrap_expect.unwrap_or(0) as usize),
@@ -89,7 +94,7 @@ pub(super) async fn compare(options: &NodeOptions, content: &Content) -> Result<
     // If this node has moved, the addresses in the snapshot may belong to anything by now.
     let is_current = listed.contains(&own.address);
     let known = listed.into_iter().filter(|_| is_current).collect();
-    let role = run_rounds(&rendezvous, options, own, known).await;
+    let role = run_rounds(&rendezvous, options, &content.parts, own, known).await;
     rendezvous.close().await;
     role.map_err(|reason| ServerError::RqliteUnverified {
         reason,
@@ -100,6 +105,7 @@ pub(super) async fn compare(options: &NodeOptions, content: &Content) -> Result<
 async fn run_rounds(
     rendezvous: &Rendezvous,
     options: &NodeOptions,
+    parts: &Parts,
     mut own: Notice,
     mut known: BTreeSet<String>,
 ) -> Result<Role, String> {
@@ -134,6 +140,8 @@ async fn run_rounds(
                 Verdict::Start(role) => return Ok(role),
                 Verdict::Refuse(reason) => return Err(reason),
                 Verdict::Differ(reason) => {
+                    let reason =
+                        reason + &parts.explain(round.voters.values().map(|it| &*it.sketch));
                     (own.refuses, difference) = (true, Some((Instant::now(), reason)));
                 }
                 Verdict::Wait(why) if since.elapsed() >= options.enter_wait_max => {

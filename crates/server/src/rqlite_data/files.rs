@@ -1,6 +1,7 @@
 //! Reads what sqlrep needs from rqlited's files: the content of the database, and the voters that
 //! the newest snapshot lists.
 
+use super::difference::{Part, Parts};
 use crate::local_file::{open_read_only, substitute_unknown_collations};
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -9,7 +10,7 @@ use sqlrep_lexer::quote;
 use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 pub(super) const DATABASE: &str = "db.sqlite";
 
@@ -60,6 +61,7 @@ pub(super) struct Content {
     pub(super) digest: String,
     /// Number of rows in all tables.
     pub(super) rows: u64,
+    pub(super) parts: Parts,
     /// The [`stamp`] from before the database was read.
     pub(super) stamp: String,
 }
@@ -78,58 +80,85 @@ impl Content {
         for query in [&*schema, header] {
             add_rows(&sqlite, "", query, &mut sum)?;
         }
+        let mut parts = vec![(Part::Schema, xxh3_64_with_seed(&sum.to_le_bytes(), 0))];
         // A virtual table has no root page. Its data is in ordinary tables.
-        let tables = format!("SELECT name {OBJECTS} AND type = 'table' AND rootpage > 0");
+        let tables =
+            format!("SELECT name {OBJECTS} AND type = 'table' AND rootpage > 0 ORDER BY 1");
         // Generated columns follow from the others, and may need a function from an extension.
-        let stored = r#"SELECT group_concat('"' || replace(name, '"', '""') || '"')
-                        FROM pragma_table_xinfo(?1) WHERE hidden = 0"#;
+        let stored = "SELECT name, dflt_value FROM pragma_table_xinfo(?1) WHERE hidden = 0";
+        let mut stored = sqlite.prepare(stored)?;
         for table in sqlite.prepare(&tables)?.query_map([], |row| row.get(0))? {
             let table: String = table?;
-            let columns: String = sqlite.query_row(stored, [&table], |row| row.get(0))?;
-            let query = format!("SELECT {columns} FROM {}", quote(&table));
-            rows += add_rows(&sqlite, &table, &query, &mut sum)?;
+            let columns = stored.query_map([&table], |row| Ok((row.get(0)?, row.get(1)?)))?;
+            let columns: Vec<(String, Option<String>)> = columns.collect::<Result<_, _>>()?;
+            let names = Vec::from_iter(columns.iter().map(|(name, _)| quote(name))).join(",");
+            let query = format!("SELECT {names} FROM {}", quote(&table));
+            let (count, hashes) = add_rows(&sqlite, &table, &query, &mut sum)?;
+            rows += count;
+            let count = xxh3_64_with_seed(&count.to_le_bytes(), 0);
+            parts.push((
+                Part::RowCount {
+                    table: table.clone(),
+                },
+                count,
+            ));
+            for ((name, default), hash) in columns.into_iter().zip(hashes) {
+                let table = table.clone();
+                parts.push((
+                    Part::Column {
+                        table,
+                        name,
+                        default,
+                    },
+                    hash,
+                ));
+            }
         }
         let digest = format!("{sum:032x}");
         Ok(Self {
             digest,
             rows,
+            parts: Parts(parts),
             stamp,
         })
     }
 }
 
 /// Adds the hash of each row of `query` to `sum`, so that their order doesn't matter. Returns the
-/// number of rows.
+/// number of rows, and a hash of the values in each column.
 fn add_rows(
     sqlite: &Connection,
     table: &str,
     query: &str,
     sum: &mut u128,
-) -> rusqlite::Result<u64> {
+) -> rusqlite::Result<(u64, Vec<u64>)> {
     let mut statement = sqlite.prepare(query)?;
     let columns = statement.column_count();
     let (mut rows, mut count, mut hash) = (statement.query([])?, 0, Xxh3::new());
+    let mut column_sums = vec![0_u64; columns];
     while let Some(row) = rows.next()? {
         hash.reset();
         let mut add = |kind: u8, bytes: &[u8]| {
             hash.update(&[kind]);
             hash.update(&(bytes.len() as u64).to_le_bytes());
             hash.update(bytes);
+            xxh3_64_with_seed(bytes, kind.into())
         };
         add(0, table.as_bytes());
-        for column in 0..columns {
-            match row.get_ref(column)? {
+        for (column, column_sum) in column_sums.iter_mut().enumerate() {
+            let value = match row.get_ref(column)? {
                 ValueRef::Null => add(1, &[]),
                 ValueRef::Integer(number) => add(2, &number.to_le_bytes()),
                 ValueRef::Real(number) => add(3, &number.to_le_bytes()),
                 ValueRef::Text(text) => add(4, text),
                 ValueRef::Blob(blob) => add(5, blob),
-            }
+            };
+            *column_sum = column_sum.wrapping_add(value);
         }
         *sum = sum.wrapping_add(hash.digest128());
         count += 1;
     }
-    Ok(count)
+    Ok((count, column_sums))
 }
 
 /// The part of a snapshot's `meta.json` that sqlrep reads.
@@ -191,13 +220,51 @@ mod tests {
     "#;
 
     fn digest_after(sql: &str) -> String {
+        content_after(sql).digest
+    }
+
+    fn content_after(sql: &str) -> Content {
         let directory = tempfile::tempdir().unwrap();
         let sqlite = Connection::open(directory.path().join(DATABASE)).unwrap();
         let backwards = |left: &str, right: &str| right.cmp(left);
         sqlite.create_collation("backwards", backwards).unwrap();
         let all = format!("PRAGMA synchronous=OFF; PRAGMA journal_mode=WAL; {BASE} {sql}");
         sqlite.execute_batch(&all).unwrap();
-        Content::read(directory.path()).unwrap().digest
+        Content::read(directory.path()).unwrap()
+    }
+
+    #[test]
+    fn difference_is_located_and_has_a_remedy_that_fits_its_cause() {
+        let log =
+            "CREATE TABLE log (n, at DEFAULT CURRENT_TIMESTAMP); INSERT INTO log VALUES (1, 2);";
+        let wide = Vec::from_iter((0..900).map(|at| format!("c{at}"))).join(",");
+        let wide = format!("{log} CREATE TABLE a ({wide});");
+        for (base, change, expected) in [
+            (
+                log,
+                "UPDATE log SET at = 3",
+                "in:\n  table \"log\": column \"at\" (DEFAULT CURRENT_TIMESTAMP)\nEach of",
+            ),
+            (
+                log,
+                "UPDATE log SET at = 3, n = 2",
+                "TIMESTAMP)\nIf a node was lagging",
+            ),
+            (
+                log,
+                "DELETE FROM log",
+                "in:\n  table \"log\": the number of rows\nIf",
+            ),
+            (log, "DROP TABLE k", "in:\n  the schema or user_version\nIf"),
+            (&wide, "UPDATE log SET n = 2", "table \"log\": column \"n\""),
+        ] {
+            let sketch = content_after(&format!("{base} {change}")).parts.sketch();
+            let text = content_after(base).parts.explain([&*sketch].into_iter());
+            assert!(
+                text.contains(expected) && sketch.len() <= 2400,
+                "{change}: {text}"
+            );
+        }
     }
 
     #[test]

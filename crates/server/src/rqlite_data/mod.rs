@@ -20,6 +20,7 @@
 
 mod check;
 mod compare;
+mod difference;
 mod files;
 mod gate;
 mod record;
