@@ -29,6 +29,7 @@
 //! Request execution, networking, files and client protocols are outside the scope of this crate.
 #![forbid(unsafe_code)]
 
+mod cancellation;
 mod cluster;
 mod codec;
 pub mod conformance;
@@ -55,6 +56,8 @@ mod transport;
 mod worker;
 mod write;
 
+#[doc(hidden)]
+pub use cancellation::Cancellation;
 pub use cluster::{
     BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, members_in_metadata,
     members_in_payload, peer_in_metadata, peer_in_payload,

@@ -135,6 +135,17 @@ pub trait Epoch: Send {
         requests.into_iter().zip(keyed).map(step).collect()
     }
 
+    /// Like [`run_all`](Self::run_all), with the cancellation of each request.
+    #[doc(hidden)]
+    fn run_cancelable(
+        &mut self,
+        requests: Vec<Self::Request>,
+        keyed: &[bool],
+        _cancellations: Vec<crate::Cancellation>,
+    ) -> Vec<Step<Self::Reply>> {
+        self.run_all(requests, keyed)
+    }
+
     /// Returns a command with all requests processed since the last call, or `None` if there is
     /// nothing to replicate. If the command has more parts, the caller fetches them before it calls
     /// any other method.

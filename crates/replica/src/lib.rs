@@ -45,6 +45,7 @@ mod reader;
 mod reader_settings;
 mod readers;
 mod replica;
+mod running_batch;
 mod seed;
 mod snapshot;
 mod sql_memory;
@@ -71,6 +72,8 @@ pub use readers::{
     QueryJob, ReadDone, ReadOnlyJob, ReadTicket, ReaderOptions, Readers, ReadersFull,
 };
 pub use replica::{Finished, Replica};
+#[doc(hidden)]
+pub use running_batch::RunningBatch;
 pub use seed::request_seed;
 pub use snapshot::{Sink, Source};
 pub use sql_memory::{SQL_MEMORY_BYTES_DEFAULT, SQL_MEMORY_BYTES_MIN, SqlMemory};

@@ -52,6 +52,7 @@ pub struct Replica {
     staged: AtomicBool,
     settings: SharedSettings,
     feed: Feed,
+    running_batch: Arc<crate::RunningBatch>,
 }
 
 /// The state of a checkpoint between two steps.
@@ -90,6 +91,7 @@ impl Replica {
             staged: AtomicBool::new(false),
             settings: SharedSettings::default(),
             feed: Feed::default(),
+            running_batch: Arc::default(),
         };
         replica.resume_feed();
         replica
@@ -102,6 +104,13 @@ impl Replica {
         self.feed.sink = Some(sink);
         self.resume_feed();
         self
+    }
+
+    /// Returns the writes that this node is executing as the leader in page mode.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn running_batch(&self) -> &Arc<crate::RunningBatch> {
+        &self.running_batch
     }
 
     fn resume_feed(&self) {

@@ -13,14 +13,14 @@
 //!    same statements since the last reset point (safety rule 33: reset points). In no other case
 //!    does the result depend on earlier statements.
 //!
-//! In page mode a request may also have a deadline. A statement that starts after the deadline, or
-//! is interrupted by it, is treated like a statement that exceeds the budget.
+//! In page mode a request may also have a deadline, and may be canceled. A statement that starts
+//! after either, or is interrupted by it, is treated like a statement that exceeds the budget.
 
 use rusqlite::Statement;
 use rusqlite::StatementStatus::VmStep;
 use sqlrep_env::{Clock, Moment};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Number of steps between two calls of the progress handler.
 const PROGRESS_INTERVAL_STEPS: i32 = 1_000;
@@ -47,7 +47,11 @@ impl Stop {
     }
 }
 
+/// Returns whether the request that the writer is running has been canceled.
+pub(crate) type CancelCheck = Arc<dyn Fn() -> bool + Send + Sync>;
+
 struct ProgressState {
+    cancel_check: OnceLock<CancelCheck>,
     clock: Arc<dyn Clock>,
     deadline: Mutex<Option<Moment>>,
     timed_out: AtomicBool,
@@ -76,6 +80,7 @@ impl Budget {
         clock: Arc<dyn Clock>,
     ) -> rusqlite::Result<Self> {
         let progress = ProgressState {
+            cancel_check: OnceLock::new(),
             clock,
             deadline: Mutex::default(),
             timed_out: AtomicBool::default(),
@@ -110,13 +115,24 @@ impl Budget {
         self.progress.is_stopped()
     }
 
+    /// Lets `check` cancel single requests. Only the first call has an effect.
+    pub(crate) fn set_cancel_check(&self, check: CancelCheck) {
+        self.progress.cancel_check.get_or_init(|| check);
+    }
+
+    /// Whether the current request has been canceled.
+    pub(crate) fn is_canceled(&self) -> bool {
+        self.progress.is_canceled()
+    }
+
     /// Sets the deadline of the current request.
     pub(crate) fn set_deadline(&mut self, deadline: Moment) {
         *self.progress.deadline() = Some(deadline);
         self.has_deadline = true;
     }
 
-    /// Whether a statement of the current request has failed because of the deadline.
+    /// Whether a statement of the current request has failed because of the deadline or a
+    /// cancellation.
     pub(crate) fn has_timed_out(&self) -> bool {
         self.progress.timed_out.load(Ordering::Relaxed)
     }
@@ -125,8 +141,8 @@ impl Budget {
     pub(crate) fn refill(&mut self) {
         if std::mem::take(&mut self.has_deadline) {
             *self.progress.deadline() = None;
-            self.progress.timed_out.store(false, Ordering::Relaxed);
         }
+        self.progress.timed_out.store(false, Ordering::Relaxed);
         self.steps_left = self.steps_max;
         let calls = self.steps_max * TOTAL_STEPS_FACTOR
             / u64::from(PROGRESS_INTERVAL_STEPS.unsigned_abs())
@@ -149,7 +165,7 @@ impl Budget {
     pub(crate) fn begin(&self, statement: &Statement<'_>) {
         statement.reset_status(VmStep);
         // The progress handler isn't called for a short statement.
-        let late = self.has_deadline && self.progress.check_deadline();
+        let late = (self.has_deadline || self.is_canceled()) && self.progress.check_deadline();
         self.progress.stopped.store(late, Ordering::Relaxed);
         self.progress.counting.store(true, Ordering::Relaxed);
     }
@@ -179,10 +195,16 @@ impl ProgressState {
         self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the deadline has passed, and records that as a timeout.
+    fn is_canceled(&self) -> bool {
+        self.cancel_check.get().is_some_and(|check| check())
+    }
+
+    /// Returns whether the deadline has passed or the request was canceled, and records that as a
+    /// timeout.
     fn check_deadline(&self) -> bool {
         let deadline = *self.deadline();
         let late = deadline.is_some_and(|deadline| self.clock.now() >= deadline);
+        let late = late || self.is_canceled();
         self.timed_out.store(late, Ordering::Relaxed);
         late
     }

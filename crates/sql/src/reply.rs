@@ -27,6 +27,9 @@ pub(crate) const OPEN_SAVEPOINT: &str = "is still open at the end of the transac
 pub(crate) const INTERNAL_ERROR: &str = "the server failed inside while it ran this statement; \
      nothing of it was done. The server's log tells more; please report it";
 
+/// SQLite's error for a canceled statement.
+pub(crate) const INTERRUPTED: &str = "interrupted";
+
 /// The response to a request, with one outcome per executed statement. A statement that contains
 /// only whitespace and comments has no outcome.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -75,6 +78,30 @@ impl Reply {
     pub fn all_failed(&self) -> bool {
         let failed = |outcome| matches!(outcome, &Outcome::Failed(_));
         !self.outcomes.is_empty() && self.outcomes.iter().all(failed)
+    }
+
+    /// Returns the reply to a request that was canceled, and had no effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn interrupted() -> Self {
+        let error = SqlError {
+            code: rusqlite::ffi::SQLITE_INTERRUPT,
+            message: INTERRUPTED.to_owned(),
+        };
+        Self {
+            outcomes: vec![Outcome::Failed(error)],
+        }
+    }
+
+    /// Whether a statement of the request was canceled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.outcomes.iter().any(|outcome| {
+            matches!(outcome, Outcome::Failed(error)
+                if error.code & 0xff == rusqlite::ffi::SQLITE_INTERRUPT
+                    && error.message == INTERRUPTED)
+        })
     }
 
     pub(crate) fn not_started() -> Self {

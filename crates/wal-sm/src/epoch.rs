@@ -23,7 +23,9 @@ use crate::page_set::{encode_part, parts};
 use crate::state::{SealedSet, State};
 use crate::{NewPage, PageModeError, PageSetHeader, Part, PreviousImage, Tail};
 use bytes::Bytes;
-use sqlrep_core::{Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError};
+use sqlrep_core::{
+    Cancellation, Epoch, EpochEnd, EpochId, Interactive, Interrupt, Sealed, Step, WriteError,
+};
 use sqlrep_env::{Env, UnixMillis};
 use sqlrep_replica::messages::kept_reply;
 use sqlrep_replica::{
@@ -203,6 +205,8 @@ impl PageEpoch {
                 let (store, env) = (replica.store(), replica.env());
                 let mut writer = Writer::lead(store, env, &self.lead.settings, self.stop.clone())?;
                 writer.set_commit_observer(self.capture.clone().map(|capture| capture as _));
+                let running = replica.running_batch().clone();
+                let writer = writer.with_cancel_check(Arc::new(move || running.is_canceled()));
                 closed.insert(writer.with_functions(replica.functions())?)
             }
         })
@@ -272,15 +276,16 @@ impl PageEpoch {
     }
 
     /// Runs a prefix of `requests` in one shared transaction, if possible. Also returns whether the
-    /// transaction changed anything.
-    fn run_shared_prefix(&mut self, requests: &[Request]) -> (SharedOutcome, bool) {
+    /// transaction changed anything. `first` is the position of `requests` in their batch.
+    fn run_shared_prefix(&mut self, first: usize, requests: &[Request]) -> (SharedOutcome, bool) {
         if self.rejection().is_some() {
             return (SharedOutcome::Apart(1), false);
         }
         if let Err(failure) = self.batch_writer() {
             return (SharedOutcome::Failed { place: 0, failure }, false);
         }
-        let context = |_| {
+        let context = |place| {
+            self.lead.replica.running_batch().advance(first + place);
             self.batched += 1;
             ExecutionContext {
                 now: next_timestamp(self.lead.replica.env(), &mut self.last_stamp),
@@ -295,15 +300,16 @@ impl PageEpoch {
     }
 
     /// Runs a non-empty prefix of `requests` and returns the outcome of each request in it.
-    fn steps(&mut self, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
-        match self.run_shared_prefix(requests) {
+    fn steps(&mut self, first: usize, requests: &[Request], keyed: &[bool]) -> Vec<Step<Reply>> {
+        match self.run_shared_prefix(first, requests) {
             (SharedOutcome::Done(replies), changed) => {
                 let done = |(reply, keyed): (_, &bool)| self.record_step(reply, changed || *keyed);
                 replies.into_iter().zip(keyed).map(done).collect()
             }
             (SharedOutcome::Apart(count), _) => {
                 let mut overloaded = false;
-                let step = |(request, keyed): (_, &bool)| {
+                let step = |(index, (request, keyed)): (_, (_, &bool))| {
+                    self.lead.replica.running_batch().advance(index);
                     let step = match overloaded {
                         true => Step::Refused(WriteError::Overloaded),
                         false => self.step(request, *keyed),
@@ -311,7 +317,8 @@ impl PageEpoch {
                     overloaded = step.is_overloaded();
                     step
                 };
-                requests[..count].iter().zip(keyed).map(step).collect()
+                let apart = requests[..count].iter().zip(keyed);
+                (first..).zip(apart).map(step).collect()
             }
             (SharedOutcome::Failed { place, failure }, _) => {
                 let errors = std::iter::repeat_n(WriteError::NotDone, place);
@@ -473,14 +480,26 @@ impl Epoch for PageEpoch {
     }
 
     fn run_all(&mut self, requests: Vec<Request>, keyed: &[bool]) -> Vec<Step<Reply>> {
+        self.run_cancelable(requests, keyed, Vec::new())
+    }
+
+    fn run_cancelable(
+        &mut self,
+        requests: Vec<Request>,
+        keyed: &[bool],
+        cancellations: Vec<Cancellation>,
+    ) -> Vec<Step<Reply>> {
+        let (requests, now) = (Arc::new(requests), self.lead.replica.env().clock.now());
+        (self.lead.replica.running_batch()).begin(requests.clone(), cancellations, now);
         let mut steps = Vec::with_capacity(requests.len());
         while steps.len() < requests.len() {
             let first = steps.len();
-            steps.extend(self.steps(&requests[first..], &keyed[first..]));
+            steps.extend(self.steps(first, &requests[first..], &keyed[first..]));
             if steps.last().is_some_and(Step::is_overloaded) {
                 steps.resize_with(requests.len(), || Step::Refused(WriteError::Overloaded));
             }
         }
+        self.lead.replica.running_batch().end();
         steps
     }
 

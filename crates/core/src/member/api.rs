@@ -8,8 +8,8 @@ use crate::peers::{ChangeRequest, PeerError, PeerRequest, PeerResponse};
 use crate::state::Cluster;
 use crate::write::{ReserveOptions, Reserved, Route, WriterHolder, Written};
 use crate::{
-    EntryId, IdempotencyKey, MachineError, MemberError, NodeId, Peer, ReadBound, ReadError,
-    ReadLevel, ReadPermit, StateMachine, WriteError,
+    Cancellation, EntryId, IdempotencyKey, MachineError, MemberError, NodeId, Peer, ReadBound,
+    ReadError, ReadLevel, ReadPermit, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -49,8 +49,28 @@ impl<M: StateMachine> Member<M> {
         route: Route,
         wait_max: Duration,
     ) -> Result<Written<M::Reply>, WriteError> {
-        let writes = &self.inner.writes;
-        writes.write(request, key, route, wait_max).await
+        let (writes, never) = (&self.inner.writes, Cancellation::default());
+        writes.write(request, key, route, wait_max, never).await
+    }
+
+    /// Like [`write_keyed`](Self::write_keyed) with [`Route::Forward`]. `cancellation` reaches the
+    /// write only on this node, and the caller must pass it on to another leader.
+    #[doc(hidden)]
+    pub async fn write_cancelable(
+        &self,
+        request: M::Request,
+        key: Option<IdempotencyKey>,
+        wait_max: Duration,
+        cancellation: Cancellation,
+    ) -> Result<Written<M::Reply>, WriteError> {
+        let (writes, route) = (&self.inner.writes, Route::Forward);
+        (writes.write(request, key, route, wait_max, cancellation)).await
+    }
+
+    /// Cancels the writes in this node's queue that have this [name](Cancellation::name).
+    #[doc(hidden)]
+    pub fn cancel_queued(&self, name: u64) {
+        self.inner.writes.cancel_queued(name);
     }
 
     /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a separate

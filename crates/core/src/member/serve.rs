@@ -285,11 +285,7 @@ async fn write_forwarded<M: StateMachine>(
     wait: Duration,
     inner: &Inner<M>,
 ) -> Result<(Bytes, crate::EntryId, bool), WriteError> {
-    let request = Keyed {
-        request: decode_write(from, request, &key, inner)?,
-        key: Some(key),
-        follows: false,
-    };
+    let request = Keyed::new(decode_write(from, request, &key, inner)?, key, false);
     let since = Instant::now();
     let done = inner
         .writes

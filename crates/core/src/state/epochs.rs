@@ -20,7 +20,7 @@
 //! sealed set have been taken.
 
 use crate::worker::SharedWorker;
-use crate::{Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term};
+use crate::{Cancellation, Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term};
 use sqlrep_env::{Env, Executor, InlineExecutor};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
@@ -153,7 +153,7 @@ impl<M: StateMachine> Epochs<M> {
     pub(crate) fn run<T: Send + 'static, C: Send + 'static>(
         &self,
         id: EpochId,
-        collect: impl FnOnce() -> Option<(Vec<(T, M::Request)>, C)> + Send + 'static,
+        collect: impl FnOnce() -> Option<(Vec<(T, (M::Request, Cancellation))>, C)> + Send + 'static,
         keyed: fn(&T) -> bool,
     ) -> Running<T, M::Reply, C> {
         let run = move |writer: &mut Writer<M>| {
@@ -346,7 +346,7 @@ fn active<E>(writer: &mut Option<ActiveEpoch<E>>, id: EpochId) -> Option<&mut Ac
 impl<E: Epoch> ActiveEpoch<E> {
     fn run<T, C>(
         &mut self,
-        collect: impl FnOnce() -> Option<(Vec<(T, E::Request)>, C)>,
+        collect: impl FnOnce() -> Option<(Vec<(T, (E::Request, Cancellation))>, C)>,
         keyed: fn(&T) -> bool,
     ) -> RunResult<T, E::Reply, C> {
         let epoch = &mut self.epoch;
@@ -355,8 +355,9 @@ impl<E: Epoch> ActiveEpoch<E> {
             return Some((BatchResult { steps, sealed }, None));
         }
         let (batch, with) = collect()?;
-        let (clients, requests): (Vec<T>, _) = batch.into_iter().unzip();
-        let steps = epoch.run_all(requests, &Vec::from_iter(clients.iter().map(keyed)));
+        let (clients, (requests, cancellations)): (Vec<T>, _) = batch.into_iter().unzip();
+        let keyed = Vec::from_iter(clients.iter().map(keyed));
+        let steps = epoch.run_cancelable(requests, &keyed, cancellations);
         assert_eq!(
             steps.len(),
             clients.len(),

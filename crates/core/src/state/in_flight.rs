@@ -223,6 +223,11 @@ impl<Q, R> InFlight<Q, R> {
         self.count.send_replace(count);
     }
 
+    /// Returns whether a request with this key is running or has been proposed.
+    pub(crate) fn is_claimed(&self, key: &Key) -> bool {
+        lock(&self.claimed).contains(&(key.kind, key.name.clone()))
+    }
+
     /// Returns an empty set of claims for a new batch.
     pub(crate) fn claims(&self) -> Claims {
         Claims {

@@ -7,7 +7,7 @@
 //! reported as the outcome of the write.
 
 use crate::state::{Key, Keyed, LocalState};
-use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::{Cancellation, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 
 /// The result of a successful write.
@@ -38,6 +38,7 @@ pub(crate) struct Attempts<M: StateMachine> {
     caller_has_key: bool,
     /// The error of an earlier attempt whose outcome is unknown.
     unknown: Option<WriteError>,
+    pub(crate) cancellation: Cancellation,
 }
 
 impl<M: StateMachine> Attempts<M> {
@@ -45,6 +46,7 @@ impl<M: StateMachine> Attempts<M> {
         state: &LocalState<M>,
         request: M::Request,
         key: Option<IdempotencyKey>,
+        cancellation: Cancellation,
     ) -> Self {
         let mut attempts = Self {
             request: Some(request),
@@ -52,10 +54,13 @@ impl<M: StateMachine> Attempts<M> {
             key: None,
             caller_has_key: key.is_some(),
             unknown: None,
+            cancellation,
         };
         if let Some(key) = key {
             let encoded = attempts.encoded(state);
-            attempts.key = Some(key.of_request(&encoded, state.applied_index()));
+            let key = key.of_request(&encoded, state.applied_index());
+            attempts.cancellation.rename(key.short_name());
+            attempts.key = Some(key);
         }
         attempts
     }
@@ -76,6 +81,7 @@ impl<M: StateMachine> Attempts<M> {
     ) -> (Bytes, Key) {
         let encoded = self.encoded(state);
         let key = self.key.get_or_insert_with(|| gateway_key(&encoded));
+        self.cancellation.rename(key.short_name());
         (encoded, key.clone())
     }
 
@@ -100,6 +106,7 @@ impl<M: StateMachine> Attempts<M> {
             request,
             key,
             follows: false,
+            cancellation: self.cancellation.clone(),
         })
     }
 

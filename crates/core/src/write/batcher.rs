@@ -79,7 +79,9 @@ impl<M: StateMachine> Batcher<M> {
                     rejected = true;
                     reply_to(client, Err(error));
                 }
-                _ if is_free => batch.push(((client, keyed.key), keyed.request)),
+                _ if is_free => {
+                    batch.push(((client, keyed.key), (keyed.request, keyed.cancellation)));
+                }
                 _ => {
                     rejected = true;
                     return_request(client, keyed, &WriteError::NotDone);

@@ -89,16 +89,9 @@ impl<M: StateMachine> Writes<M> {
         let mut requests = Vec::with_capacity(writes.len());
         for (request, key) in writes {
             let bytes = self.state.machine.request_bytes(&request);
-            let (key, follows) = (Some(key), !requests.is_empty());
+            let follows = !requests.is_empty();
             match self.queue.check_size(bytes) {
-                Ok(()) => requests.push((
-                    Keyed {
-                        request,
-                        key,
-                        follows,
-                    },
-                    bytes,
-                )),
+                Ok(()) => requests.push((Keyed::new(request, key, follows), bytes)),
                 Err(_) if follows => break,
                 Err(error) => return vec![Err(error)],
             }

@@ -5,7 +5,7 @@ use crate::read::Rounds;
 use crate::state::in_flight::Base;
 use crate::state::{Client, Key, Keyed, QueueResponse};
 use crate::write::queue::Queue;
-use crate::{EpochId, Interrupt, StateMachine, Step, WriteError};
+use crate::{Cancellation, EpochId, Interrupt, StateMachine, Step, WriteError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -16,7 +16,7 @@ pub(crate) type ClientOf<M> = Client<KeyedOf<M>, <M as StateMachine>::Reply>;
 /// The client of a request, and the request's idempotency key.
 pub(crate) type Waiting<M> = (ClientOf<M>, Option<Key>);
 /// Requests to be executed, in order.
-pub(crate) type BatchOf<M> = Vec<(Waiting<M>, <M as StateMachine>::Request)>;
+pub(crate) type BatchOf<M> = Vec<(Waiting<M>, (<M as StateMachine>::Request, Cancellation))>;
 pub(crate) type ResponseOf<M> = QueueResponse<KeyedOf<M>, <M as StateMachine>::Reply>;
 
 /// Makes the changes of a transaction that didn't run in the epoch.

@@ -19,7 +19,7 @@ use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
 use crate::write::pending::PendingWrites;
 use crate::write::requests::{Requests, ResponseOf};
-use crate::{EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::{Cancellation, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,6 +67,15 @@ impl<M: StateMachine> Writes<M> {
         }
     }
 
+    /// Cancels the queued writes that have this [name](Cancellation::name).
+    pub(crate) fn cancel_queued(&self, name: u64) {
+        self.queue.for_each_request(|queued| {
+            if queued.cancellation.name() == name {
+                queued.cancellation.cancel();
+            }
+        });
+    }
+
     /// Waits until no proposal of this node is in flight. The caller must have paused the queue.
     pub(crate) async fn drained(&self) {
         self.queue.wait_until_submitted().await;
@@ -82,11 +91,12 @@ impl<M: StateMachine> Writes<M> {
         key: Option<IdempotencyKey>,
         route: Route,
         wait_max: Duration,
+        cancellation: Cancellation,
     ) -> Result<Written<M::Reply>, WriteError> {
         let _pending = self.pending.enter().ok_or(WriteError::Stopped)?;
         let since = Instant::now();
         let deadline = after(since, wait_max);
-        let attempts = Attempts::new(&self.state, request, key);
+        let attempts = Attempts::new(&self.state, request, key, cancellation);
         Box::pin(self.write_with_retries(attempts, route, since, deadline)).await
     }
 
@@ -103,6 +113,12 @@ impl<M: StateMachine> Writes<M> {
                 Err(error) => error,
             };
             let again = attempts.may_retry(&error) && route == Route::Forward;
+            if again
+                && attempts.cancellation.is_canceled()
+                && matches!(error, WriteError::NotLeader { .. })
+            {
+                return Err(attempts.outcome(withdrawn()));
+            }
             if !again || !self.raft.poll_leader(deadline).await {
                 return Err(self.unproposed(attempts.outcome(error)));
             }
@@ -179,16 +195,33 @@ impl<M: StateMachine> Writes<M> {
         let bytes = self.state.machine.request_bytes(&request.request);
         let busy_max = self.state.machine.busy_timeout(&request.request);
         self.state.in_flight.commit_delay.record_request();
-        let key = request.key.clone();
+        let (key, cancellation) = (request.key.clone(), request.cancellation.clone());
         let ticket = match self.queue.push(request, bytes) {
             Ok(ticket) => ticket,
             Err(error) => return QueueResponse::Outcome(Err(error)),
         };
-        let outcome = match ticket.response_unless_busy(since, deadline, busy_max).await {
-            // A retry that timed out in the queue must not report its write as not executed.
-            QueueResponse::Outcome(Err(error @ WriteError::Expired { .. })) => key
-                .and_then(|key| self.recorded_outcome(&key))
-                .unwrap_or(Err(error)),
+        let withdraw = ticket.withdrawer();
+        let cancel = async {
+            cancellation.canceled().await;
+            // A retry keeps waiting for the outcome of the attempt that is already running.
+            let is_retry = (key.as_ref()).is_some_and(|key| self.state.in_flight.is_claimed(key));
+            if is_retry || !withdraw() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = ticket.response_unless_busy(since, deadline, busy_max) => response,
+            () = cancel => QueueResponse::Outcome(Err(withdrawn())),
+        };
+        let outcome = match response {
+            // A retry that left the queue early must not report its write as not executed.
+            QueueResponse::Outcome(Err(error))
+                if matches!(error, WriteError::Expired { .. }) || error == withdrawn() =>
+            {
+                let recorded = key.and_then(|key| self.recorded_outcome(&key));
+                recorded.unwrap_or(Err(error))
+            }
             QueueResponse::Outcome(outcome) => outcome,
             back => return back,
         };
@@ -292,6 +325,11 @@ impl<M: StateMachine> Writes<M> {
             replayed,
         })
     }
+}
+
+fn withdrawn() -> WriteError {
+    let what = Cancellation::WITHDRAWN.to_owned();
+    WriteError::Unsupported { what }
 }
 
 /// Returns the leader's timeout for a forwarded write, in milliseconds.

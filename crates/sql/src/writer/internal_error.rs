@@ -65,6 +65,9 @@ impl Writer {
     /// Replaces the connection with a new connection, and keeps the entry's remaining limits.
     pub(super) fn replace_connection(&mut self) -> Result<(), SqlFailure> {
         let (connection, state) = self.parameters.open()?;
+        if let Some(check) = &self.parameters.cancel_check {
+            state.budget.set_cancel_check(check.clone());
+        }
         let closed = std::mem::replace(&mut self.connection, connection);
         let former = std::mem::replace(&mut self.state, state);
         self.published

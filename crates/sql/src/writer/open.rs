@@ -2,7 +2,7 @@
 
 use super::foreign_keys::ForeignKeys;
 use super::{RowidMonitor, STATEMENT_CACHE_CAPACITY, Savepoints, TextFlags, Writer, WriterState};
-use crate::budget::{Budget, Stop};
+use crate::budget::{Budget, CancelCheck, Stop};
 use crate::extensions::Extensions;
 use crate::guard::{Guard, VERSION_FUNCTIONS, version_function};
 use crate::pragma::Role;
@@ -30,6 +30,7 @@ pub(super) struct OpenParameters {
     pub(super) functions: Functions,
     pub(super) observer: Option<Arc<dyn CommitObserver>>,
     pub(super) built_ins: BuiltIns,
+    pub(super) cancel_check: Option<CancelCheck>,
 }
 
 impl fmt::Debug for Writer {
@@ -85,6 +86,19 @@ impl Writer {
         self.parameters.observer = observer;
     }
 
+    /// Fails the running statement with `interrupted` while `check` returns true. As after a
+    /// timeout, the statement has no effect, and no later statement of its request runs. It is
+    /// ignored if other nodes execute the same statements.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_cancel_check(mut self, check: Arc<dyn Fn() -> bool + Send + Sync>) -> Self {
+        if !self.state.replayed {
+            self.state.budget.set_cancel_check(check.clone());
+            self.parameters.cancel_check = Some(check);
+        }
+        self
+    }
+
     fn of(
         store: &Arc<Store>,
         env: &Env,
@@ -115,6 +129,7 @@ impl Writer {
             stop,
             functions: Functions::default(),
             observer: None,
+            cancel_check: None,
             built_ins: built_ins(role, Rules::default()),
         };
         let (connection, state) = parameters.open()?;

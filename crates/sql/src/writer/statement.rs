@@ -212,6 +212,9 @@ impl WriterState {
     fn budget_exceeded(&mut self) -> Halt {
         self.spent = true;
         self.flags.rejected_by_server = true;
+        if self.budget.has_timed_out() && self.budget.is_canceled() {
+            return reject(ffi::SQLITE_INTERRUPT, crate::reply::INTERRUPTED);
+        }
         if self.budget.has_timed_out() {
             return reject(ffi::SQLITE_INTERRUPT, crate::control::timeout::MESSAGE);
         }

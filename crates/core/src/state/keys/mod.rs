@@ -37,7 +37,7 @@ use table::{Record, Table};
 
 pub use name::{IdempotencyKey, InvalidKey};
 
-use crate::{EntryId, KeyTable, LogIndex};
+use crate::{Cancellation, EntryId, KeyTable, LogIndex};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -85,6 +85,19 @@ pub(crate) struct Keyed<Q> {
     /// Whether the request belongs to the same batch as the previous request in the queue. If so,
     /// it must not overtake that request.
     pub follows: bool,
+    pub cancellation: Cancellation,
+}
+
+impl<Q> Keyed<Q> {
+    /// Wraps a request that has no caller on this node to cancel it.
+    pub(crate) fn new(request: Q, key: Key, follows: bool) -> Self {
+        Self {
+            request,
+            cancellation: Cancellation::new(key.short_name()),
+            key: Some(key),
+            follows,
+        }
+    }
 }
 
 /// Both key tables as of one entry.

@@ -114,6 +114,11 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Returns the [name](crate::Cancellation::name) of the writes that have this key.
+    pub(crate) fn short_name(&self) -> u64 {
+        xxh3_64(&self.name)
+    }
+
     /// Creates a gateway key for the encoded `request`. `counter` is unique within one run of one
     /// process.
     pub(crate) fn of_gateway(

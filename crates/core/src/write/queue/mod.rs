@@ -252,6 +252,15 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.out.send_modify(|out| *out -= 1);
     }
 
+    /// Calls `visit` for each ordinary request, while the queue is locked.
+    pub(crate) fn for_each_request(&self, visit: impl Fn(&Q)) {
+        for waiting in self.state().waiting.values() {
+            if let Waiting::Request { request, .. } = waiting {
+                visit(request);
+            }
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.state().waiting.len()
     }
@@ -379,7 +388,13 @@ impl<Q, R, G> State<Q, R, G> {
     }
 }
 
-impl<Q, R, G> Ticket<'_, Q, R, G> {
+impl<'a, Q, R, G> Ticket<'a, Q, R, G> {
+    /// Returns a function that withdraws the request, and reports whether it was still queued.
+    pub(crate) fn withdrawer(&self) -> impl Fn() -> bool + use<'a, Q, R, G> {
+        let (queue, number) = (self.position.queue, self.position.number);
+        move || queue.state().remove(number).is_some()
+    }
+
     /// Waits for the response. A request that is still queued at the deadline is withdrawn, so it
     /// is definitely not executed.
     pub(crate) async fn response(self, since: Instant, deadline: Instant) -> QueueResponse<Q, R> {
