@@ -1,4 +1,5 @@
 # Prometheus alerting rules. They assume that a job named `sqlrep` scrapes /metrics on every node.
+# Each rule after the first belongs to one of the problems that `sqlrep status` shows.
 groups:
   - name: sqlrep
     rules:
@@ -8,102 +9,138 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable; losing another node may stop writes"
       - alert: SqlrepNoLeader
-        expr: max by (job) (sqlrep_raft_state{state="leader"}) == 0
+        expr: sqlrep_problem{kind="no_leader"} == 1
         for: 30s
         annotations:
-          summary: "The cluster has no leader and can't accept writes; start the missing nodes"
+          summary: "{{ $labels.instance }} has no leader and can't accept writes; start the missing nodes"
+      - alert: SqlrepMemberUnreachable
+        expr: sqlrep_problem{kind="member_unreachable"} == 1
+        for: 2m
+        annotations:
+          summary: "A member doesn't respond to {{ $labels.instance }}; losing another may stop writes"
       - alert: SqlrepOutOfService
-        expr: sqlrep_out_of_service == 1
+        expr: sqlrep_problem{kind="out_of_service"} == 1
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} is out of service and hasn't been repaired; see /status"
+      - alert: SqlrepSuspected
+        expr: sqlrep_problem{kind="suspected"} == 1
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} can't decide whether its data has diverged; see /status"
       - alert: SqlrepDiskFull
-        expr: sqlrep_disk_full == 1
+        expr: sqlrep_problem{kind="disk_full"} == 1
         annotations:
           summary: "{{ $labels.instance }} has no disk space for its Raft log"
+      - alert: SqlrepCheckpointsFail
+        expr: sqlrep_problem{kind="checkpoint_failed"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} failed to checkpoint its database file"
       - alert: SqlrepSlowDisk
-        expr: histogram_quantile(0.99, rate(sqlrep_log_sync_seconds_bucket[5m])) > 0.1
+        expr: sqlrep_problem{kind="slow_disk"} == 1
         for: 10m
         annotations:
           summary: "High fsync latency on {{ $labels.instance }} may slow down writes"
       - alert: SqlrepClientsRefused
-        expr: sqlrep_proposer_waiting_requests > 10000 or sqlrep_readers_waiting_requests > 3000
+        expr: sqlrep_problem{kind="overloaded"} == 1
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} is overloaded and about to reject requests"
-      - alert: SqlrepCheckpointsFail
-        expr: increase(sqlrep_checkpoint_failures_total[15m]) > 0
+      - alert: SqlrepInternalError
+        expr: sqlrep_problem{kind="internal_error"} == 1
         annotations:
-          summary: "{{ $labels.instance }} failed to checkpoint its database file"
+          summary: "A statement failed with an internal error on {{ $labels.instance }}; see its log"
+      - alert: SqlrepTwoVoters
+        expr: sqlrep_problem{kind="two_voters"} == 1
+        for: 15m
+        annotations:
+          summary: "The cluster has only two voters, so losing either stops writes"
+      - alert: SqlrepCertificateExpires
+        expr: sqlrep_problem{kind="certificate_expiring"} == 1
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} has expired or is about to; see /status"
+      - alert: SqlrepReloadFails
+        expr: sqlrep_problem{kind="reload_failing"} == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has an invalid certificate or users file; see /status"
       - alert: SqlrepExtensionsDiffer
-        expr: sqlrep_extension_differences > 0
+        expr: sqlrep_problem{kind="extensions_differ"} == 1
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} and another node have different extensions; see /status"
       - alert: SqlrepMountLost
-        expr: sqlrep_mount_check_failing == 1
+        expr: sqlrep_problem{kind="mount_lost"} == 1
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} has lost its mount's marker or rejects it; see /status"
+      - alert: SqlrepMirrorFails
+        expr: sqlrep_problem{kind="mirror_failing"} == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} fails to update its mirror; see its log"
       - alert: SqlrepQueuedWritesFail
-        expr: increase(sqlrep_queue_failures_total[5m]) > 0
+        expr: sqlrep_problem{kind="queued_write_failed"} == 1
         annotations:
           summary: "Queued writes failed on {{ $labels.instance }}; see its log for the errors"
+      - alert: SqlrepBackupFails
+        expr: sqlrep_problem{kind="backup_failing"} == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} fails to upload its continuous backup; see /status"
       - alert: SqlrepBackupBehind
-        expr: sqlrep_backup_behind_seconds > 60
+        expr: sqlrep_problem{kind="backup_behind"} == 1
         for: 5m
         annotations:
           summary: "The backup is lagging behind {{ $labels.instance }}; see the leader's log"
       - alert: SqlrepBackupUnproven
-        expr: sqlrep_backup_proof_age_seconds > 172800
+        expr: sqlrep_problem{kind="backup_unverified"} == 1
         annotations:
           summary: "The backup of {{ $labels.instance }} hasn't been verified for two days"
       - alert: SqlrepBackupMaintenanceFails
-        expr: >-
-          sqlrep_backup_snapshot_failing + sqlrep_backup_compaction_failing
-          + sqlrep_backup_retention_failing > 0
+        expr: sqlrep_problem{kind="backup_maintenance_failing"} == 1
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} fails to maintain its continuous backup; see /status"
       - alert: SqlrepAutoBackupFails
-        expr: sqlrep_auto_backup_failing == 1
+        expr: sqlrep_problem{kind="auto_backup_failing"} == 1
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} fails to upload its scheduled backup; see /status"
       - alert: SqlrepAutoRestoreFailed
-        expr: sqlrep_auto_restore_failing == 1 and sqlrep_uptime_seconds < 3600
+        expr: sqlrep_problem{kind="auto_restore_failed"} == 1
         annotations:
           summary: "{{ $labels.instance }} failed to download its backup and started without it"
       - alert: SqlrepAutoVacuumFails
-        expr: sqlrep_auto_vacuum_failing == 1
+        expr: sqlrep_problem{kind="auto_vacuum_failing"} == 1
         for: 10m
         annotations:
           summary: "Automatic VACUUM failed on {{ $labels.instance }}; see /status"
       - alert: SqlrepAutoOptimizeFails
-        expr: sqlrep_auto_optimize_failing == 1
+        expr: sqlrep_problem{kind="auto_optimize_failing"} == 1
         for: 10m
         annotations:
           summary: "Automatic PRAGMA optimize failed on {{ $labels.instance }}; see /status"
       - alert: SqlrepChangeFeedFails
-        expr: sqlrep_change_feed_failing == 1
+        expr: sqlrep_problem{kind="change_feed_failing"} == 1
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} fails to store or fetch change events; see /status"
       - alert: SqlrepChangeFeedGap
-        expr: increase(sqlrep_change_feed_gaps_total[15m]) > 0
+        expr: sqlrep_problem{kind="change_feed_gap"} == 1
         annotations:
           summary: "A consumer of the change feed on {{ $labels.instance }} has missed changes"
       - alert: SqlrepWebhookBehind
-        expr: max by (job) (sqlrep_webhook_lag_seconds) > 60
+        expr: sqlrep_problem{kind="webhook_behind"} == 1
         for: 5m
         annotations:
           summary: "The webhook's receiver is lagging, and misses changes if the backlog overflows"
       - alert: SqlrepWebhookFails
-        expr: max by (job) (sqlrep_webhook_failing) == 1
+        expr: sqlrep_problem{kind="webhook_failing"} == 1
         for: 5m
         annotations:
           summary: "Requests to the webhook fail; see /status on the leader"
       - alert: SqlrepWebhookDropsEvents
-        expr: increase(sqlrep_webhook_dropped_bodies_total[15m]) > 0
+        expr: sqlrep_problem{kind="webhook_dropped_events"} == 1
         annotations:
           summary: "{{ $labels.instance }} dropped events after its last attempt to deliver them"

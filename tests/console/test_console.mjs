@@ -304,9 +304,35 @@ async function clusterIsShown({ page }) {
     };
     await route.fulfill({ json });
   });
-  await page.getByRole("link", { name: /Cluster \d+ problem/ }).waitFor();
-  assert.ok((await page.locator("#backups").innerText()).includes(MARKUP));
+  await page.locator("#backups").getByText(MARKUP).waitFor();
   await page.unrouteAll({ behavior: "wait" });
+
+  const body = JSON.stringify([`INSERT INTO "${MARKUP.replaceAll('"', "")}" VALUES (1)`]);
+  await fetch(`http://${clusterAddress}/db/execute?queue`, { method: "POST", body });
+  await page.getByRole("link", { name: "Cluster 1 problem" }).waitFor();
+  assert.match(await page.locator("#warnings").innerText(), /a queued write failed/);
+}
+
+/** @param {User} user */
+async function plansAreTrees({ page, cells }) {
+  await cells("EXPLAIN QUERY PLAN SELECT 1 UNION SELECT name FROM sqlite_schema");
+  assert.ok((await page.locator(".plan li li code").allInnerTexts()).length > 1);
+}
+
+/** @param {User} user */
+async function queriesCanBeCanceled({ page }) {
+  const other = await open(clusterAddress);
+  const name = `[${MARKUP}]`;
+  const endless = `WITH ${name}(i) AS (SELECT 771 UNION ALL SELECT i + 1 FROM ${name})`;
+  const result = other.run(`${endless} SELECT count(*) FROM ${name}`);
+  await page.getByRole("link", { name: "Activity" }).click();
+  const row = page.locator("#running tr").filter({ hasText: MARKUP });
+  assert.match(await row.innerText(), /query\s+active.*HTTP from.*SELECT \? UNION/s);
+  await row.getByRole("button", { name: "Cancel" }).click();
+  await page.locator("#canceled").getByText(": canceled").waitFor();
+  assert.match(await result, /interrupted/);
+  await page.locator("#statistics").getByText(MARKUP).waitFor();
+  await other.page.close();
 }
 
 /** @param {User} user */
@@ -346,6 +372,8 @@ async function permissionsAreRespected() {
   assert.deepEqual(await viewer.cells("SELECT count(*) FROM pairs"), ["2"]);
   await viewer.page.getByRole("link", { name: "Cluster" }).click();
   await viewer.page.locator("#backups").getByText("up to date").waitFor();
+  await viewer.page.getByRole("link", { name: "Activity" }).click();
+  await viewer.page.getByText("needs the activity permission").waitFor();
   await viewer.page.close();
 
   const analyst = await open(protectedAddress, "analyst");
@@ -381,13 +409,15 @@ try {
   await historySurvivesAReload(user);
   await exportsAreExactAndSafe(user);
   await user.cells(ODD_SCHEMA);
+  await plansAreTrees(user);
+  await queriesCanBeCanceled(user);
   await clusterIsShown(user);
   await pageSuitsKeyboardsAndPhones(user);
   await user.page.close();
   await permissionsAreRespected();
   if (screenshot !== undefined) await takeScreenshot(await open(clusterAddress), screenshot);
   assert.deepEqual(failures, []);
-  console.log("console: values, connection, history, export, tables, cluster, layout, permissions");
+  console.log("console: all checks passed");
 } finally {
   await browser.close();
 }

@@ -69,6 +69,7 @@ const NODE: Layout = Layout {
         ("directory", 2),
         ("machine", 2),
         ("storage", 2),
+        ("activity", 2),
         ("peer", 3),
         ("requests", 4),
         ("backup", 4),

@@ -22,6 +22,7 @@
 mod certificates;
 mod deprecated;
 mod error;
+mod expiry;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;

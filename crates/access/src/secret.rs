@@ -69,8 +69,8 @@ fn lines(text: &str) -> Result<Vec<&str>, String> {
     let is_short = |secret: &&str| secret.chars().count() < CHARACTERS_MIN;
     if secrets.is_empty() || secrets.iter().any(is_short) {
         return Err(format!(
-            "a secret must have at least {CHARACTERS_MIN} characters; generate one with `openssl \
-             rand -hex 32`"
+            "a secret must have at least {CHARACTERS_MIN} characters; generate one with `umask \
+             077; openssl rand -hex 32`"
         ));
     }
     Ok(secrets)

@@ -1,12 +1,14 @@
 //! TLS for servers and clients. Certificates are reloaded when their files change, which doesn't
 //! affect established connections.
 
+use crate::expiry::Expiry;
 use crate::trust::CertificateVerifier;
 use crate::watched::Watched;
 use crate::{AccessError, Trust, certificates, secret};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
+use sqlrep_env::UnixMillis;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -116,7 +118,7 @@ impl std::fmt::Debug for Tls {
 }
 
 /// The server side of TLS.
-pub struct Acceptor(Watched<ServerConfig>);
+pub struct Acceptor(Watched<(Arc<ServerConfig>, Option<Expiry>)>);
 
 impl std::fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -146,14 +148,41 @@ impl Acceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        TlsAcceptor::from(self.0.current().await)
-            .accept(stream)
-            .await
+        let config = self.0.current().await.0.clone();
+        TlsAcceptor::from(config).accept(stream).await
+    }
+
+    /// Returns the time until the certificate expires, unless it is derived from a secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seconds_until_expiry(&self, now: UnixMillis) -> Option<f64> {
+        Some(self.0.get().1.as_ref()?.seconds_left(now))
+    }
+
+    /// Returns a message if the certificate has expired or is about to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiry_warning(&self, now: UnixMillis) -> Option<String> {
+        self.0.get().1.as_ref()?.warning(now)
+    }
+
+    /// Returns a message if the files have changed and are invalid.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reload_failure(&self) -> Option<String> {
+        self.0.failure()
     }
 }
 
-fn server_config(own: &Identity, clients: Option<&Trust>) -> Result<ServerConfig, AccessError> {
+fn server_config(
+    own: &Identity,
+    clients: Option<&Trust>,
+) -> Result<(Arc<ServerConfig>, Option<Expiry>), AccessError> {
     let loaded = own.read()?;
+    let expiry = match own {
+        Identity::Files { certificate, .. } => Expiry::of(certificate, &loaded.chain),
+        Identity::Secret(_) => None,
+    };
     let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder
@@ -169,7 +198,7 @@ fn server_config(own: &Identity, clients: Option<&Trust>) -> Result<ServerConfig
     let config = builder.with_single_cert(loaded.chain, loaded.key);
     let mut config = config.map_err(|error| own.mismatch(&error))?;
     config.alpn_protocols = vec![HTTP.to_vec()];
-    Ok(config)
+    Ok((Arc::new(config), expiry))
 }
 
 /// The client side of TLS.

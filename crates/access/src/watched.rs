@@ -74,6 +74,16 @@ impl<T> Watched<T> {
         self.0.get()
     }
 
+    /// Returns why the current contents of the files are not in effect, if they aren't.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.0.get();
+        let state = self.0.state();
+        (!state.last_error.is_empty()).then(|| {
+            let error = &state.last_error;
+            format!("failed to reload a changed file, so the next start will fail: {error}")
+        })
+    }
+
     /// Like [`get`](Self::get), but checks and reloads the files on the blocking thread pool.
     pub(crate) async fn current(&self) -> Arc<T>
     where
@@ -110,8 +120,9 @@ impl<T> Inner<T> {
         if state.checked_at.elapsed() >= CHECK_INTERVAL {
             state.checked_at = Instant::now();
             let now = read_stamps(&self.files);
-            if now != state.stamps {
-                self.reload(&mut state, now);
+            match now == state.stamps {
+                true => state.last_error.clear(),
+                false => self.reload(&mut state, now),
             }
         }
         state.value.clone()
@@ -159,6 +170,7 @@ mod tests {
             tokio::time::advance(CHECK_INTERVAL).await;
             assert_eq!(*watched.current().await, expected);
             assert_eq!(*watched.get(), expected);
+            assert_eq!(watched.failure().is_some(), text == "bad!");
         }
         std::fs::remove_file(&path).unwrap();
         tokio::time::advance(CHECK_INTERVAL).await;

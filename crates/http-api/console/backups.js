@@ -41,12 +41,6 @@ function card(title, { failing, state }, facts) {
 const unconfigured = (title, flag) =>
   card(title, { failing: null, state: "not configured" }, { "Enable with": flag });
 
-/** @param {Status["sqlrep"]} status */
-export function countFailing({ backup, auto_backup, tasks }) {
-  const all = [backup, ...Object.values({ ...tasks, auto_backup })];
-  return all.filter((task) => task?.failing).length;
-}
-
 /** @param {Status} status */
 export function render({ store, sqlrep: { backup, auto_backup: full, tasks = {} } }) {
   const isLeader = store.leader.node_id === store.node_id;

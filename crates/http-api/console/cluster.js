@@ -3,8 +3,8 @@
 
 import * as backups from "./backups.js";
 import * as charts from "./charts.js";
-import { members, PermissionError, status } from "./node.js";
-import { at, element, errorMessage, errorNotice, plural } from "./page.js";
+import { members, PermissionError, problems, status } from "./node.js";
+import { at, element, errorMessage, errorNotice, plural, table } from "./page.js";
 
 const POLL_INTERVAL_MS = 2000;
 
@@ -24,25 +24,17 @@ function renderMembers(all, { store, sqlrep }) {
     const isOwn = member.id === store.node_id;
     const position = isOwn ? store.db_applied_index : sqlrep.positions[member.id];
     const lag = position === undefined ? undefined : store.raft.last_log_index - position;
-    const cells = [
+    const unknownLag = store.leader.node_id === store.node_id ? "unknown" : "shown on the leader";
+    return [
       isOwn ? `${member.id} (this node)` : member.id,
       role(member),
       member.api_addr ?? member.addr ?? "",
       String(position ?? ""),
-      lag === undefined ? "shown on the leader" : String(Math.max(0, lag)),
-    ].map((content) => element("td", [content]));
-    return element("tr", cells);
+      lag === undefined ? unknownLag : String(Math.max(0, lag)),
+    ];
   });
   const titles = ["Node", "Role", "Address", "Log index", "Lag (entries)"];
-  const head = element("thead", [
-    element(
-      "tr",
-      titles.map((title) => element("th", title)),
-    ),
-  ]);
-  const container = at("members", HTMLDivElement);
-  container.className = "scroll";
-  container.replaceChildren(element("table", [head, element("tbody", rows)]));
+  at("members", HTMLDivElement).replaceChildren(table(titles, rows));
 }
 
 /** @param {import("./node.js").Status} own */
@@ -54,12 +46,15 @@ function renderSummary({ node, store, sqlrep }) {
     `up ${node.uptime.replace(/^[\d.]+[mµn]s$/, "0s").replace(/\.\d+s$/, "s")}`,
   ];
   at("where", HTMLParagraphElement).textContent = facts.join(" · ");
-  const warnings = sqlrep.warnings.map((text) => element("p", text, "notice bad"));
-  at("warnings", HTMLDivElement).replaceChildren(...warnings);
-  const problems = warnings.length + backups.countFailing(sqlrep);
+}
+
+/** @param {import("./node.js").Problem[]} all */
+function renderProblems(all) {
+  const notices = all.map((it) => element("p", `Node ${it.node}: ${it.message}`, "notice bad"));
+  at("warnings", HTMLDivElement).replaceChildren(...notices);
   const alarm = at("alarm", HTMLSpanElement);
-  alarm.hidden = problems === 0;
-  alarm.textContent = plural(problems, "problem");
+  alarm.hidden = all.length === 0;
+  alarm.textContent = plural(all.length, "problem");
 }
 
 /** Set after a request was denied. Repeating it would make the browser ask for a password again. */
@@ -72,7 +67,7 @@ export async function update() {
     renderSummary(own);
     backups.render(own);
     await charts.update();
-    // This request makes the node contact every member.
+    renderProblems(await problems());
     if (!at("cluster-view", HTMLElement).hidden) renderMembers(await members(), own);
   } catch (error) {
     isDenied = error instanceof PermissionError;

@@ -1,8 +1,9 @@
 // @ts-check
 // Entry point of the console. All data comes from the node that serves the page.
 //
-// The fragment of the URL selects the view: `#sql`, `#cluster` or `#table=NAME&…`.
+// The fragment of the URL selects the view: `#sql`, `#activity`, `#cluster` or `#table=NAME&…`.
 
+import * as activity from "./activity.js";
 import * as browse from "./browse.js";
 import * as cluster from "./cluster.js";
 import { at, load, store } from "./page.js";
@@ -18,8 +19,8 @@ let openTable;
 
 function route() {
   const parameters = new URLSearchParams(location.hash.slice(1));
-  const view = ["table", "cluster"].find((name) => parameters.has(name)) ?? "sql";
-  for (const name of ["sql", "table", "cluster"]) {
+  const view = ["table", "activity", "cluster"].find((name) => parameters.has(name)) ?? "sql";
+  for (const name of ["sql", "table", "activity", "cluster"]) {
     at(`${name}-view`, HTMLElement).hidden = name !== view;
     const link = document.getElementById(`${name}-link`);
     if (link !== null) link.ariaCurrent = name === view ? "page" : null;
@@ -55,10 +56,12 @@ schema.init();
 browse.init();
 route();
 cluster.init();
+void activity.poll();
 void schema.update();
 window.addEventListener("hashchange", () => {
   route();
   if (location.hash === "#cluster") void cluster.update();
+  void activity.update();
 });
 narrow.addEventListener("change", () => {
   at("sidebar", HTMLDetailsElement).open = !narrow.matches;

@@ -10,11 +10,16 @@
  *   failing: string | null }} AutoBackup
  * @typedef {{ successes: number, failures: number, succeeded_unix_ms: number | null,
  *   failing: string | null }} Task
+ * @typedef {{ node: string, kind: string, message: string }} Problem
+ * @typedef {{ id: string, node: string, kind: string, user: string | null, client: string,
+ *   age_ms: number, idle: boolean, holds_writer: boolean, sql: string }} Activity
+ * @typedef {{ sql: string, calls: number, errors: number, rows: number, total_ms: number,
+ *   max_ms: number }} Totals
  * @typedef {object} Status
  * @property {{ uptime: string }} node
  * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
  *   raft: { last_log_index: number }, sqlite3: { db_size_friendly: string } }} store
- * @property {{ mode: string, positions: Record<string, number>, warnings: string[],
+ * @property {{ mode: string, positions: Record<string, number>,
  *   backup: Backup | null, auto_backup: AutoBackup | null, tasks?: Record<string, Task> }} sqlrep
  */
 
@@ -31,8 +36,10 @@ async function request(path, permission, options) {
   const text = await response.text();
   if (response.status === 401)
     throw new PermissionError(`This needs the ${permission} permission.`);
-  if (!response.ok) throw new Error(text.trim() || `${response.status} ${response.statusText}`);
-  return text;
+  if (response.ok) return text;
+  const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
+  const message = isJson ? JSON.parse(text).message : text.trim();
+  throw new Error(message || `${response.status} ${response.statusText}`);
 }
 
 /**
@@ -52,6 +59,31 @@ export async function members() {
 /** @returns {Promise<Status>} */
 export async function status() {
   return JSON.parse(await request("/status", "status"));
+}
+
+/** @returns {Promise<Problem[]>} */
+export async function problems() {
+  return JSON.parse(await request("/v1/problems", "status")).problems;
+}
+
+/** @returns {Promise<{ activity: Activity[], missing: { node: string, error: string }[] }>} */
+export async function activity() {
+  return JSON.parse(await request("/v1/activity", "activity"));
+}
+
+/** @returns {Promise<Totals[]>} */
+export async function statistics() {
+  return JSON.parse(await request("/v1/statistics", "activity")).statements;
+}
+
+/**
+ * Cancels a statement or a transaction, and returns what has happened.
+ * @param {string} id
+ * @returns {Promise<string>}
+ */
+export async function cancel(id) {
+  const path = `/v1/activity/${encodeURIComponent(id)}`;
+  return JSON.parse(await request(path, "activity", { method: "DELETE" })).message;
 }
 
 /**

@@ -38,6 +38,22 @@ export function button(label, onClick, className = "") {
   return created;
 }
 
+/**
+ * Returns a table that scrolls if it is too wide.
+ * @param {string[]} titles
+ * @param {(Node | string)[][]} rows
+ */
+export function table(titles, rows) {
+  const row = (/** @type {"th" | "td"} */ name, /** @type {(Node | string)[]} */ cells) =>
+    element(
+      "tr",
+      cells.map((cell) => element(name, [cell])),
+    );
+  const body = rows.map((cells) => row("td", cells));
+  const parts = [element("thead", [row("th", titles)]), element("tbody", body)];
+  return element("div", [element("table", parts)], "scroll");
+}
+
 /** @param {unknown} error */
 export function errorMessage(error) {
   return error instanceof Error ? error.message : String(error);

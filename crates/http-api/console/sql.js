@@ -6,6 +6,7 @@ import { exportButtons } from "./export.js";
 import { describePage, grid, PAGE_ROWS, pager, replaceKeepingFocus } from "./grid.js";
 import * as history from "./history.js";
 import { at, element, errorNotice, plural } from "./page.js";
+import { planTree } from "./plan.js";
 import * as schema from "./schema.js";
 
 /** @typedef {import("./connection.js").Result} Result */
@@ -61,7 +62,7 @@ function renderOutcome(outcome, isLabeled) {
   const effect = CHANGES_ROWS.test(sql) ? `${plural(changed, "row")} changed` : "done";
   block.append(
     cols.length > 0
-      ? renderRows(outcome.result, took)
+      ? (planTree(sql, outcome.result) ?? renderRows(outcome.result, took))
       : element("p", `${effect}, ${took}`, "quiet"),
   );
   return block;

@@ -16,6 +16,7 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
+use sqlrep_service::monitor::Caller;
 
 const VERSION: HeaderName = HeaderName::from_static("x-rqlite-version");
 const OWN_VERSION: HeaderName = HeaderName::from_static("x-sqlrep-version");
@@ -78,6 +79,7 @@ impl Router {
             return Err(ApiError::RateLimited);
         }
         let route = Route::find(call.path).ok_or(ApiError::NoSuchPath)?;
+        Caller::set_cancel_key(call.cancel_key()?);
         if let Some(needs) = route.permissions(call.method) {
             let cache = &permit.auth_cache;
             self.authorizer.authorize(call, needs, cache).await?;

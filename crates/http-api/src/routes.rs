@@ -6,7 +6,7 @@
 use crate::access::client_limits::ConnectionPermit;
 use crate::admin::{backup, checkpoint, members, rewind, settings};
 use crate::changes;
-use crate::monitoring::{check, console, metrics, status, vars};
+use crate::monitoring::{activity, check, console, metrics, problems, status, vars};
 use crate::options::RELEASE;
 use crate::request::{Call, body};
 use crate::response::budget::name_limit;
@@ -43,6 +43,7 @@ const POST: Methods = Some(&[Method::POST]);
 const DELETE: Methods = Some(&[Method::DELETE]);
 const GET_HEAD: Methods = Some(&[Method::GET, Method::HEAD]);
 const GET_POST: Methods = Some(&[Method::GET, Method::POST]);
+const GET_DELETE: Methods = Some(&[Method::GET, Method::DELETE]);
 const POST_DELETE: Methods = Some(&[Method::POST, Method::DELETE]);
 
 /// The permissions that a route requires.
@@ -189,6 +190,14 @@ routes! {
             Ok(vars::handle(router, call)),
         Check(Exact("/v1/check"), GET, Needs(&[Status])) =>
             check::handle(router, call).await,
+        Problems(Exact("/v1/problems"), GET, Needs(&[Status])) =>
+            Box::pin(problems::handle(router, call)).await,
+        Activity(Prefix(activity::PATH), GET_DELETE, CheckedByHandler) =>
+            Box::pin(activity::handle(router, call, permit)).await,
+        Statistics(Exact("/v1/statistics"), GET_DELETE, CheckedByHandler) =>
+            Box::pin(activity::statistics(router, call, permit)).await,
+        Cancel(Exact("/v1/cancel"), POST, CheckedByHandler) =>
+            Box::pin(activity::cancel_own(router, call)).await,
         Licenses(Exact("/licenses"), GET, Needs(&[Status])) =>
             Ok(plain(StatusCode::OK, LICENSES.to_owned())),
 

@@ -31,6 +31,7 @@
 //! This crate does not parse flags, serve HTTP, handle signals or configure logging.
 #![forbid(unsafe_code)]
 
+mod activity;
 mod backup;
 mod builder;
 mod changes;

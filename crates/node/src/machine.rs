@@ -118,6 +118,15 @@ impl Epoch for ModeEpoch {
         either!(self, it => it.run_all(requests, keyed))
     }
 
+    fn run_cancelable(
+        &mut self,
+        requests: Vec<Request>,
+        keyed: &[bool],
+        cancellations: Vec<sqlrep_core::Cancellation>,
+    ) -> Vec<Step<Reply>> {
+        either!(self, it => it.run_cancelable(requests, keyed, cancellations))
+    }
+
     fn seal(&mut self) -> Option<Sealed> {
         either!(self, it => it.seal())
     }

@@ -205,6 +205,13 @@ pub struct NodeOptions {
     /// a higher value once that voter has been healthy for 10 s. It has no effect with a custom
     /// transport. Defaults to 0.
     pub leader_priority: i32,
+    /// The name of the rack or zone that this node shares with the nodes that may fail together
+    /// with it. With the cluster setting `voters`, the leader spreads the votes over these names.
+    /// Empty by default.
+    pub failure_domain: String,
+    /// The execution time from which a request is logged as slow. `None` disables that log.
+    /// Defaults to 1 s.
+    pub slow_query_time: Option<Duration>,
     /// Memory limit in bytes for page images. Defaults to 128 MiB.
     pub version_bytes_max: u64,
     /// Memory limit in bytes for one transaction, including its journal and temporary files.
@@ -338,6 +345,8 @@ impl NodeOptions {
             cluster_settings: BTreeMap::new(),
             profile: Profile::Standard,
             leader_priority: 0,
+            failure_domain: String::new(),
+            slow_query_time: Some(Duration::from_secs(1)),
             version_bytes_max: 128 << 20,
             transaction_bytes_max: 32 << 20,
             log_cache_bytes_max: 8 << 20,

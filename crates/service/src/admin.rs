@@ -247,6 +247,12 @@ pub trait Admin: Send + Sync {
         None
     }
 
+    /// Returns the view of the cluster's statements and problems, if this implementation has one.
+    #[doc(hidden)]
+    fn monitor(&self) -> Option<&dyn crate::monitor::Monitor> {
+        None
+    }
+
     /// Returns the index of the last entry that this node has applied. Cheap enough to call for
     /// every request, unless the default implementation is used.
     fn applied_index(&self) -> Option<LogIndex> {

@@ -28,6 +28,8 @@ mod metrics;
 #[cfg(feature = "mock")]
 pub mod mock;
 #[doc(hidden)]
+pub mod monitor;
+#[doc(hidden)]
 pub mod release;
 mod rewind;
 mod session;

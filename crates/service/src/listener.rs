@@ -157,7 +157,8 @@ async fn accept_loop<P: ClientProtocol>(
         let is_below_limit = has_descriptor && connections.len() < protocol.connections_max();
         match is_below_limit.then(|| protocol.admit(peer.ip())).flatten() {
             Some(permit) => {
-                connections.spawn(protocol.clone().serve(stream, permit, shutdown.clone()));
+                let serve = protocol.clone().serve(stream, permit, shutdown.clone());
+                connections.spawn(crate::monitor::Caller::scope(P::NAME, peer, serve));
             }
             None if has_descriptor && rejecting.len() < REJECTING_MAX => {
                 rejecting.spawn(reject(stream, protocol.rejection()));

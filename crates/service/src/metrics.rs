@@ -146,6 +146,11 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("mount_check_failures_total", "Failed checks of this node's mounts"),
     ("mount_check_successes_total", "Successful checks of this node's mounts"),
     ("mount_lease_misses_total", "Reads with --mount-reads=lease that needed a round trip, because the node had no lease"),
+    ("problem", "1 for each kind of problem that this node has, 0 for the other kinds; /status shows the cause"),
+    ("raft_reachable_voters", "Voters that respond to this node, including itself; only on the leader"),
+    ("http_certificate_expiry_seconds", "Time until the certificate of --http-cert expires; negative afterwards"),
+    ("node_certificate_expiry_seconds", "Time until the certificate of --node-cert expires; negative afterwards"),
+    ("slow_queries_total", "Requests that took at least --slow-query-time"),
 ];
 
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.

@@ -120,6 +120,13 @@ impl JwtKeys {
         })
     }
 
+    /// Returns a message if the file has changed and is invalid.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reload_failure(&self) -> Option<String> {
+        self.keys.failure()
+    }
+
     /// Returns whether `token` is meant as a JWT rather than as
     /// [credentials](crate::Credentials::from_token), which contain a colon or are base64.
     #[must_use]

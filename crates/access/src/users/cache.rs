@@ -4,7 +4,7 @@
 //! Invariant: a cached decision is reused only for the same header, the same permissions and the
 //! same version of the users file. Rejections aren't cached.
 
-use super::file::UserTable;
+use super::file::{ACTIVITY, CHANGES, UserTable};
 use super::{Credentials, Permission, Users};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use subtle::ConstantTimeEq;
@@ -25,7 +25,7 @@ struct CachedGrant {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Permissions(&'static [Permission]),
-    Changes,
+    Added(&'static str),
 }
 
 impl AuthCache {
@@ -43,7 +43,13 @@ impl AuthCache {
     /// Returns whether the credentials in an `Authorization` header grant the permission `changes`,
     /// which allows reading the change feed.
     pub async fn allows_changes(&self, users: &Users, header: &[u8]) -> bool {
-        self.check(users, header, Needs::Changes).await
+        self.check(users, header, Needs::Added(CHANGES)).await
+    }
+
+    /// Like [`allows_changes`](Self::allows_changes), for the permission `activity`.
+    #[doc(hidden)]
+    pub async fn allows_activity(&self, users: &Users, header: &[u8]) -> bool {
+        self.check(users, header, Needs::Added(ACTIVITY)).await
     }
 
     async fn check(&self, users: &Users, header: &[u8], needs: Needs) -> bool {
@@ -60,7 +66,7 @@ impl AuthCache {
         let credentials = Credentials::from_basic_header(header);
         let allowed = match needs {
             Needs::Permissions(needs) => users.allow(credentials.as_ref(), needs).await,
-            Needs::Changes => users.allow_changes(credentials.as_ref()).await,
+            Needs::Added(need) => users.allow_added(credentials.as_ref(), need).await,
         };
         *self.last() = allowed.then(|| CachedGrant {
             table,

@@ -10,9 +10,15 @@ use std::path::Path;
 /// The user name whose permissions apply to all clients, including anonymous ones.
 const WILDCARD_USER: &str = "*";
 
-/// The permission to read the change feed. It isn't a [`Permission`], because a new variant would
-/// break programs that match on that enum.
-const CHANGES: &str = "changes";
+/// The permission to read the change feed.
+pub(super) const CHANGES: &str = "changes";
+
+/// The permission to list and cancel the statements of all users.
+pub(super) const ACTIVITY: &str = "activity";
+
+/// The permissions that aren't a [`Permission`], because a new variant would break programs that
+/// match on that enum.
+const ADDED: [&str; 2] = [CHANGES, ACTIVITY];
 
 /// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +91,8 @@ pub(super) struct User {
     /// An Argon2 hash or a plaintext password.
     pub(super) password: String,
     permissions: BTreeSet<Permission>,
-    /// Whether the user has the permission [`CHANGES`].
-    has_changes: bool,
+    /// The user's permissions among [`ADDED`], in that order.
+    added: Vec<&'static str>,
 }
 
 pub(super) struct UserTable {
@@ -102,7 +108,7 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
             .iter()
             .filter(|(_, one)| user.permissions.contains(one));
         let mut granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
-        granted.extend(user.has_changes.then_some(CHANGES));
+        granted.extend(&user.added);
         serde_json::json!([name, user.password, granted])
     };
     let canonical: serde_json::Value = users.iter().map(fields).collect();
@@ -170,14 +176,18 @@ impl UserTable {
                      `sqlrep password`"
                 ));
             }
-            let has_changes = entry.perms.iter().any(|word| word == CHANGES);
-            let others = entry.perms.iter().filter(|word| *word != CHANGES);
+            let is_listed = |added: &&str| entry.perms.iter().any(|word| word == added);
+            let added = ADDED.into_iter().filter(is_listed).collect();
+            let others = entry
+                .perms
+                .iter()
+                .filter(|word| !ADDED.contains(&word.as_str()));
             let permissions = others.map(|word| {
                 Permission::from_name(word).ok_or_else(|| {
                     let all = Permission::NAMES.map(|(known, _)| known).join(", ");
                     format!(
                         "user {name:?} has the unknown permission {word:?}; valid permissions \
-                         are {all}, {CHANGES}"
+                         are {all}, {CHANGES}, {ACTIVITY}"
                     )
                 })
             });
@@ -189,7 +199,7 @@ impl UserTable {
                     User {
                         password,
                         permissions,
-                        has_changes,
+                        added,
                     },
                 )
                 .is_some()
@@ -217,11 +227,12 @@ impl UserTable {
         has(user) || has(WILDCARD_USER)
     }
 
-    /// Returns whether the authenticated `user`, or without a user any client, may read the change
-    /// feed.
-    pub(super) fn allows_changes(&self, user: Option<&str>) -> bool {
+    /// Returns whether the authenticated `user`, or without a user any client, has one of the
+    /// [`ADDED`] permissions.
+    pub(super) fn allows_added(&self, user: Option<&str>, need: &'static str) -> bool {
         let user = user.unwrap_or(WILDCARD_USER);
-        let has = |name: &str| self.users.get(name).is_some_and(|user| user.has_changes);
+        let has =
+            |name: &str| (self.users.get(name)).is_some_and(|user| user.added.contains(&need));
         has(user) || has(WILDCARD_USER) || self.allows(user, Permission::All)
     }
 

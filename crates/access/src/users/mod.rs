@@ -99,6 +99,13 @@ impl Credentials {
         Self::from_pair(token).or_else(|| Self::from_pair(std::str::from_utf8(&decoded()?).ok()?))
     }
 
+    /// Returns the user name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
     /// Returns the credentials as `user:password`.
     #[must_use]
     pub fn pair(&self) -> String {
@@ -207,16 +214,31 @@ impl Users {
         self.allowed(credentials, needs, &[]).await.is_some()
     }
 
-    /// Returns whether the client has the permission `changes`, which `all` includes.
-    async fn allow_changes(&self, credentials: Option<&Credentials>) -> bool {
+    /// Returns whether every client has all of `needs`, so that no password is verified for them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn allows_anyone(&self, needs: &[Permission]) -> bool {
         let table = self.table.get();
-        let is_public = table.allows_changes(None);
+        needs.iter().all(|need| table.allows_anyone(*need))
+    }
+
+    /// Returns a message if the file has changed and is invalid.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reload_failure(&self) -> Option<String> {
+        self.table.failure()
+    }
+
+    /// Returns whether the client has a permission that isn't rqlite's. `all` includes it.
+    async fn allow_added(&self, credentials: Option<&Credentials>, need: &'static str) -> bool {
+        let table = self.table.get();
+        let is_public = table.allows_added(None, need);
         let Some(Credentials { user, password }) = credentials.filter(|_| !is_public) else {
             return is_public;
         };
         let started = Instant::now();
         let is_known = self.checker.verify(&table, user, password).await;
-        let allowed = is_known && table.allows_changes(Some(user));
+        let allowed = is_known && table.allows_added(Some(user), need);
         if !allowed {
             tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }

@@ -14,6 +14,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use sqlrep_access::Permission::{self, Backup, Execute, Query, Ready};
 use sqlrep_access::{AuthCache, Credentials, JwtAccess, JwtKeys, JwtRejection, Users};
 use sqlrep_hrana::Rights;
+use sqlrep_service::monitor::Caller;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -110,10 +111,14 @@ impl Authorizer {
         let grants = |access: JwtAccess| needs.iter().all(|need| access.allows(*need));
         let is_data = !needs.is_empty() && grants(JwtAccess::ReadWrite);
         if is_data && let Some(access) = self.verify_jwt(bearer_token(header(call)))? {
+            Caller::set_user(None);
             return allow_if(grants(access));
         }
         if let Some(users) = &self.users {
-            return allow_if(cache.allows(users, header(call), needs).await);
+            allow_if(cache.allows(users, header(call), needs).await)?;
+            let credentials = Credentials::from_basic_header(header(call));
+            set_user(users, credentials.as_ref(), needs);
+            return Ok(());
         }
         if self.has_jwt_keys() {
             // Probes have no token, and without users there is no way to grant `ready`.
@@ -132,6 +137,7 @@ impl Authorizer {
     /// Returns a client's rights for the libSQL protocol. Fails if the client may not read.
     pub(crate) async fn driver_rights(&self, login: Login<'_>) -> Result<Rights, ApiError> {
         if let Some(access) = self.verify_jwt(login.token)? {
+            Caller::set_user(None);
             let write = access.allows(Execute);
             return Ok(Rights { write });
         }
@@ -141,6 +147,7 @@ impl Authorizer {
         let credentials = login.credentials();
         let granted = users.allowed(credentials.as_ref(), &[Query], &[Execute]);
         let granted = granted.await.ok_or(ApiError::Unauthorized)?;
+        set_user(users, credentials.as_ref(), &[Query, Execute]);
         let write = granted.contains(&Execute);
         Ok(Rights { write })
     }
@@ -156,6 +163,29 @@ impl Authorizer {
         }
     }
 
+    /// Checks that a client may list and cancel the statements of all users.
+    pub(crate) async fn authorize_activity(
+        &self,
+        call: &Call<'_>,
+        cache: &AuthCache,
+    ) -> Result<(), ApiError> {
+        match &self.users {
+            Some(users) => allow_if(cache.allows_activity(users, header(call)).await),
+            None if self.has_jwt_keys() => Err(ApiError::UserRequired),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a message for each file that has changed and is invalid.
+    pub(crate) fn reload_failures(&self) -> impl Iterator<Item = String> {
+        let users = self.users.as_ref().and_then(|users| users.reload_failure());
+        (users.into_iter()).chain(
+            self.jwt_keys
+                .as_ref()
+                .and_then(|keys| keys.reload_failure()),
+        )
+    }
+
     /// Checks that a client with this `Authorization` header may read the change feed.
     pub(crate) async fn authorize_changes(
         &self,
@@ -169,6 +199,13 @@ impl Authorizer {
             (None, None) => Ok(()),
         }
     }
+}
+
+/// Records the user of a request that was granted `needs`. If anyone has these permissions, no
+/// password was verified, and the client could claim any name.
+fn set_user(users: &Users, credentials: Option<&Credentials>, needs: &[Permission]) {
+    let verified = credentials.filter(|_| !users.allows_anyone(needs));
+    Caller::set_user(verified.map(Credentials::user));
 }
 
 fn allow_if(is_allowed: bool) -> Result<(), ApiError> {

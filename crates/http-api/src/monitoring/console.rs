@@ -22,6 +22,7 @@ macro_rules! embed {
 }
 
 const FILES: &[(&str, &str)] = embed![
+    "activity.js",
     "backups.js",
     "browse.js",
     "charts.js",
@@ -37,6 +38,7 @@ const FILES: &[(&str, &str)] = embed![
     "main.js",
     "node.js",
     "page.js",
+    "plan.js",
     "schema.js",
     "selection.js",
     "sql.js",

@@ -9,7 +9,8 @@ use crate::response::{Response, plain};
 use crate::router::Router;
 use hyper::StatusCode;
 use sqlrep_core::EntryId;
-use sqlrep_env::memory;
+use sqlrep_env::{Env, memory};
+use sqlrep_service::monitor::ProblemKind;
 use sqlrep_service::{Histogram, Metric, MetricValue, Role};
 use std::fmt::Write;
 
@@ -26,12 +27,30 @@ pub(crate) fn collect(router: &Router) -> Vec<Metric> {
     let feed = FeedReport::of(router);
     let (status, queued) = (&router.api.admin.status(), router.queue.counts());
     let mut all = MetricList(Vec::with_capacity(128));
+    // Raft's leader keeps its role without a quorum, but leads nothing.
+    let own_role = match (status.role, &status.leader) {
+        (Role::Leader, None) => Role::Candidate,
+        (role, _) => role,
+    };
     for (role, name) in ROLES {
         all.0.push(Metric {
             name: "raft_state".to_owned(),
             label: Some(("state", name)),
-            value: MetricValue::Gauge(f64::from(u8::from(status.role == role))),
+            value: MetricValue::Gauge(f64::from(u8::from(own_role == role))),
         });
+    }
+    let problems = super::problems::own(router);
+    for kind in ProblemKind::ALL.iter().map(|kind| kind.name()) {
+        let is_present = problems.iter().any(|problem| problem.kind == kind);
+        all.0.push(Metric {
+            name: "problem".to_owned(),
+            label: Some(("kind", kind)),
+            value: MetricValue::Gauge(f64::from(u8::from(is_present))),
+        });
+    }
+    let (tls, now) = (router.api.options.tls.as_ref(), Env::real().clock.wall());
+    if let Some(left) = tls.and_then(|tls| tls.acceptor.seconds_until_expiry(now)) {
+        all.gauge("http_certificate_expiry_seconds", left);
     }
     all.gauge("raft_term", number(status.term.0));
     all.gauge("raft_voter", f64::from(u8::from(status.voter)));

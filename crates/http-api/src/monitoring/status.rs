@@ -88,6 +88,7 @@ fn full_status(router: &Router, status: &Status) -> Value {
         })
     });
     whole["sqlrep"]["writer"] = json!(writer);
+    whole["sqlrep"]["problems"] = json!(super::problems::own(router));
     FeedReport::of(router).add_to_status(&mut whole, status);
     add_extensions(&mut whole, router.api.admin.extensions());
     if let Some(origin) = &router.api.options.allow_origin {

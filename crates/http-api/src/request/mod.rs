@@ -5,9 +5,12 @@ pub(crate) mod idempotency;
 pub(crate) mod params;
 pub(crate) mod parse;
 
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use crate::response::ApiError;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method};
 use params::Params;
+
+const CANCEL_KEY: HeaderName = HeaderName::from_static("x-sqlrep-cancel-key");
 
 /// An HTTP request without its body.
 pub(crate) struct Call<'a> {
@@ -21,6 +24,19 @@ pub(crate) struct Call<'a> {
 impl Call<'_> {
     pub(crate) fn pretty(&self) -> bool {
         self.params.has("pretty")
+    }
+
+    /// Returns the secret with which the client can cancel this request.
+    pub(crate) fn cancel_key(&self) -> Result<Option<&str>, ApiError> {
+        let Some(header) = self.headers.get(CANCEL_KEY) else {
+            return Ok(None);
+        };
+        match header.to_str() {
+            Ok(key) if (16..=64).contains(&key.len()) => Ok(Some(key)),
+            _ => Err(ApiError::BadRequest(
+                "invalid X-Sqlrep-Cancel-Key: expected 16 to 64 random ASCII characters".to_owned(),
+            )),
+        }
     }
 
     pub(crate) fn content_type(&self) -> &[u8] {

@@ -15,7 +15,7 @@ mod websocket;
 mod write_timeout;
 
 use crate::access::client_limits::ConnectionPermit;
-use crate::monitoring::metrics;
+use crate::monitoring::{metrics, problems};
 use crate::router::Router;
 use crate::{AccessOptions, Api, Options};
 use eager_poll::poll_eagerly;
@@ -88,6 +88,7 @@ impl Server {
             .local_addr()
             .expect("a bound socket has a local address");
         let router = Arc::new(Router::new(api, local_addr, access));
+        problems::register(&router);
         Self {
             listener: Listener::start(listener, router.clone()),
             router,

@@ -5,6 +5,7 @@ mod checkpoint;
 mod members;
 mod membership_watcher;
 mod probe;
+mod roles;
 mod settings_change;
 
 pub(crate) use checkpoint::checkpoint_all;
@@ -12,6 +13,7 @@ pub(crate) use members::Members;
 pub use membership_watcher::JoinState;
 pub(crate) use membership_watcher::{MembershipWatcher, join_cluster};
 pub(crate) use probe::Probes;
+pub(crate) use roles::Roles;
 pub(crate) use settings_change::{SettingOptions, SettingsChanges};
 
 use sqlrep_core::MemberError;

@@ -26,7 +26,7 @@ use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use flate2::read::MultiGzDecoder;
 use futures_util::future::BoxFuture;
-use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
+use sqlrep_core::{Cancellation, EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
@@ -231,7 +231,9 @@ impl Loads {
             return Ok(None);
         };
         let result = match self.gate.admit_write(WriteOptions::default()).await {
-            Ok(options) => Box::pin(self.writes.write(request, options)).await,
+            Ok(options) => {
+                Box::pin(self.writes.write(request, options, Cancellation::default())).await
+            }
             Err(closed) => Err(closed.into()),
         };
         let counters = result.as_ref().map(last_counters).unwrap_or_default();

@@ -24,7 +24,7 @@ use crate::peer::{self, PeerRequest, Peers, StepResult};
 use crate::requests::{Gate, Queries, Writes};
 use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
-use sqlrep_core::{ReserveOptions, WriteError};
+use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
 use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
@@ -158,11 +158,13 @@ impl Vacuum {
         if self.is_too_large_for_statement() || self.may_reorder_index(wait_max).await {
             return match self.compact(wait_max).await {
                 // A member runs an earlier release.
-                Err(WriteError::Unsupported { .. }) => self.writes.write(request, options).await,
+                Err(WriteError::Unsupported { .. }) => {
+                    (self.writes.write(request, options, Cancellation::default())).await
+                }
                 compacted => compacted,
             };
         }
-        let response = self.writes.write(request, options).await?;
+        let response = (self.writes.write(request, options, Cancellation::default())).await?;
         if !needs_compaction(&response.reply) {
             return Ok(response);
         }

@@ -33,6 +33,8 @@ struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
 
 /// Dropping a hold releases the writer and aborts its task.
 struct Hold {
+    client: String,
+    since: Instant,
     progress: watch::Receiver<WriterResult>,
     writer: Option<Reserved<Machine>>,
     staged: Option<StagedPages>,
@@ -174,11 +176,25 @@ impl HoldService {
         }
     }
 
+    /// Returns the ID, the client and the age of each hold, and whether it has the writer.
+    pub(crate) fn list(&self) -> Vec<(HoldId, String, Duration, bool)> {
+        let describe = |(id, hold): (&HoldId, &Hold)| {
+            let has_writer = hold.writer.is_some();
+            (*id, hold.client.clone(), hold.since.elapsed(), has_writer)
+        };
+        self.holds.lock().iter().map(describe).collect()
+    }
+
+    /// Ends a hold, as if its lease had expired. Returns false if it has ended already.
+    pub(crate) fn revoke(&self, id: HoldId) -> bool {
+        self.holds.remove(id).is_some()
+    }
+
     fn start_hold(&self, id: HoldId, client: String, reclaims: bool) {
         let (sender, progress) = watch::channel(Ok(Progress::Waiting));
         let task = HoldTask {
             id,
-            client,
+            client: client.clone(),
             reclaims,
             holds: Arc::downgrade(&self.holds),
             member: self.member.clone(),
@@ -186,6 +202,8 @@ impl HoldService {
             progress: sender,
         };
         let mut hold = Hold {
+            client,
+            since: Instant::now(),
             progress,
             writer: None,
             staged: None,

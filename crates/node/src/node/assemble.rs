@@ -1,16 +1,17 @@
 //! Creates the components of a node, and gives each of them the others that it uses.
 
 use super::open::Opened;
+use crate::activity::Tracker;
 use crate::backup::Backups;
 use crate::changes::Feed;
-use crate::cluster::{Members, Probes, SettingsChanges};
+use crate::cluster::{Members, Probes, Roles, SettingsChanges};
 use crate::extensions::ExtensionState;
 use crate::files::{Downloads, Loads, ScratchSpace, Vacuum};
 use crate::initial_data::InitialState;
 use crate::mount::Mounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
 use crate::requests::{Gate, Queries, Writes};
-use crate::service::{DatabaseService, NodeInfo, NodeService};
+use crate::service::{DatabaseService, NodeInfo, NodeService, Problems};
 use crate::session::{SessionContext, SessionOpener, SessionRouter};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
@@ -18,7 +19,7 @@ use crate::{NodeError, NodeOptions};
 use sqlrep_core::Peer;
 use sqlrep_env::MemoryBudget;
 use sqlrep_replica::{ReaderOptions, Readers};
-use sqlrep_service::NodeTls;
+use sqlrep_service::monitor::ProblemKind;
 use std::sync::Arc;
 
 /// `own` has the addresses at which other nodes and clients reach this node.
@@ -28,7 +29,12 @@ pub(super) fn node_service(
     peers: Peers,
     own: &Peer,
 ) -> Result<NodeService, NodeError> {
-    let sessions = SessionRouter::new(peers.clone(), opened.env.clone());
+    let tracker = Tracker::new(
+        peers.node,
+        opened.env.clock.clone(),
+        options.slow_query_time,
+    );
+    let sessions = SessionRouter::new(peers.clone(), opened.env.clone(), Arc::new(tracker));
     let database = database_service(options, opened, &peers, sessions.clone())?;
     let (storage, gate) = (database.storage.clone(), database.gate.clone());
     let settings = Arc::new(SettingsChanges::new(
@@ -38,6 +44,8 @@ pub(super) fn node_service(
     ));
     Ok(NodeService {
         info: node_info(options, opened),
+        problems: problems(options, opened),
+        roles: Arc::new(Roles::new(peers.clone(), storage.settings.clone(), options)),
         members: Members {
             peers: peers.clone(),
             raft_address: own.raft.clone(),
@@ -55,14 +63,27 @@ pub(super) fn node_service(
     })
 }
 
+fn problems(options: &NodeOptions, opened: &Opened) -> Problems {
+    let problems = Problems::new(options.queue_requests_max, options.read_queue_max);
+    if let Some(tls) = &options.tls {
+        let (acceptor, clock) = (tls.acceptor.clone(), opened.env.clock.clone());
+        problems.watch(Box::new(move || {
+            let expiry = acceptor.expiry_warning(clock.wall());
+            let expiry = expiry.map(|warning| ProblemKind::CertificateExpiring.with(warning));
+            let reload = acceptor.reload_failure();
+            let reload = reload.map(|failure| ProblemKind::ReloadFailing.with(failure));
+            expiry.into_iter().chain(reload).collect()
+        }));
+    }
+    problems
+}
+
 fn node_info(options: &NodeOptions, opened: &Opened) -> NodeInfo {
     let clock = &opened.env.clock;
     NodeInfo {
         directory: opened.identity.directory,
         directory_path: options.directory.display().to_string(),
-        node_tls: options.tls.as_ref().map(|tls| NodeTls {
-            plain_too: tls.plain_too,
-        }),
+        link_tls: options.tls.clone(),
         engine: opened.engine.clone(),
         extensions: Arc::new(ExtensionState::new(opened.extensions.clone())),
         machine: opened.machine.clone(),
@@ -147,6 +168,7 @@ fn database_service(
             opened.store.clone(),
             options.backup.as_ref(),
         ),
+        tracker: router.tracker.clone(),
         mirror: options.mirror.is_some().then(Arc::default),
         storage,
         gate,

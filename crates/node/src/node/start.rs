@@ -174,6 +174,7 @@ fn run(
     };
     tasks.spawn(setting_options.apply(service.settings.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
+    tasks.spawn(service.roles.clone().run());
     tasks.spawn(database.feed.clone().run());
     tasks.spawn(extensions::follow(
         peers.clone(),
@@ -244,6 +245,12 @@ fn plan(options: &NodeOptions, opened: &Opened, peer: &Peer) -> Result<Bootstrap
             );
             (plan.join, plan.expect) = (members, None);
         }
+    }
+    // A spare that restarts would otherwise take a vote, only to lose it again.
+    let is_member = opened.identity.cluster.0 != 0 && opened.log.state().last.is_some();
+    if is_member && opened.identity.settings.voters > 0 {
+        plan.join.retain(|address| *address != peer.raft);
+        (plan.voter, plan.expect) = (false, None);
     }
     Ok(plan)
 }

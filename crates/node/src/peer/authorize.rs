@@ -12,6 +12,7 @@
 
 use super::changes_calls::ChangesCall;
 use super::messages::{self, PeerRequest, PeerResponse};
+use super::monitor_calls::MonitorCall;
 use crate::JoinAuthorizer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,11 @@ impl Authorizer {
             // A false cursor would make the webhook skip events.
             PeerRequest::Changes(ChangesCall::Delivered(Some(_))) => {
                 |error| PeerResponse::Changes(Err(error.to_string()))
+            }
+            PeerRequest::Monitor(MonitorCall::Problems) => return None,
+            // The response to `Role` contains this node's credentials.
+            PeerRequest::Monitor(_) | PeerRequest::Role => {
+                |error| PeerResponse::Rejected(error.to_string())
             }
             PeerRequest::Query { .. }
             | PeerRequest::Changes(_)
@@ -190,6 +196,10 @@ mod tests {
             (PeerRequest::Writer(WriterCall::Renew { hold: 1 }), true),
             (delivered(Some("7".parse().unwrap())), true),
             (delivered(None), false),
+            (PeerRequest::Monitor(MonitorCall::CancelWrite(1)), true),
+            (PeerRequest::Monitor(MonitorCall::Activity), true),
+            (PeerRequest::Monitor(MonitorCall::Problems), false),
+            (PeerRequest::Role, true),
             (PeerRequest::Describe, false),
         ] {
             let rejection = leader.rejection(node(7), b"", &request).await;

@@ -5,6 +5,7 @@
 //! and bincode's variable-length encoding, and decoding is bounded.
 
 use super::changes_calls::{ChangesCall, ChangesResult};
+use super::monitor_calls::{MonitorCall, MonitorResponse, RoleOffer};
 use super::writer_calls::{WriterCall, WriterResult};
 use crate::machine::Member;
 use bytes::Bytes;
@@ -70,6 +71,10 @@ pub(crate) enum PeerRequest {
     Changes(ChangesCall),
     /// Asks whether a client of a mount has the writer, and will reclaim it from a new leader.
     HasWriter,
+    /// Lists or cancels the receiver's statements, or requests its statistics or problems.
+    Monitor(MonitorCall),
+    /// Asks whether the receiver could be a voter.
+    Role,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -86,6 +91,8 @@ pub(crate) enum PeerResponse {
     Writer(WriterResult),
     Changes(ChangesResult),
     HasWriter(bool),
+    Monitor(MonitorResponse),
+    Role(RoleOffer),
 }
 
 /// A call to a session on another node.

@@ -5,6 +5,7 @@ pub(crate) mod advertised;
 mod authorize;
 mod changes_calls;
 mod messages;
+mod monitor_calls;
 mod peers;
 pub(crate) mod rules;
 pub(crate) mod sql_memory;
@@ -17,6 +18,7 @@ pub(crate) use messages::{
     Description, LoadStep, NOT_SERVING, PeerRequest, PeerResponse, SessionCall, SessionResponse,
     StepResult, call, call_leader, decode, encode,
 };
+pub(crate) use monitor_calls::{MonitorCall, MonitorResponse, Reported, RoleOffer};
 pub(crate) use peers::Peers;
 pub(crate) use writer_calls::{
     Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,

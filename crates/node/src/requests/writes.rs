@@ -6,7 +6,7 @@ use super::digest::{self, Digest, DigestHistory};
 use crate::WRITE_WAIT_MAX;
 use crate::peer::Peers;
 use crate::settings::SharedSettings;
-use sqlrep_core::{IdempotencyKey, Route, WriteError, Written};
+use sqlrep_core::{Cancellation, IdempotencyKey, WriteError, Written};
 use sqlrep_env::{Clock, Latency};
 use sqlrep_service::{Executed, Response, WriteOptions};
 use sqlrep_sql::{Reply, Request, Rules};
@@ -68,17 +68,16 @@ impl Writes {
         &self,
         request: Request,
         options: WriteOptions,
+        cancellation: Cancellation,
     ) -> Result<Response, WriteError> {
         self.check_size(&request)?;
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         let since = self.clock.now();
         let written = match options.key {
-            Some(key) => self.write_until_started(&request, key, wait_max).await?,
+            Some(key) => (self.write_until_started(&request, key, wait_max, cancellation)).await?,
             None => {
-                self.peers
-                    .member
-                    .write(request, Route::Forward, wait_max)
-                    .await?
+                let member = &self.peers.member;
+                (member.write_cancelable(request, None, wait_max, cancellation)).await?
             }
         };
         self.latency.observe(self.clock.now().since(since));
@@ -93,6 +92,7 @@ impl Writes {
         request: &Request,
         mut key: IdempotencyKey,
         wait_max: Duration,
+        cancellation: Cancellation,
     ) -> Result<Written<Reply>, WriteError> {
         let since = self.clock.now();
         let mut left = wait_max;
@@ -104,10 +104,8 @@ impl Writes {
         loop {
             let mut copy = request.clone();
             let attempt = Some(digest.apply(key.clone(), &mut copy));
-            let written = self
-                .peers
-                .member
-                .write_keyed(copy, attempt, Route::Forward, left);
+            let member = &self.peers.member;
+            let written = member.write_cancelable(copy, attempt, left, cancellation.clone());
             let written = match written.await {
                 Err(WriteError::KeyReused) if has_timeout => {
                     let again =

@@ -1,8 +1,9 @@
 //! The components of a node, and its implementation of [`Admin`].
 
 use super::database::DatabaseService;
+use super::problems::Problems;
 use super::status::{NodeInfo, service_role};
-use crate::cluster::{Members, Probes, SettingsChanges, checkpoint_all};
+use crate::cluster::{Members, Probes, Roles, SettingsChanges, checkpoint_all};
 use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
@@ -24,6 +25,8 @@ pub(crate) struct NodeService {
     pub(crate) members: Members,
     pub(crate) settings: Arc<SettingsChanges>,
     pub(crate) probes: Probes,
+    pub(crate) problems: Problems,
+    pub(crate) roles: Arc<Roles>,
     pub(crate) sessions: SessionRouter,
     pub(crate) database: Arc<DatabaseService>,
 }
@@ -40,6 +43,10 @@ impl Admin for NodeService {
 
     fn writer_holder(&self) -> Option<sqlrep_core::WriterHolder> {
         self.peers.member.writer_holder()
+    }
+
+    fn monitor(&self) -> Option<&dyn sqlrep_service::monitor::Monitor> {
+        Some(self)
     }
 
     fn cluster(&self) -> ClusterId {

@@ -1,5 +1,6 @@
 //! The components of the database, and its implementation of [`Database`] and [`Sessions`].
 
+use crate::activity::Tracker;
 use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
@@ -8,10 +9,11 @@ use crate::mirror::MirrorStatus;
 use crate::mount::Mounts;
 use crate::peer::SessionCall;
 use crate::requests::{Gate, Queries, Writes};
-use crate::session::{SessionOpener, SessionRouter};
+use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
 use async_trait::async_trait;
-use sqlrep_core::{IdempotencyKey, ReadError, WriteError};
+use sqlrep_core::{Cancellation, IdempotencyKey, ReadError, WriteError};
+use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{
     CallNumber, CommitName, Committed, ConnectionDefaults, Database, Executed, FoundCommit,
     QueryOptions, Response, Session, SessionError, SessionId, SessionOptions, Sessions,
@@ -24,6 +26,7 @@ use std::sync::Arc;
 pub(crate) struct DatabaseService {
     pub(crate) storage: Storage,
     pub(crate) gate: Arc<Gate>,
+    pub(crate) tracker: Arc<Tracker>,
     pub(crate) queries: Arc<Queries>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) sessions: SessionOpener,
@@ -44,10 +47,34 @@ impl DatabaseService {
     /// Executes one request. The reply may still be marked as partly applied.
     async fn write(&self, request: Request, options: WriteOptions) -> Result<Response, WriteError> {
         let options = self.gate.admit_write(options).await?;
-        match is_vacuum(&request) {
+        let tracked = self.tracker.track(ActivityKind::Write, &request);
+        let cancellation = tracked.cancellation().clone();
+        let result = match is_vacuum(&request) {
             true => Box::pin(self.vacuum.write(request, options)).await,
-            false => self.writes.write(request, options).await,
+            false => self.writes.write(request, options, cancellation).await,
+        };
+        match &result {
+            Ok(response) if response.replayed && !response.reply.is_interrupted() => {
+                tracked.passed();
+            }
+            Ok(response) => tracked.replied(&response.reply),
+            Err(error) => tracked.failed(is_withdrawn(error)),
         }
+        result
+    }
+
+    /// Lists a BEGIN while `open` runs, which may wait for the writer.
+    async fn track_open(
+        &self,
+        open: impl Future<Output = Result<SessionId, SessionError>>,
+    ) -> Result<SessionId, SessionError> {
+        let tracked = self.tracker.track_control(None, "BEGIN");
+        let opened = tracked.unless_canceled(open).await;
+        match &opened {
+            Some(Ok(session)) => tracked.opened(*session),
+            _ => tracked.failed(opened.is_none()),
+        }
+        opened.unwrap_or_else(|| Err(SessionError::Ended(canceled())))
     }
 
     /// Executes as many of the first `writes` as can be submitted together.
@@ -74,8 +101,23 @@ impl DatabaseService {
             Some(index) => writes.truncate(index),
             None => {}
         }
-        self.writes.write_batch(writes).await
+        let track = |(request, _): &(Request, _)| self.tracker.track(ActivityKind::Write, request);
+        let tracked: Vec<_> = writes.iter().map(track).collect();
+        let results = self.writes.write_batch(writes).await;
+        let mut executed = results.iter();
+        for tracked in tracked {
+            match executed.next() {
+                Some(Ok(executed)) => tracked.replied(&executed.answer.reply),
+                Some(Err(_)) => tracked.failed(false),
+                None => tracked.passed(),
+            }
+        }
+        results
     }
+}
+
+fn is_withdrawn(error: &WriteError) -> bool {
+    matches!(error, WriteError::Unsupported { what } if what == Cancellation::WITHDRAWN)
 }
 
 #[async_trait]
@@ -116,7 +158,22 @@ impl Database for DatabaseService {
     }
 
     async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
-        self.queries.query(&request, options).await
+        let tracked = self.tracker.track(ActivityKind::Query, &request);
+        let query = std::pin::pin!(self.queries.query(&request, options));
+        let result = tracked.unless_canceled(query).await.unwrap_or_else(|| {
+            Ok(Response {
+                reply: Reply::interrupted(),
+                entry: None,
+                served_by: None,
+                replayed: false,
+            })
+        });
+        match &result {
+            Ok(response) if response.reply.needs_writer() => tracked.passed(),
+            Ok(response) => tracked.replied(&response.reply),
+            Err(_) => tracked.failed(false),
+        }
+        result
     }
 
     async fn is_read_only(&self, request: &Request) -> bool {
@@ -131,7 +188,7 @@ impl Database for DatabaseService {
 #[async_trait]
 impl Sessions for DatabaseService {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.sessions.open_locking(options, None).await
+        (self.track_open(Box::pin(self.sessions.open_locking(options, None)))).await
     }
 
     async fn open_writer(
@@ -141,7 +198,7 @@ impl Sessions for DatabaseService {
     ) -> Result<SessionId, SessionError> {
         let begin = Begin::Immediate;
         let options = SessionOptions { begin, ..options };
-        self.sessions.open_locking(options, Some(wait)).await
+        (self.track_open(Box::pin(self.sessions.open_locking(options, Some(wait))))).await
     }
 
     fn connection_defaults(&self) -> ConnectionDefaults {
@@ -149,7 +206,7 @@ impl Sessions for DatabaseService {
     }
 
     async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
-        self.sessions.open_optimistic(&options).await
+        (self.track_open(Box::pin(self.sessions.open_optimistic(&options)))).await
     }
 
     async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {

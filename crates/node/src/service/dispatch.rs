@@ -122,6 +122,10 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
         PeerRequest::Writer(call) => PeerResponse::Writer(database.mounts.holds.serve(call).await),
         PeerRequest::Changes(call) => PeerResponse::Changes(database.feed.serve(call).await),
         PeerRequest::HasWriter => PeerResponse::HasWriter(database.mounts.has_writer()),
+        PeerRequest::Monitor(call) => {
+            PeerResponse::Monitor(Box::pin(service.serve_monitor(call)).await)
+        }
+        PeerRequest::Role => PeerResponse::Role(service.roles.offer()),
         PeerRequest::LegacyAddress => members.advertised.respond_legacy(),
         PeerRequest::Address { protocol } => members.advertised.respond(&protocol),
         PeerRequest::Load(step) => {

@@ -1,6 +1,7 @@
 //! Collects the status and the metrics of a node from its components.
 
 use super::database::DatabaseService;
+use super::problems::is_reachable;
 use crate::cluster::Members;
 use crate::extensions::ExtensionState;
 use crate::machine::Machine;
@@ -22,7 +23,7 @@ use std::time::Duration;
 pub(crate) struct NodeInfo {
     pub(crate) directory: DirectoryId,
     pub(crate) directory_path: String,
-    pub(crate) node_tls: Option<NodeTls>,
+    pub(crate) link_tls: Option<crate::LinkTls>,
     pub(crate) engine: Engine,
     pub(crate) extensions: Arc<ExtensionState>,
     pub(crate) machine: Arc<Machine>,
@@ -71,7 +72,9 @@ impl NodeInfo {
             mode: database.storage.mode.to_string(),
             raft_address: own.raft_address.clone(),
             http_address: own.description.http_address.clone(),
-            node_tls: self.node_tls,
+            node_tls: self.link_tls.as_ref().map(|tls| NodeTls {
+                plain_too: tls.plain_too,
+            }),
             role: service_role(status.role),
             voter,
             term: status.term,
@@ -218,6 +221,14 @@ impl NodeInfo {
             ];
             metrics.extend(values.map(|(name, value)| (format!("{}_{name}", task.name()), value)));
         }
+        if status.role == Role::Leader {
+            let voters = status.members.iter().filter(|(_, member)| member.voter);
+            let reachable = voters.filter(|(node, it)| **node == status.node || is_reachable(it));
+            metrics.insert("raft_reachable_voters".to_owned(), size(reachable.count()));
+        }
+        let acceptor = self.link_tls.as_ref().map(|tls| &tls.acceptor);
+        let left = acceptor.and_then(|it| it.seconds_until_expiry(self.clock.wall()));
+        metrics.extend(left.map(|left| ("node_certificate_expiry_seconds".to_owned(), left)));
         for (old, new) in RENAMED_METRICS {
             metrics.insert(old.to_owned(), metrics[new]);
         }
@@ -261,6 +272,7 @@ fn database_metrics(database: &DatabaseService, now: UnixMillis) -> BTreeMap<Str
             "internal_errors_total",
             number(replica.internal_error_count()),
         ),
+        ("slow_queries_total", number(database.tracker.slow_count())),
         ("sessions_open", size(sessions.open)),
         ("sessions_opened_total", number(sessions.opened)),
     ];

@@ -29,6 +29,7 @@ use sqlrep_replica::RequestText;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
 use sqlrep_sql::{Outcome, Reader, Reply, Request};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct LockingTransaction {
     context: Arc<SessionContext>,
@@ -37,6 +38,7 @@ pub(super) struct LockingTransaction {
     state: State,
     /// Pragmas that are run before the first write.
     pragmas: LeadingPragmas,
+    holds_writer: Arc<AtomicBool>,
 }
 
 enum State {
@@ -61,6 +63,7 @@ impl LockingTransaction {
             leadership,
             state: State::Deferred,
             pragmas: LeadingPragmas::default(),
+            holds_writer: Arc::default(),
         })
     }
 
@@ -72,8 +75,13 @@ impl LockingTransaction {
     ) -> Result<Self, SessionError> {
         let mut begun = Self::deferred(context, options)?;
         let writer = lock_writer(&begun.context, &begun.options, wait, None).await?;
-        begun.state = State::Writing(Box::new(writer));
+        begun.hold(writer);
         Ok(begun)
+    }
+
+    fn hold(&mut self, writer: Reserved<Machine>) {
+        self.state = State::Writing(Box::new(writer));
+        self.holds_writer.store(true, Ordering::Relaxed);
     }
 
     /// Runs `request` on a reader if possible. If the request needs the writer, returns an inner
@@ -149,7 +157,8 @@ impl Transaction for LockingTransaction {
             Err(base) => base,
         };
         if !matches!(self.state, State::Writing(_)) {
-            self.state = State::Writing(Box::new(self.reserve_writer(&request, base).await?));
+            let writer = self.reserve_writer(&request, base).await?;
+            self.hold(writer);
         }
         let State::Writing(writer) = &mut self.state else {
             let what = "the transaction lost the writer".to_owned();
@@ -185,6 +194,10 @@ impl Transaction for LockingTransaction {
                 }
             }
         }
+    }
+
+    fn holds_writer(&self) -> Arc<AtomicBool> {
+        self.holds_writer.clone()
     }
 
     async fn lost(&mut self) -> End {

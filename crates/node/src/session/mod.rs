@@ -37,6 +37,7 @@ pub(crate) use context::SessionContext;
 pub(crate) use open::SessionOpener;
 pub(crate) use resolve_commit::{Recorded, settle};
 pub(crate) use routing::SessionRouter;
+pub(crate) use task::canceled;
 
 /// Maximum number of sessions that a node has open at the same time.
 pub const SESSIONS_MAX: usize = 256;

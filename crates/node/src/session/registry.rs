@@ -10,11 +10,12 @@ use super::SESSIONS_MAX;
 use super::dedup::CallDedup;
 use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
-use sqlrep_core::{IdempotencyKey, NodeId, WriteError};
+use sqlrep_core::{Cancellation, IdempotencyKey, NodeId, WriteError};
 use sqlrep_env::{Env, Moment};
 use sqlrep_service::{CallNumber, Committed, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -35,11 +36,20 @@ pub(crate) struct Counts {
     pub(crate) ended: BTreeMap<&'static str, u64>,
 }
 
+/// What an operator can see of an open session, and the means to end it.
+#[derive(Clone)]
+pub(crate) struct OpenSession {
+    pub(crate) id: SessionId,
+    pub(crate) since: Moment,
+    pub(crate) holds_writer: Arc<AtomicBool>,
+    pub(crate) cancellation: Cancellation,
+}
+
 #[derive(Default)]
 struct State {
     /// The call queue of each open session. `None` marks an abandoned session, which ends after its
     /// queued calls.
-    open: BTreeMap<SessionId, Option<mpsc::Sender<Call>>>,
+    open: BTreeMap<SessionId, (Option<mpsc::Sender<Call>>, OpenSession)>,
     /// Number of slots reserved for sessions that are being opened.
     opening: usize,
     ended: BTreeMap<SessionId, End>,
@@ -138,7 +148,14 @@ impl Registry {
         let secret = || u128::from(self.env.entropy.next());
         let id = SessionId::new(self.owner, secret() << 64 | secret());
         let (sender, calls) = mpsc::channel(CALLS_MAX);
+        let shown = OpenSession {
+            id,
+            since: self.env.clock.now(),
+            holds_writer: transaction.holds_writer(),
+            cancellation: Cancellation::default(),
+        };
         let mut task = SessionTask {
+            cancellation: shown.cancellation.clone(),
             transaction,
             calls,
             dedup: CallDedup::default(),
@@ -153,7 +170,7 @@ impl Registry {
         };
         {
             let mut state = self.state();
-            state.open.insert(id, Some(sender));
+            state.open.insert(id, (Some(sender), shown));
             state.opened += 1;
             self.count.send_replace(state.open.len());
         }
@@ -217,7 +234,7 @@ impl Registry {
         call: impl FnOnce(oneshot::Sender<Result<T, SessionError>>) -> Call,
     ) -> Result<T, SessionError> {
         let (sender, receiver) = oneshot::channel();
-        let queue = self.state().open.get(&id).cloned().flatten();
+        let queue = (self.state().open.get(&id)).and_then(|(queue, _)| queue.clone());
         let Some(queue) = queue else {
             return Err(self.not_open_error(id));
         };
@@ -265,7 +282,7 @@ impl Registry {
 
     /// Rolls back a session whose only client has disconnected, without waiting.
     pub(super) fn abandon(&self, id: SessionId) {
-        if let Some(queue) = self.state().open.get_mut(&id) {
+        if let Some((queue, _)) = self.state().open.get_mut(&id) {
             *queue = None;
         }
     }
@@ -280,6 +297,16 @@ impl Registry {
         let mut count = self.count.subscribe();
         // This cannot fail, because `self` owns the sender.
         count.wait_for(|count| *count == 0).await.ok();
+    }
+
+    pub(crate) fn open_sessions(&self) -> Vec<OpenSession> {
+        let state = self.state();
+        state.open.values().map(|(_, open)| open.clone()).collect()
+    }
+
+    /// Returns why a session has ended, if it has ended recently.
+    pub(crate) fn end_of(&self, id: SessionId) -> Option<End> {
+        self.state().ended.get(&id).cloned()
     }
 
     pub(crate) fn counts(&self) -> Counts {

@@ -23,6 +23,7 @@ use sqlrep_lexer::{Pragma, StatementKind, classify, statements};
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
 use sqlrep_sql::Request;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct ReplayedTransaction {
     context: Arc<SessionContext>,
@@ -30,6 +31,7 @@ pub(super) struct ReplayedTransaction {
     draft: OptimisticTransaction,
     state: State,
     pragmas: LeadingPragmas,
+    holds_writer: Arc<AtomicBool>,
 }
 
 enum State {
@@ -49,6 +51,7 @@ impl ReplayedTransaction {
             options,
             state: State::Deferred,
             pragmas: LeadingPragmas::default(),
+            holds_writer: Arc::default(),
         }
     }
 
@@ -73,6 +76,7 @@ impl ReplayedTransaction {
         };
         self.draft = OptimisticTransaction::deferred(self.context.clone(), options);
         self.state = State::Locked(Box::new(writer));
+        self.holds_writer.store(true, Ordering::Relaxed);
     }
 }
 
@@ -131,6 +135,10 @@ impl Transaction for ReplayedTransaction {
         let written = writer.commit_request(request, key.as_ref(), WRITE_WAIT_MAX);
         let committed = replay_outcome(&written.await.map_err(session_error)?)?;
         Ok(Committed { wrote, ..committed })
+    }
+
+    fn holds_writer(&self) -> Arc<AtomicBool> {
+        self.holds_writer.clone()
     }
 
     async fn lost(&mut self) -> End {

@@ -2,7 +2,9 @@
 
 use super::registry::Registry;
 use super::resolve_commit::{find_commit, is_uncertain, named_key, resolve, session_key};
+use super::task::canceled;
 use crate::WRITE_WAIT_MAX;
+use crate::activity::Tracker;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionResponse};
 use async_trait::async_trait;
 use sqlrep_core::{NodeId, PeerError, WriteError};
@@ -21,6 +23,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct SessionRouter {
     peers: Peers,
+    pub(crate) tracker: Arc<Tracker>,
     /// The sessions that run on this node.
     pub(crate) registry: Arc<Registry>,
 }
@@ -62,9 +65,13 @@ impl Registry {
 }
 
 impl SessionRouter {
-    pub(crate) fn new(peers: Peers, env: Env) -> Self {
+    pub(crate) fn new(peers: Peers, env: Env, tracker: Arc<Tracker>) -> Self {
         let registry = Registry::new(peers.node, env);
-        Self { peers, registry }
+        Self {
+            peers,
+            tracker,
+            registry,
+        }
     }
 
     /// Returns the handle of a session that has a single in-process client.
@@ -113,13 +120,21 @@ impl SessionRouter {
         request: Request,
         number: Option<CallNumber>,
     ) -> Result<Reply, SessionError> {
+        let tracked = self.tracker.track_call(session, &request);
         let call = match number {
             Some(number) => SessionCall::RunOnce(number, request),
             None => SessionCall::Run(request),
         };
-        match self.session_call(session, call).await? {
-            SessionResponse::Ran(reply) => Ok(reply),
-            other => Err(unexpected_response(other)),
+        match self.session_call(session, call).await {
+            Ok(SessionResponse::Ran(reply)) => {
+                tracked.replied(&reply);
+                Ok(reply)
+            }
+            Ok(other) => Err(unexpected_response(other)),
+            Err(error) => {
+                tracked.failed(error == SessionError::Ended(canceled()));
+                Err(error)
+            }
         }
     }
 
@@ -128,7 +143,15 @@ impl SessionRouter {
         session: SessionId,
         call: SessionCall,
     ) -> Result<Committed, SessionError> {
-        match self.session_call(session, call).await? {
+        let tracked = self.tracker.track_control(Some(session), "COMMIT");
+        let response = self.session_call(session, call).await;
+        match &response {
+            Ok(_) => tracked.passed(),
+            Err(_) => tracked.failed(false),
+        }
+        let response = response?;
+        self.tracker.forget(session);
+        match response {
             SessionResponse::Committed(committed) => Ok(committed),
             other => Err(unexpected_response(other)),
         }
@@ -155,6 +178,7 @@ impl SessionRouter {
     }
 
     pub(crate) async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
+        self.tracker.forget(session);
         match self.session_call(session, SessionCall::Rollback).await? {
             SessionResponse::RolledBack => Ok(()),
             other => Err(unexpected_response(other)),
@@ -164,6 +188,7 @@ impl SessionRouter {
     /// Rolls back a session whose only client has disconnected. If the rollback does not reach a
     /// remote session, that session ends at its idle timeout.
     pub(crate) fn abandon(&self, session: SessionId) {
+        self.tracker.forget(session);
         if session.owner() == self.peers.node {
             return self.registry.abandon(session);
         }

@@ -2,7 +2,7 @@
 
 use super::dedup::CallDedup;
 use super::transaction::{RunResult, Transaction, end_of};
-use sqlrep_core::IdempotencyKey;
+use sqlrep_core::{Cancellation, IdempotencyKey};
 use sqlrep_service::{CallNumber, Committed, End, SessionError};
 use sqlrep_sql::{Reply, Request};
 use std::time::Duration;
@@ -31,6 +31,7 @@ pub(super) struct SessionTask {
     pub(super) dedup: CallDedup,
     /// Becomes true, or is closed, when the node stops.
     pub(super) stopping: watch::Receiver<bool>,
+    pub(super) cancellation: Cancellation,
     pub(super) idle_max: Duration,
     pub(super) until: Instant,
 }
@@ -44,11 +45,21 @@ fn no_response() -> FinalResponse {
     Box::new(|| ())
 }
 
-/// Waits until the node stops or the session reaches its total timeout.
-async fn wait_for_cutoff(stopping: &mut watch::Receiver<bool>, until: Instant) -> End {
+/// Returns the end of a session that an operator or its own client has canceled.
+pub(crate) fn canceled() -> End {
+    End::Failed("the transaction was canceled".to_owned())
+}
+
+/// Waits until the node stops, or the session is canceled or reaches its total timeout.
+async fn wait_for_cutoff(
+    stopping: &mut watch::Receiver<bool>,
+    until: Instant,
+    cancellation: &Cancellation,
+) -> End {
     tokio::select! {
         biased;
         _ = stopping.wait_for(|stopping| *stopping) => End::NodeStopped,
+        () = cancellation.canceled() => canceled(),
         () = tokio::time::sleep_until(until) => End::Total,
     }
 }
@@ -76,7 +87,7 @@ impl SessionTask {
     async fn next(&mut self) -> Result<Call, End> {
         tokio::select! {
             biased;
-            end = wait_for_cutoff(&mut self.stopping, self.until) => Err(end),
+            end = wait_for_cutoff(&mut self.stopping, self.until, &self.cancellation) => Err(end),
             end = self.transaction.lost() => Err(end),
             call = self.calls.recv() => call.ok_or(End::RolledBack),
             () = tokio::time::sleep(self.idle_max) => Err(End::Idle),
@@ -95,7 +106,9 @@ impl SessionTask {
         }
         let ran = tokio::select! {
             biased;
-            end = wait_for_cutoff(&mut self.stopping, self.until) => Err(SessionError::Ended(end)),
+            end = wait_for_cutoff(&mut self.stopping, self.until, &self.cancellation) => {
+                Err(SessionError::Ended(end))
+            }
             ran = self.transaction.run(request) => ran,
         };
         let (end, result) = match ran {

@@ -4,6 +4,8 @@ use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, Retry, WriteError};
 use sqlrep_service::{Committed, End, SessionError};
 use sqlrep_sql::{Reply, Request};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The result of running a request in a transaction.
 pub(super) struct RunResult {
@@ -24,6 +26,11 @@ pub(super) trait Transaction: Send {
     /// Commits the transaction, recording `key` as its idempotency key. Only [`SessionError::Open`]
     /// leaves the transaction open.
     async fn commit(&mut self, key: Option<IdempotencyKey>) -> Result<Committed, SessionError>;
+
+    /// Returns a flag that is set once the transaction holds the cluster's writer.
+    fn holds_writer(&self) -> Arc<AtomicBool> {
+        Arc::default()
+    }
 
     /// Waits until an external event, such as a leader change, ends the transaction, and returns
     /// the reason. By default this never happens.

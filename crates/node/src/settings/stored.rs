@@ -21,17 +21,19 @@ const WRITERS_WAIT: &str = "writers_wait";
 const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
+const VOTERS: &str = "voters";
 
 /// Settings by name, in the form that `/status` shows.
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 5] = [
+pub(crate) const SWITCHES: [&str; 6] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
     PIPELINED,
     CHANGE_FEED,
+    VOTERS,
 ];
 
 /// Returns the rules that every member must support before `name`, which is one of the
@@ -39,6 +41,7 @@ pub(crate) const SWITCHES: [&str; 5] = [
 pub(crate) fn switch_rules(name: &str) -> Rules {
     match name {
         CHANGE_FEED => Rules::V7,
+        VOTERS => Rules::V8,
         _ => Rules::V6,
     }
 }
@@ -69,13 +72,16 @@ pub(crate) struct StoredSettings {
     /// Whether the cluster captures the changes of every transaction for the change feed.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) change_feed: bool,
+    /// The number of voters that the leader maintains. With 0, only operators change roles.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) voters: u8,
     /// The progress of loading the initial data. Users can neither see nor change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_data: Option<Record>,
 }
 
-const fn is_zero(value: &u64) -> bool {
-    *value == 0
+fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Deref for StoredSettings {
@@ -114,12 +120,13 @@ impl StoredSettings {
         switches.any(|(name, on)| on && switch_rules(name) >= rules)
     }
 
-    fn added_switches(&self) -> [(&'static str, bool); 4] {
+    fn added_switches(&self) -> [(&'static str, bool); 5] {
         [
             (WRITERS_WAIT, self.writers_wait),
             (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
             (PIPELINED, self.pipelined_transactions),
             (CHANGE_FEED, self.change_feed),
+            (VOTERS, self.voters > 0),
         ]
     }
 
@@ -129,6 +136,7 @@ impl StoredSettings {
         all.insert(WRITE_MEMORY.to_owned(), value);
         let switches = self.added_switches();
         all.extend(switches.map(|(name, on)| (name.to_owned(), on.to_string())));
+        all.insert(VOTERS.to_owned(), self.voters.to_string());
         all
     }
 
@@ -151,7 +159,9 @@ impl StoredSettings {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
         };
+        let voters = values.remove(VOTERS);
         Ok(Self {
+            voters: voters.map_or(Ok(self.voters), |text| parse_voters(&text))?,
             base: self.base.with(&values)?,
             write_memory_bytes_max,
             writers_wait,
@@ -209,6 +219,15 @@ fn parse_switch(name: &str, text: &str) -> Result<bool, NodeError> {
         .map_err(|_| NodeError::refused(format!("invalid {name} {text:?}: expected true or false")))
 }
 
+fn parse_voters(text: &str) -> Result<u8, NodeError> {
+    match text.parse() {
+        Ok(voters @ (0 | 3 | 5 | 7 | 9)) => Ok(voters),
+        _ => Err(NodeError::refused(format!(
+            "invalid {VOTERS} {text:?}: expected 3, 5, 7 or 9, or 0 to assign the votes by hand"
+        ))),
+    }
+}
+
 fn parse_write_memory(text: &str) -> Result<u64, NodeError> {
     match text.parse() {
         Ok(bytes @ (0 | SQL_MEMORY_BYTES_MIN..)) => Ok(bytes),
@@ -256,7 +275,8 @@ mod tests {
         let enforced = upgraded.with(&[(FOREIGN_KEYS.to_owned(), "true".to_owned())].into());
         assert_eq!(defaults(&enforced.unwrap()), (false, true));
         // Founding members compare the bytes, so these nodes can form a cluster together.
-        let off = SWITCHES.map(|name| (name.to_owned(), "false".to_owned()));
+        let off = |name| if name == VOTERS { "0" } else { "false" };
+        let off = SWITCHES.map(|name| (name.to_owned(), off(name).to_owned()));
         assert_eq!(new.with(&off.into()).unwrap().encode(), upgraded.encode());
     }
 
@@ -265,7 +285,7 @@ mod tests {
         let default = StoredSettings::default();
         for name in SWITCHES {
             let with = |text: &str| default.with(&[(name.to_owned(), text.to_owned())].into());
-            let on = with("true").unwrap();
+            let on = with(if name == VOTERS { "3" } else { "true" }).unwrap();
             assert_eq!(StoredSettings::decode(&on.encode()).unwrap(), on);
             let differences = on.differences(&default);
             assert_eq!(differences.len(), 1);

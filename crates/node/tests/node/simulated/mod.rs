@@ -4,6 +4,7 @@
 //! code. The tests cover reproducibility from a seed, sessions, snapshots, slow and full disks,
 //! divergence, bit rot, and a crash at every disk call.
 
+mod activity;
 mod changes;
 mod crash;
 mod determinism;
@@ -18,6 +19,7 @@ mod lost_log;
 mod mode;
 mod optimistic_transactions;
 mod pages;
+mod roles;
 mod schema;
 mod sessions;
 mod settings;

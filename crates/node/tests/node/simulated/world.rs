@@ -36,6 +36,8 @@ pub(crate) struct World {
     pub(crate) rules_max: Rules,
     pub(crate) change_feed_bytes_max: u64,
     pub(crate) backup: Option<ContinuousBackup>,
+    /// Adapts the options of the node with this ID.
+    pub(crate) configure: fn(u64, &mut NodeOptions),
     /// Number of nodes that form the cluster. The nodes of later disks join it.
     founders: u64,
     runs: u64,
@@ -61,6 +63,7 @@ impl World {
             rules_max: Rules::default(),
             change_feed_bytes_max: 256 << 20,
             backup: None,
+            configure: |_, _| (),
             founders: size,
             runs: 0,
         }
@@ -112,6 +115,7 @@ impl World {
             network: Net::Links(Arc::new(self.network.plug(node))),
             env: Env::simulated(self.seed * 1000 + self.runs, timer, self.cost),
         });
+        (self.configure)(id, &mut options);
         Box::pin(Node::start(options)).await
     }
 

@@ -1,0 +1,226 @@
+//! The requests that this node's clients are waiting for.
+
+use super::slow_log::SlowLog;
+use super::statistics::Statistics;
+use super::texts::Texts;
+use sqlrep_core::{Cancellation, NodeId};
+use sqlrep_env::{Clock, Moment};
+use sqlrep_service::SessionId;
+use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, StatementTotals};
+use sqlrep_sql::{Reply, Request};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// Maximum number of sessions whose last request is remembered. A session that times out on another
+/// node ends without this node's knowledge.
+const SESSIONS_MAX: usize = 1024;
+
+/// A request that has arrived on this node.
+pub(crate) struct Running {
+    pub(crate) id: ActivityId,
+    pub(crate) kind: ActivityKind,
+    pub(crate) caller: Option<Arc<Caller>>,
+    pub(crate) session: Option<SessionId>,
+    pub(crate) texts: Texts,
+    pub(crate) since: Moment,
+    pub(crate) cancellation: Cancellation,
+    /// Set when the request ends, to whether it was canceled.
+    pub(crate) ended: OnceLock<bool>,
+}
+
+#[derive(Default)]
+struct State {
+    running: BTreeMap<ActivityId, Arc<Running>>,
+    /// The last request in each session that was used through this node.
+    sessions: BTreeMap<SessionId, Arc<Running>>,
+    statistics: Statistics,
+}
+
+/// Tracks the requests of one node. Their number is bounded by the limits on connections.
+pub(crate) struct Tracker {
+    pub(crate) clock: Arc<dyn Clock>,
+    next: AtomicU64,
+    state: Mutex<State>,
+    slow_log: SlowLog,
+}
+
+/// Lists a request until it is dropped.
+pub(crate) struct Tracked<'a> {
+    tracker: &'a Tracker,
+    running: Arc<Running>,
+}
+
+impl Tracker {
+    pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, slow: Option<Duration>) -> Self {
+        // IDs must differ between nodes, and between the runs of one node.
+        let run = [node.get(), clock.wall().0].map(u64::to_le_bytes);
+        Self {
+            next: AtomicU64::new(super::digest(run.as_flattened())),
+            clock,
+            state: Mutex::default(),
+            slow_log: SlowLog::new(slow),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lists a request outside a transaction.
+    pub(crate) fn track(&self, kind: ActivityKind, request: &Request) -> Tracked<'_> {
+        self.insert(kind, None, Texts::of(request))
+    }
+
+    /// Lists a call in a session.
+    pub(crate) fn track_call(&self, session: SessionId, request: &Request) -> Tracked<'_> {
+        self.insert(ActivityKind::Transaction, Some(session), Texts::of(request))
+    }
+
+    /// Lists a BEGIN, which has no session yet, or the COMMIT of `session`.
+    pub(crate) fn track_control(&self, session: Option<SessionId>, sql: &str) -> Tracked<'_> {
+        self.insert(ActivityKind::Transaction, session, Texts::fixed(sql))
+    }
+
+    fn insert(&self, kind: ActivityKind, session: Option<SessionId>, texts: Texts) -> Tracked<'_> {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let running = Arc::new(Running {
+            id: ActivityId::new(number),
+            kind,
+            caller: Caller::current(),
+            session,
+            texts,
+            since: self.clock.now(),
+            cancellation: Cancellation::new(number),
+            ended: OnceLock::new(),
+        });
+        self.state().running.insert(running.id, running.clone());
+        Tracked {
+            tracker: self,
+            running,
+        }
+    }
+
+    /// Records that a session has ended.
+    pub(crate) fn forget(&self, session: SessionId) {
+        self.state().sessions.remove(&session);
+    }
+
+    pub(crate) fn running(&self) -> Vec<Arc<Running>> {
+        self.state().running.values().cloned().collect()
+    }
+
+    /// Returns the last completed request of each session that may still be open.
+    pub(crate) fn last_calls(&self) -> BTreeMap<SessionId, Arc<Running>> {
+        self.state().sessions.clone()
+    }
+
+    pub(crate) fn statistics(&self, reset: bool) -> Vec<(String, StatementTotals)> {
+        self.state().statistics.read(reset)
+    }
+
+    pub(crate) fn slow_count(&self) -> u64 {
+        self.slow_log.count()
+    }
+}
+
+impl State {
+    /// Adds a request to the statistics, and returns its execution time.
+    fn record(&mut self, texts: &Texts, reply: Option<&Reply>, elapsed: Duration) -> Duration {
+        let mut took = Duration::ZERO;
+        texts.attribute(reply, elapsed, |text, totals| {
+            took += totals.total;
+            self.statistics.add(text, totals);
+        });
+        took
+    }
+
+    fn remember(&mut self, session: SessionId, call: &Arc<Running>) {
+        self.sessions.insert(session, call.clone());
+        if self.sessions.len() > SESSIONS_MAX {
+            let oldest = self.sessions.iter().min_by_key(|(_, call)| call.since);
+            let oldest = oldest.map_or(session, |(session, _)| *session);
+            self.sessions.remove(&oldest);
+        }
+    }
+}
+
+impl Tracked<'_> {
+    pub(crate) fn cancellation(&self) -> &Cancellation {
+        &self.running.cancellation
+    }
+
+    /// Runs `work`, which must have no effect if it is dropped. Returns `None` if it is canceled.
+    pub(crate) async fn unless_canceled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.running.cancellation.canceled() => None,
+        }
+    }
+
+    /// Records the end of a request that has a reply.
+    pub(crate) fn replied(self, reply: &Reply) {
+        let outcome = match reply.is_interrupted() {
+            true => "canceled",
+            false if reply.all_failed() => "failed",
+            false => "completed",
+        };
+        self.end(outcome, |texts, elapsed, state| {
+            state.record(texts, Some(reply), elapsed)
+        });
+    }
+
+    /// Records the end of a request that has no reply.
+    pub(crate) fn failed(self, is_canceled: bool) {
+        let outcome = if is_canceled { "canceled" } else { "failed" };
+        self.end(outcome, Self::record_failure);
+    }
+
+    /// Records the end of a request that doesn't count as an execution: the COMMIT of a session, or
+    /// a query that is going to run again as a write.
+    pub(crate) fn passed(self) {
+        self.end("completed", |_, _, _| Duration::ZERO);
+    }
+
+    /// Records that a BEGIN has opened `session`.
+    pub(crate) fn opened(self, session: SessionId) {
+        self.end("completed", |_, _, state| {
+            state.remember(session, &self.running);
+            Duration::ZERO
+        });
+    }
+
+    fn record_failure(texts: &Texts, elapsed: Duration, state: &mut State) -> Duration {
+        state.record(texts, None, elapsed)
+    }
+
+    /// `record` returns the execution time. A request that has only waited for another one isn't
+    /// logged, so that the log shows the causes.
+    fn end(&self, outcome: &str, record: impl FnOnce(&Texts, Duration, &mut State) -> Duration) {
+        let (tracker, running) = (self.tracker, &self.running);
+        if running.ended.set(outcome == "canceled").is_err() {
+            return;
+        }
+        let now = tracker.clock.now();
+        let took = {
+            let mut state = tracker.state();
+            state.running.remove(&running.id);
+            if let Some(session) = running.session {
+                state.remember(session, running);
+            }
+            record(&running.texts, now.since(running.since), &mut state)
+        };
+        if tracker.slow_log.is_slow(took) {
+            let (caller, sql) = (running.caller.as_deref(), running.texts.summary());
+            tracker.slow_log.write(now, took, caller, &sql, outcome);
+        }
+    }
+}
+
+impl Drop for Tracked<'_> {
+    fn drop(&mut self) {
+        self.end("abandoned", Self::record_failure);
+    }
+}

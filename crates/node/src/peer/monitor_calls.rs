@@ -1,0 +1,131 @@
+//! The calls with which a node asks the other members about their statements, problems and roles.
+//! They are sent between nodes, so their encoding must not change.
+
+use serde::{Deserialize, Serialize};
+use sqlrep_service::monitor::{Activity, ActivityId, CancelOutcome, Problem, StatementTotals};
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum MonitorCall {
+    Activity,
+    /// Cancels a statement or a transaction of the receiver.
+    Cancel(ActivityId),
+    /// Cancels the writes with this name that the receiver has queued or is running.
+    CancelWrite(u64),
+    Statistics {
+        reset: bool,
+    },
+    Problems,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum MonitorResponse {
+    Activity(Vec<Reported>),
+    Canceled(CancelOutcome),
+    Statistics(Vec<(String, StatementTotals)>),
+    Problems(Vec<Problem>),
+}
+
+/// One node's part of an activity. The client's node knows the user and the SQL, and the node that
+/// does the work knows its state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Reported {
+    pub(crate) activity: Activity,
+    /// The ID that the parts have in common.
+    pub(crate) link: ActivityId,
+    pub(crate) is_client_side: bool,
+}
+
+/// What a member tells the leader that assigns the votes.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RoleOffer {
+    pub(crate) failure_domain: String,
+    pub(crate) priority: i32,
+    /// False for a node that was started as a read replica.
+    pub(crate) may_vote: bool,
+    /// Whether the node is caught up, trusts its data and has space.
+    pub(crate) is_healthy: bool,
+    /// The node's credentials for joining.
+    pub(crate) pass: Vec<u8>,
+}
+
+impl std::fmt::Debug for RoleOffer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RoleOffer")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::{PeerRequest, PeerResponse, encode};
+    use sqlrep_core::NodeId;
+    use sqlrep_service::monitor::{ActivityKind, ProblemKind};
+    use std::time::Duration;
+
+    /// Checks the encoding specified in `docs/formats.md`.
+    #[test]
+    fn encoding_is_stable() {
+        let id = ActivityId::new(7);
+        for (call, expected) in [
+            (MonitorCall::Activity, &[1, 13, 0][..]),
+            (MonitorCall::Cancel(id), &[1, 13, 1, 7]),
+            (MonitorCall::CancelWrite(8), &[1, 13, 2, 8]),
+            (MonitorCall::Statistics { reset: true }, &[1, 13, 3, 1]),
+            (MonitorCall::Problems, &[1, 13, 4]),
+        ] {
+            assert_eq!(encode(&PeerRequest::Monitor(call))[..], *expected);
+        }
+        let reported = Reported {
+            activity: Activity {
+                id,
+                node: NodeId::new(2).unwrap(),
+                kind: ActivityKind::Mount,
+                user: Some("u".to_owned()),
+                client: "c".to_owned(),
+                age: Duration::new(4, 5),
+                is_idle: false,
+                holds_writer: true,
+                sql: "s".to_owned(),
+            },
+            link: id,
+            is_client_side: true,
+        };
+        let totals = StatementTotals {
+            calls: 1,
+            errors: 2,
+            rows: 3,
+            total: Duration::new(4, 5),
+            max: Duration::new(6, 7),
+        };
+        for (response, expected) in [
+            (
+                MonitorResponse::Activity(vec![reported]),
+                &b"\x00\x01\x07\x02\x03\x01\x01u\x01c\x04\x05\x00\x01\x01s\x07\x01"[..],
+            ),
+            (
+                MonitorResponse::Canceled(CancelOutcome::NotFound),
+                b"\x01\x04",
+            ),
+            (
+                MonitorResponse::Statistics(vec![("s".to_owned(), totals)]),
+                b"\x02\x01\x01s\x01\x02\x03\x04\x05\x06\x07",
+            ),
+            (
+                MonitorResponse::Problems(vec![ProblemKind::NoLeader.with("m")]),
+                b"\x03\x01\x09no_leader\x01m",
+            ),
+        ] {
+            let bytes = [&[1, 10], expected].concat();
+            assert_eq!(encode(&PeerResponse::Monitor(response))[..], bytes);
+        }
+        assert_eq!(encode(&PeerRequest::Role)[..], [1, 14]);
+        let offer = PeerResponse::Role(RoleOffer {
+            failure_domain: "a".to_owned(),
+            priority: -1,
+            may_vote: true,
+            is_healthy: false,
+            pass: b"p".to_vec(),
+        });
+        assert_eq!(encode(&offer)[..], *b"\x01\x0b\x01a\x01\x01\x00\x01p");
+    }
+}

@@ -1,0 +1,154 @@
+//! The node's implementation of [`Monitor`], which asks every member for its part.
+
+use super::activity::{LocalActivity, ask, merge};
+use super::admin::NodeService;
+use crate::peer::{MonitorCall, MonitorResponse};
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use sqlrep_core::NodeId;
+use sqlrep_service::monitor::{
+    Activity, ActivityId, CancelOutcome, Gathered, Monitor, Problem, ProblemKind, ProblemSource,
+    StatementTotals,
+};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl NodeService {
+    fn local_activity(&self) -> LocalActivity<'_> {
+        LocalActivity {
+            peers: &self.peers,
+            database: &self.database,
+        }
+    }
+
+    /// Responds to a call from any member, including this node.
+    pub(super) async fn serve_monitor(&self, call: MonitorCall) -> MonitorResponse {
+        let local = self.local_activity();
+        match call {
+            MonitorCall::Activity => MonitorResponse::Activity(local.list()),
+            MonitorCall::Cancel(id) => MonitorResponse::Canceled(local.cancel(id).await),
+            MonitorCall::CancelWrite(name) => {
+                local.cancel_write(name);
+                // Only the client's node learns the outcome.
+                MonitorResponse::Canceled(CancelOutcome::NotFound)
+            }
+            MonitorCall::Statistics { reset } => {
+                MonitorResponse::Statistics(self.database.tracker.statistics(reset))
+            }
+            MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
+        }
+    }
+
+    /// Returns one call for each member, and for this node even if it isn't a member.
+    fn ask_all(
+        &self,
+        call: MonitorCall,
+    ) -> impl Iterator<Item = impl Future<Output = (NodeId, Result<MonitorResponse, String>)>> {
+        let cluster = self.peers.member.membership().borrow().clone();
+        let nodes: BTreeSet<_> =
+            (cluster.members.keys().copied().chain([self.peers.node])).collect();
+        nodes.into_iter().map(move |node| async move {
+            let response = match node == self.peers.node {
+                true => Ok(Box::pin(self.serve_monitor(call)).await),
+                false => Box::pin(ask(&self.peers, node, call)).await,
+            };
+            (node.name(), response)
+        })
+    }
+
+    async fn gather<T>(
+        &self,
+        call: MonitorCall,
+        unwrap: fn(NodeId, MonitorResponse) -> Option<Vec<T>>,
+    ) -> Gathered<T> {
+        let (mut items, mut missing) = (Vec::new(), Vec::new());
+        for (node, response) in join_all(self.ask_all(call)).await {
+            let unexpected = || "it sent an unexpected response".to_owned();
+            match response.and_then(|response| unwrap(node, response).ok_or_else(unexpected)) {
+                Ok(more) => items.extend(more),
+                Err(why) => missing.push((node, why)),
+            }
+        }
+        Gathered { items, missing }
+    }
+}
+
+#[async_trait]
+impl Monitor for NodeService {
+    async fn activity(&self) -> Gathered<Activity> {
+        let gather = self.gather(MonitorCall::Activity, |_, response| match response {
+            MonitorResponse::Activity(parts) => Some(parts),
+            _ => None,
+        });
+        let Gathered { items, missing } = gather.await;
+        let mut items = merge(items);
+        for activity in &mut items {
+            activity.node = activity.node.name();
+        }
+        Gathered { items, missing }
+    }
+
+    async fn cancel(&self, id: ActivityId) -> (CancelOutcome, Vec<(NodeId, String)>) {
+        let mut calls: FuturesUnordered<_> = self.ask_all(MonitorCall::Cancel(id)).collect();
+        let mut missing = Vec::new();
+        while let Some((node, response)) = calls.next().await {
+            match response {
+                Ok(MonitorResponse::Canceled(outcome)) if outcome != CancelOutcome::NotFound => {
+                    tracing::info!(%id, ?outcome, "an operator asked to cancel a statement");
+                    return (outcome, Vec::new());
+                }
+                Ok(_) => {}
+                Err(why) => missing.push((node, why)),
+            }
+        }
+        (CancelOutcome::NotFound, missing)
+    }
+
+    async fn cancel_by_key(&self, key: &str) -> CancelOutcome {
+        let (local, mut running) = (self.local_activity(), self.database.tracker.running());
+        running.retain(|call| {
+            let caller = call.caller.as_deref();
+            caller.is_some_and(|caller| caller.has_cancel_key(key))
+        });
+        let outcomes = join_all(running.iter().map(|call| local.cancel_call(call))).await;
+        let worst = [CancelOutcome::TooLate, CancelOutcome::Finished];
+        let worst = worst.into_iter().find(|outcome| outcomes.contains(outcome));
+        (worst.or(outcomes.first().copied())).unwrap_or(CancelOutcome::NotFound)
+    }
+
+    async fn statistics(&self, reset: bool) -> Gathered<(String, StatementTotals)> {
+        let call = MonitorCall::Statistics { reset };
+        let gather = self.gather(call, |_, response| match response {
+            MonitorResponse::Statistics(statements) => Some(statements),
+            _ => None,
+        });
+        let Gathered { items, missing } = gather.await;
+        let mut sums = BTreeMap::<String, StatementTotals>::new();
+        for (text, totals) in items {
+            sums.entry(text).or_default().add(&totals);
+        }
+        let mut items = Vec::from_iter(sums);
+        items.sort_by_key(|(_, totals)| Reverse(totals.total));
+        Gathered { items, missing }
+    }
+
+    fn own_problems(&self) -> Vec<Problem> {
+        self.problems.of(self, &self.peers.member.status())
+    }
+
+    async fn problems(&self) -> Gathered<(NodeId, Problem)> {
+        let gather = self.gather(MonitorCall::Problems, |node, response| match response {
+            MonitorResponse::Problems(all) => Some(all.into_iter().map(|it| (node, it)).collect()),
+            _ => None,
+        });
+        let mut gathered = gather.await;
+        let rank = |kind: &str| ProblemKind::ALL.iter().position(|it| it.name() == kind);
+        (gathered.items).sort_by_key(|(_, problem)| rank(&problem.kind));
+        gathered
+    }
+
+    fn watch(&self, source: ProblemSource) {
+        self.problems.watch(source);
+    }
+}

@@ -1,0 +1,151 @@
+//! Listing and canceling transactions and waiting writes. A statement takes no simulated time, so
+//! the end-to-end tests cover the cancellation of running statements.
+
+use super::mode::test_in_both_modes;
+use super::sessions::{leader, query_integer, request_of, start_with_rows};
+use super::world::{LIMIT, World, simulated};
+use sqlrep_core::{IdempotencyKey, Retry};
+use sqlrep_node::Node;
+use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
+use sqlrep_service::{SessionOptions, WriteOptions};
+use sqlrep_sql::Begin;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const COUNT: &str = "SELECT count(*) FROM t";
+
+async fn activity(node: &Node) -> Vec<Activity> {
+    sleep(Duration::from_millis(100)).await;
+    let all = node.admin().monitor().unwrap().activity().await;
+    assert_eq!(all.missing, []);
+    all.items
+}
+
+async fn cancel(node: &Node, activity: &Activity) -> CancelOutcome {
+    node.admin().monitor().unwrap().cancel(activity.id).await.0
+}
+
+fn transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node() {
+    simulated(async || {
+        let mut world = World::new(1);
+        let nodes = start_with_rows(&mut world).await;
+        let at = leader(&nodes);
+        let (client, operator) = (&nodes[(at + 1) % 3], &nodes[(at + 2) % 3]);
+        let before = query_integer(client, COUNT).await;
+        let options = SessionOptions {
+            idle_max: LIMIT,
+            ..SessionOptions::new(Begin::Immediate)
+        };
+        let database = client.database();
+        let session = database.open(options.clone()).await.unwrap();
+        database
+            .run(session, request_of(&["DELETE FROM t WHERE id > 0"]))
+            .await
+            .unwrap();
+
+        let key = Some(IdempotencyKey::new("key").unwrap());
+        for (node, key) in [(client, None), (client, key), (&nodes[at], None)] {
+            let (database, wait_max) = (node.database(), None);
+            let insert = request_of(&["INSERT INTO t (x) VALUES ('hush')"]);
+            let write = database.execute(insert, WriteOptions { wait_max, key });
+            let (written, outcome) = tokio::join!(write, async {
+                let all = activity(operator).await;
+                let shown = Vec::from_iter(
+                    all.iter()
+                        .map(|it| (it.kind, it.is_idle, it.holds_writer, &*it.sql)),
+                );
+                let holder = (
+                    ActivityKind::Transaction,
+                    true,
+                    true,
+                    "DELETE FROM t WHERE id > ?",
+                );
+                let waiting = (
+                    ActivityKind::Write,
+                    false,
+                    false,
+                    "INSERT INTO t (x) VALUES (?)",
+                );
+                assert_eq!(shown, [holder, waiting]);
+                assert_eq!((all[0].node, all[1].node), (client.id(), node.id()));
+                cancel(operator, &all[1]).await
+            });
+            assert_eq!(outcome, CancelOutcome::Canceled);
+            assert_eq!(written.unwrap_err().retry(), Retry::Useless);
+        }
+        let (second, outcome) = tokio::join!(database.open(options), async {
+            cancel(operator, &activity(operator).await[1]).await
+        });
+        assert!(second.is_err() && outcome == CancelOutcome::Canceled);
+
+        let holder = activity(operator).await.remove(0);
+        assert_eq!(cancel(operator, &holder).await, CancelOutcome::Canceled);
+        let error = database.commit(session).await.unwrap_err();
+        assert!(error.to_string().contains("canceled"), "{error}");
+        assert_eq!(cancel(operator, &holder).await, CancelOutcome::NotFound);
+        sleep(LIMIT).await;
+        assert_eq!(activity(operator).await, []);
+        assert_eq!(query_integer(client, COUNT).await, before);
+    });
+}
+
+fn proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named() {
+    simulated(async || {
+        let mut world = World::new(2);
+        let nodes = start_with_rows(&mut world).await;
+        let node = &nodes[leader(&nodes)];
+        let (admin, database) = (node.admin(), node.database());
+        let monitor = admin.monitor().unwrap();
+        assert_eq!(monitor.problems().await.items, []);
+        world.network.isolate(node.id());
+        let write = database.execute(request_of(&["DELETE FROM t"]), WriteOptions::default());
+        let (written, ()) = tokio::join!(biased; write, async {
+            let all = monitor.activity().await;
+            assert_eq!((all.items.len(), all.missing.len()), (1, 2));
+            assert_eq!(monitor.cancel(all.items[0].id).await.0, CancelOutcome::TooLate);
+        });
+        assert_eq!(written.unwrap_err().retry(), Retry::Ambiguous);
+        let kinds = Vec::from_iter(monitor.own_problems().into_iter().map(|it| it.kind));
+        assert_eq!(
+            kinds,
+            ["no_leader", "member_unreachable", "member_unreachable"]
+        );
+    });
+}
+
+fn statistics_of_all_nodes_are_summed_by_statement() {
+    simulated(async || {
+        let mut world = World::new(3);
+        let nodes = start_with_rows(&mut world).await;
+        let admin = nodes[0].admin();
+        assert!(
+            !admin
+                .monitor()
+                .unwrap()
+                .statistics(true)
+                .await
+                .items
+                .is_empty()
+        );
+        for (number, node) in (100..).zip(&nodes) {
+            let insert = format!("INSERT INTO t (id) VALUES ({number}), ({number}0)");
+            let request = request_of(&[&insert, "-- nothing", &insert, "SELECT 'it's hush'"]);
+            node.database()
+                .execute(request, WriteOptions::default())
+                .await
+                .unwrap();
+        }
+        let all = admin.monitor().unwrap().statistics(false).await.items;
+        let shown = Vec::from_iter(
+            all.iter()
+                .map(|(sql, it)| (&**sql, it.calls, it.errors, it.rows)),
+        );
+        assert_eq!(shown, [("INSERT INTO t (id) VALUES (?), …", 6, 3, 6)]);
+    });
+}
+
+test_in_both_modes!(
+    transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node,
+    proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named,
+    statistics_of_all_nodes_are_summed_by_statement,
+);
