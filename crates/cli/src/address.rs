@@ -23,6 +23,10 @@ impl Address {
         }
     }
 
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
     pub(crate) const fn port(&self) -> u16 {
         self.port
     }

@@ -1,10 +1,12 @@
 //! The list of commands. The doc comments are their help texts.
 
+use crate::activity::{ActivityArguments, CancelArguments, StatisticsArguments};
 use crate::bench::Bench;
 use crate::changes::ChangesArguments;
 use crate::check::CheckArguments;
 use crate::cluster::ClusterArguments;
 use crate::files::{BackupArguments, LoadArguments};
+use crate::init::InitArguments;
 use crate::library::{LibraryArguments, RunArguments};
 use crate::mount::MountArguments;
 use crate::node::NodeCommand;
@@ -27,6 +29,8 @@ pub(crate) struct Program {
 /// The commands of `sqlrep`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Write the configuration of a node with TLS and an administrator
+    Init(InitArguments),
     /// Run a node
     Node(NodeCommand),
     /// Run a node with rqlited's flags. This is the default if the binary is named rqlited
@@ -54,6 +58,12 @@ pub(crate) enum Command {
     Changes(ChangesArguments),
     /// Show the status of a node and its cluster, or of a SQLite file's continuous backup
     Status(StatusArguments),
+    /// List the running statements and open transactions of a cluster
+    Activity(ActivityArguments),
+    /// Cancel a statement, or roll back a transaction
+    Cancel(CancelArguments),
+    /// Show the statements that a cluster has spent the most time on
+    Statistics(StatisticsArguments),
     /// List or change the members of a cluster
     Nodes(NodesArguments),
     /// Show the settings of a cluster, or change them at runtime
@@ -82,4 +92,7 @@ pub(crate) enum Command {
     Recover(RecoverArguments),
     /// Run benchmarks on this host
     Bench(Bench),
+    /// Write the manual pages and shell completions into a directory such as /usr/share
+    #[command(hide = true)]
+    PackageFiles { share: std::path::PathBuf },
 }

@@ -1,4 +1,4 @@
-//! A blocking HTTP client for one node.
+//! A blocking HTTP client for one node at a time.
 //!
 //! Timeouts and size limits keep a node from hanging a command or exhausting its memory. A redirect
 //! is reported as an error and never followed, because it may lead to a host that the user didn't
@@ -17,12 +17,16 @@ use std::fmt;
 use std::io::Read;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 const HTTPS: &str = "https://";
 
 /// Timeout for a request. It is longer than the node's own default timeout of 30 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Timeout for a request whose failure has a fallback.
+const QUICK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum size of a response that is read into memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
@@ -128,8 +132,12 @@ pub(crate) struct ClientAuth {
 #[derive(Clone)]
 pub(crate) struct Client {
     connections: Connections,
-    target: Target,
+    /// The nodes to use, of which there is at least one.
+    targets: Arc<[Target]>,
+    /// The index of the node that is in use. All copies of a client change their node together.
+    current: Arc<AtomicUsize>,
     credentials: Option<Credentials>,
+    cancel_key: Option<String>,
     limit: TimeLimit,
 }
 
@@ -137,10 +145,47 @@ impl Client {
     pub(crate) fn with_auth(target: Target, auth: ClientAuth) -> Self {
         Self {
             connections: Connections::new(auth.certificates),
-            target,
+            targets: [target].into(),
+            current: Arc::default(),
             credentials: auth.credentials,
+            cancel_key: None,
             limit: TimeLimit::Total(REQUEST_TIMEOUT),
         }
+    }
+
+    /// Adds more nodes, and selects the first node that is ready, or else the first that responds.
+    /// A request whose node can't be reached is sent to the next node.
+    pub(crate) fn with_alternatives(mut self, others: &[Target]) -> Self {
+        if others.is_empty() {
+            return self;
+        }
+        self.targets = self.targets.iter().chain(others).cloned().collect();
+        let mut responding = None;
+        for (index, target) in self.targets.iter().enumerate() {
+            let probe = self.streaming(target.clone(), QUICK_TIMEOUT);
+            match probe.get("/readyz?timeout=1s") {
+                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) => responding = responding.or(Some(index)),
+                // A user may lack the permission for this request.
+                Ok(_) => {
+                    responding = Some(index);
+                    break;
+                }
+                Err(_) => {}
+            }
+        }
+        self.current = Arc::new(responding.unwrap_or(0).into());
+        self
+    }
+
+    /// Makes the client's statements cancelable with `key`.
+    pub(crate) fn with_cancel_key(mut self, key: String) -> Self {
+        self.cancel_key = Some(key);
+        self
+    }
+
+    /// Returns a client for the same node with a short timeout.
+    pub(crate) fn quick(&self) -> Self {
+        self.with_limit(TimeLimit::Total(QUICK_TIMEOUT))
     }
 
     /// Returns a client for the same node without a request timeout, for SQL and file transfers.
@@ -157,7 +202,8 @@ impl Client {
     /// node sends nothing for `silence_max`.
     pub(crate) fn streaming(&self, target: Target, silence_max: Duration) -> Self {
         Self {
-            target,
+            targets: [target].into(),
+            current: Arc::default(),
             ..self.with_limit(TimeLimit::Silence(silence_max))
         }
     }
@@ -170,11 +216,18 @@ impl Client {
     }
 
     pub(crate) fn target(&self) -> &Target {
-        &self.target
+        &self.targets[self.current.load(Ordering::Relaxed) % self.targets.len()]
+    }
+
+    /// Returns all nodes, beginning with the one that is in use.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Target> {
+        let count = self.targets.len();
+        let first = self.current.load(Ordering::Relaxed) % count;
+        self.targets.iter().cycle().skip(first).take(count)
     }
 
     fn unreachable(&self, cause: impl ToString) -> ClientError {
-        let (target, cause) = (self.target.clone(), cause.to_string());
+        let (target, cause) = (self.target().clone(), explain(cause.to_string()));
         ClientError::Unreachable { target, cause }
     }
 
@@ -188,7 +241,7 @@ impl Client {
 
     fn prepare<B>(&self, head: Builder, path: &str, body: B) -> Result<Request<B>, ClientError> {
         let mut head = head
-            .uri(format!("{}{path}", self.target))
+            .uri(format!("{}{path}", self.target()))
             .header(USER_AGENT, concat!("sqlrep/", env!("CARGO_PKG_VERSION")));
         if let Some(credentials) = &self.credentials {
             let header = HeaderValue::try_from(credentials.header());
@@ -196,13 +249,33 @@ impl Client {
             header.set_sensitive(true);
             head = head.header(AUTHORIZATION, header);
         }
+        if let Some(key) = &self.cancel_key {
+            head = head.header("x-sqlrep-cancel-key", key);
+        }
         head.body(body).map_err(|error| self.unreachable(error))
     }
 
+    /// Sends a request to the first node that accepts a connection. `failed` converts the error.
+    fn send_to_any(
+        &self,
+        request: impl Fn() -> Result<Request<String>, ClientError>,
+        failed: fn(&Self, RequestError) -> ClientError,
+    ) -> Result<Response<Body>, ClientError> {
+        let mut untried = self.targets.len();
+        loop {
+            untried -= 1;
+            match self.connections.send(request()?, self.limit) {
+                Err(RequestError::Connect(_)) if untried > 0 => {
+                    self.current.fetch_add(1, Ordering::Relaxed);
+                }
+                sent => return sent.map_err(|error| failed(self, error)),
+            }
+        }
+    }
+
     fn start_get(&self, path: &str) -> Result<Response<Body>, ClientError> {
-        let request = self.prepare(Request::builder(), path, String::new())?;
-        let sent = self.connections.send(request, self.limit);
-        sent.map_err(|error| self.unreachable(error))
+        let request = || self.prepare(Request::builder(), path, String::new());
+        self.send_to_any(request, Self::unreachable)
     }
 
     /// Runs statements at a read consistency level. Each statement is a SQL string, or an array of
@@ -238,15 +311,16 @@ impl Client {
         key: Option<&str>,
         body: &str,
     ) -> Result<RawResponse, ClientError> {
-        let mut head = Request::builder()
-            .method(method)
-            .header("content-type", "application/json");
-        if let Some(key) = key {
-            head = head.header("idempotency-key", key);
-        }
-        let request = self.prepare(head, path, body.to_owned())?;
-        let sent = self.connections.send(request, self.limit);
-        let response = sent.map_err(|error| self.failed_write(error))?;
+        let request = || {
+            let mut head = Request::builder()
+                .method(method)
+                .header("content-type", "application/json");
+            if let Some(key) = key {
+                head = head.header("idempotency-key", key);
+            }
+            self.prepare(head, path, body.to_owned())
+        };
+        let response = self.send_to_any(request, Self::failed_write)?;
         let unknown = response.headers().contains_key("x-sqlrep-outcome");
         let has_level = response.headers().contains_key("x-sqlrep-level");
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
@@ -342,6 +416,17 @@ impl Client {
 
     fn get(&self, path: &str) -> Result<(StatusCode, String), ClientError> {
         read(self.start_get(path)?).map_err(ClientError::Malformed)
+    }
+}
+
+/// Replaces the TLS library's names for the two usual mistakes.
+fn explain(cause: String) -> String {
+    if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
+        "the node's certificate isn't signed by a trusted CA (UnknownIssuer)".to_owned()
+    } else if cause.contains("InvalidContentType") {
+        "the node doesn't use TLS, so its address begins with http://".to_owned()
+    } else {
+        cause
     }
 }
 

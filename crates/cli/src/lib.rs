@@ -3,6 +3,7 @@
 //!
 //! | Command | Purpose |
 //! | --- | --- |
+//! | `sqlrep init` | Writes the configuration of a secure node |
 //! | `sqlrep node` | Runs a node |
 //! | `sqlrep cluster` | Runs a trial cluster on the local host |
 //! | `sqlrep rqlited` | Runs a node with rqlited's flags |
@@ -11,6 +12,7 @@
 //! | `sqlrep shell` | Runs SQL on a node |
 //! | `sqlrep changes` | Prints the change feed |
 //! | `sqlrep status` | Shows the status of a node and its cluster |
+//! | `sqlrep activity`, `cancel`, `statistics` | List, cancel and sum up statements |
 //! | `sqlrep nodes` | Lists or changes the members of a cluster |
 //! | `sqlrep settings` | Shows or changes the settings of a cluster |
 //! | `sqlrep password` | Hashes a password for the users file |
@@ -26,6 +28,7 @@
 //! logs to standard error. [`Exit`] lists the exit codes.
 #![forbid(unsafe_code)]
 
+mod activity;
 mod address;
 mod arguments;
 mod bench;
@@ -36,12 +39,15 @@ mod client;
 mod cluster;
 mod exit;
 mod files;
+mod init;
 mod library;
 mod logging;
 mod mount;
 mod node;
 mod nodes;
+mod package_files;
 mod password;
+mod profile;
 mod recover;
 mod remote;
 mod replicas;
@@ -94,6 +100,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         descriptors::raise_limit();
     }
     match program.command {
+        Command::Init(arguments) => init::run(&arguments),
         Command::Node(command) => node::run(&command),
         Command::Rqlited { words } => rqlited::run(&words),
         Command::Cluster(arguments) => cluster::run(&arguments),
@@ -103,6 +110,9 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Shell(arguments) => shell::run(&arguments),
         Command::Changes(arguments) => changes::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
+        Command::Activity(arguments) => activity::list(&arguments),
+        Command::Cancel(arguments) => activity::cancel(&arguments),
+        Command::Statistics(arguments) => activity::statistics(&arguments),
         Command::Nodes(arguments) => nodes::run(&arguments),
         Command::Settings(arguments) => settings::run(&arguments),
         Command::Password => password::run(),
@@ -116,6 +126,9 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Check(arguments) => check::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
+        Command::PackageFiles { share } => {
+            package_files::run(usage::configure(Program::command()), &share)
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use crate::remote::NodeAddress;
 use crate::{status, terminal};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use sqlrep_core::NodeId;
 
 /// Flags of `sqlrep nodes`.
 #[derive(Args, Clone, Debug)]
@@ -62,6 +63,29 @@ fn change(client: &Client, change: &NodesChange) -> Result<(), ClientError> {
         NodesChange::Demote { node } => ("POST", "/demote", Some(node)),
         NodesChange::Transfer { node } => ("POST", "/leader", node.as_ref()),
     };
+    if let NodesChange::Remove { node } = change {
+        check_is_member(client, node)?;
+    }
     let body = node.map_or(Value::Null, |node| json!({ "id": node }));
     client.send_command(method, path, &body)
+}
+
+/// The API reports success for the removal of an unknown node, as rqlite's does, which would hide a
+/// typing mistake.
+fn check_is_member(client: &Client, name: &str) -> Result<(), ClientError> {
+    // A user may have the permission to remove members without the permission to list them.
+    let Ok(status) = client.json("/status") else {
+        return Ok(());
+    };
+    let members = status["store"]["nodes"].as_array().into_iter().flatten();
+    let names: Vec<&str> = members.filter_map(|member| member["id"].as_str()).collect();
+    let is_it =
+        |known: &&str| *known == name || NodeId::from_name(known) == NodeId::from_name(name);
+    match names.is_empty() || names.iter().any(is_it) {
+        true => Ok(()),
+        false => Err(ClientError::Rejected(format!(
+            "node {name} is not a member; the members are {}",
+            names.join(", ")
+        ))),
+    }
 }

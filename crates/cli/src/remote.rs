@@ -2,11 +2,14 @@
 
 use crate::client::{Client, ClientAuth, Target};
 use crate::exit::Exit;
+use crate::profile::Profile;
 use crate::{password, terminal};
 use clap::Args;
 use sqlrep_access::{Connector, Credentials, Identity, Trust, read_text};
 use std::path::PathBuf;
 use std::sync::Arc;
+
+const DEFAULT_TARGET: &str = "http://127.0.0.1:4001";
 
 /// The environment variable that holds the password.
 const PASSWORD: &str = "SQLREP_PASSWORD";
@@ -17,15 +20,21 @@ const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 /// The address of a node, with the TLS settings and credentials for connecting to it.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeAddress {
-    /// URL of the node's HTTP API, with http:// or https://. Default: http://127.0.0.1:4001
+    /// URL of the node's HTTP API, with http:// or https://. Of several URLs, separated by commas,
+    /// the first that works is used. Default: those of the profile, or http://127.0.0.1:4001
     #[arg(
         long = "addr",
         env = "SQLREP_ADDR",
         value_name = "URL",
-        default_value = "http://127.0.0.1:4001",
-        hide_default_value = true
+        value_delimiter = ','
     )]
-    pub(crate) target: Target,
+    targets: Vec<Target>,
+
+    /// Saved addresses and credentials: a file, a directory of sqlrep init, or NAME for
+    /// ~/.config/sqlrep/NAME.toml. Default: without --addr, the profile named default, or else the
+    /// one in /etc/sqlrep
+    #[arg(long, env = "SQLREP_CLIENT_PROFILE", value_name = "NAME")]
+    profile: Option<PathBuf>,
 
     /// User name. The password is read from --password-file or SQLREP_PASSWORD, or is prompted for.
     /// Default: no authentication
@@ -67,15 +76,47 @@ pub(crate) struct NodeAddress {
 impl NodeAddress {
     /// Returns a client for the node. On failure, prints the error and returns the exit code.
     pub(crate) fn client(&self) -> Result<Client, Exit> {
-        let auth = self.auth().map_err(|why| {
+        let client = self.clone().with_profile().and_then(|it| it.connect());
+        client.map_err(|why| {
             terminal::error(why);
             Exit::Usage
-        })?;
-        Ok(Client::with_auth(self.target.clone(), auth))
+        })
     }
 
-    fn auth(&self) -> Result<ClientAuth, String> {
-        let certificates = match self.target.is_encrypted() {
+    /// Takes what the flags omit from the profile. A default profile applies only without --addr,
+    /// so that its password never reaches another server.
+    fn with_profile(mut self) -> Result<Self, String> {
+        let profile = match &self.profile {
+            Some(name) => Profile::find(name)?,
+            None if self.targets.is_empty() => Profile::find_default()?,
+            None => return Ok(self),
+        };
+        if self.targets.is_empty() {
+            self.targets = profile.targets()?;
+        }
+        if self.user.is_none() || self.user == profile.user {
+            let saved = profile.password_file;
+            let saved = saved.filter(|_| std::env::var_os(PASSWORD).is_none());
+            (self.user, self.password_file) = (profile.user, self.password_file.or(saved));
+        }
+        if self.client_cert.is_none() {
+            (self.client_cert, self.client_key) = (profile.client_cert, profile.client_key);
+        }
+        self.ca_cert = self.ca_cert.or(profile.ca_cert);
+        Ok(self)
+    }
+
+    fn connect(&self) -> Result<Client, String> {
+        let default = DEFAULT_TARGET.parse()?;
+        let (first, others) = self.targets.split_first().unwrap_or((&default, &[]));
+        if (others.iter()).any(|other| other.is_encrypted() != first.is_encrypted()) {
+            return Err("the addresses must all begin with https://, or none of them".to_owned());
+        }
+        Ok(Client::with_auth(first.clone(), self.auth(first)?).with_alternatives(others))
+    }
+
+    fn auth(&self, target: &Target) -> Result<ClientAuth, String> {
+        let certificates = match target.is_encrypted() {
             true => Some(Arc::new(self.certificates()?)),
             false => None,
         };

@@ -64,13 +64,29 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
 
 /// Formats the node's status and the member list as one JSON object.
 fn format_json(client: &Client) -> Result<String, ClientError> {
-    let both = json!({ "status": client.json("/status")?, "nodes": members(client)? });
-    Ok(format!("{both:#}\n"))
+    let status = client.json("/status")?;
+    let problems = problems(client, &status)?;
+    let all = json!({ "status": status, "nodes": members(client)?, "problems": problems });
+    Ok(format!("{all:#}\n"))
+}
+
+/// Returns the problems of all members, or null if the node runs a release without that list.
+fn problems(client: &Client, status: &Value) -> Result<Value, ClientError> {
+    if status.pointer("/sqlrep/problems").is_none() {
+        return Ok(Value::Null);
+    }
+    Ok(client.json("/v1/problems")?["problems"].take())
 }
 
 /// Formats the node's status, followed by the members that the node knows of.
 pub(crate) fn summary(client: &Client) -> Result<String, ClientError> {
-    let mut text = node_lines(&client.json("/status")?);
+    let status = client.json("/status")?;
+    let mut text = node_lines(&status);
+    for problem in problems(client, &status)?.as_array().into_iter().flatten() {
+        let (node, message) = (text_at(problem, "/node"), text_at(problem, "/message"));
+        writeln!(text, "problem    node {node}: {message}")
+            .expect("writing to a String can't fail");
+    }
     text.push('\n');
     text.push_str(&nodes(client)?);
     Ok(text)
@@ -98,7 +114,7 @@ fn members(client: &Client) -> Result<Value, ClientError> {
 }
 
 /// Returns the value at a JSON pointer as text, or `-` if it is absent or empty.
-fn text_at(value: &Value, pointer: &str) -> String {
+pub(crate) fn text_at(value: &Value, pointer: &str) -> String {
     match value.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
         Some(Value::String(text)) if text.is_empty() => "-".to_owned(),
@@ -149,12 +165,14 @@ fn node_lines(status: &Value) -> String {
     ];
     let problems = problems.map(|(name, pointer)| (name, one(pointer)));
     let problems = problems.iter().filter(|(_, why)| why != "-");
+    let backup = backup_state(&status["sqlrep"]["backup"]).map(|state| ("backup", state));
     let names = texts_at(status, "/extensions/names").join(", ");
     let extensions = (!names.is_empty()).then_some(("extensions", names));
     let differences = texts_at(status, "/sqlrep/extensions/differences").into_iter();
     let warnings: Vec<_> = differences.map(|text| ("warning", text)).collect();
     lines
         .iter()
+        .chain(&backup)
         .chain(&extensions)
         .chain(problems)
         .chain(&warnings)
@@ -162,6 +180,16 @@ fn node_lines(status: &Value) -> String {
             writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text
         })
+}
+
+fn backup_state(backup: &Value) -> Option<String> {
+    let state = match backup["behind_ms"].as_u64()? {
+        _ if !backup["failing"].is_null() => "failing".to_owned(),
+        _ if backup["backed_up_index"].is_null() => "nothing stored yet".to_owned(),
+        0 => "up to date".to_owned(),
+        millis => format!("{} s behind", millis.div_ceil(1000)),
+    };
+    Some(format!("{}, {state}", text_at(backup, "/place")))
 }
 
 fn node_table(nodes: &Value) -> String {
@@ -223,6 +251,22 @@ mod tests {
         let unhealthy = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
         let text = node_lines(&unhealthy);
         assert!(text.ends_with("out of service page 7\n"), "{text}");
+    }
+
+    #[test]
+    fn backup_is_up_to_date_only_if_it_has_stored_everything() {
+        for (index, behind, failing, expected) in [
+            (Some(1), 0, None, "up to date"),
+            (Some(1), 1, None, "1 s behind"),
+            (Some(1), 0, Some("denied"), "failing"),
+            (None, 0, None, "nothing stored yet"),
+        ] {
+            let backup = json!({
+                "place": "b", "backed_up_index": index, "behind_ms": behind, "failing": failing,
+            });
+            assert_eq!(backup_state(&backup), Some(format!("b, {expected}")));
+        }
+        assert_eq!(backup_state(&Value::Null), None);
     }
 
     #[test]

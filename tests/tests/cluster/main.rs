@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 #![allow(clippy::print_stdout, reason = "tests print their measurements")]
 
+mod activity;
 mod address_changes;
 mod admission;
 mod backups;
@@ -52,6 +53,7 @@ mod mirror;
 mod mode;
 mod names;
 mod poison;
+mod problems;
 mod process;
 mod queued;
 mod reads;

@@ -299,6 +299,13 @@ fn tutorial_runs_from_start_to_end() {
 }
 
 #[test]
+fn production_guide_runs_from_start_to_end() {
+    let mut terminal = Terminal::open(free_addresses(6));
+    terminal.execute("unset SQLREP_ADDR");
+    terminal.run_page("docs/production.md");
+}
+
+#[test]
 fn backup_method_examples_match() {
     Terminal::open(free_addresses(2)).run_page("docs/backup-methods.md");
 }

@@ -3,10 +3,11 @@
 //! Every expected result is a number that is never typed, so that output can't be confused with
 //! echoed input.
 
+use crate::activity::ENDLESS;
 use crate::cluster::Cluster;
 use crate::command::program;
 use crate::process::NodeProcess;
-use crate::waiting::LIMIT;
+use crate::waiting::{LIMIT, until};
 use rexpect::process::WaitStatus;
 use rexpect::reader::Options;
 use rexpect::session::{PtySession, spawn_with_options};
@@ -142,4 +143,31 @@ fn stored_escape_codes_reach_a_pipe_but_not_a_terminal() {
     }
     let piped = program().args(csv).arg(&address).output().unwrap();
     assert_eq!(piped.stdout, "v\n\x1b[35m\u{9b}\n".as_bytes());
+}
+
+/// Waits until the node is running a statement.
+fn wait_for_activity(node: &NodeProcess) {
+    until("the statement runs", || {
+        let (_, listed) = node.get("/v1/activity")?;
+        listed.contains("UNION ALL").then_some(())
+    });
+}
+
+#[test]
+fn ctrl_c_cancels_the_statement_and_the_rest_of_its_line() {
+    let mut cluster = Cluster::with_flags(1, &["--mode=page"]);
+    cluster.start_all();
+    let (node, home) = (&cluster.nodes[0], tempfile::tempdir().unwrap());
+    node.execute_ok("CREATE TABLE measurements (x); INSERT INTO measurements VALUES (40), (2)");
+    let mut terminal = Terminal::start(node, home.path());
+    for start in ["SELECT", "DELETE FROM measurements WHERE x = 40 OR"] {
+        terminal.keys(&format!(
+            "{start} {ENDLESS}; DROP TABLE measurements;{ENTER}"
+        ));
+        wait_for_activity(node);
+        terminal.control('c');
+        terminal.wait_for("error: ");
+        terminal.wait_for(PROMPT);
+        terminal.enter("SELECT sum(x) * 1001 FROM meas\t;", "42042");
+    }
 }

@@ -99,16 +99,16 @@ struct Follower<'a, W> {
 
 /// Prints the changes until the end position, a permanent error or a closed pipe.
 pub(crate) fn run(arguments: &ChangesArguments) -> Exit {
-    let is_encrypted = arguments.node.target.is_encrypted();
+    let client = match arguments.node.client() {
+        Ok(client) => client,
+        Err(exit) => return exit,
+    };
+    let is_encrypted = client.target().is_encrypted();
     let mut others = arguments.fallback.iter();
     if let Some(other) = others.find(|other| other.is_encrypted() != is_encrypted) {
         terminal::error(format!("--fallback {other} must have the scheme of --addr"));
         return Exit::Usage;
     }
-    let client = match arguments.node.client() {
-        Ok(client) => client,
-        Err(exit) => return exit,
-    };
     let mut follower = Follower::new(arguments, terminal::stdout());
     match follower.follow(&client) {
         Stop::End if follower.has_gap => terminal::error("the output is incomplete: it has a gap"),
@@ -122,13 +122,12 @@ pub(crate) fn run(arguments: &ChangesArguments) -> Exit {
 
 impl<'a, W: Write> Follower<'a, W> {
     fn new(arguments: &'a ChangesArguments, out: W) -> Self {
-        let targets = std::iter::once(&arguments.node.target).chain(&arguments.fallback);
         Self {
             arguments,
             out,
             after: arguments.after.clone(),
             until: arguments.until.clone(),
-            targets: targets.cloned().collect(),
+            targets: Vec::new(),
             starts: 0,
             is_reconnecting: false,
             has_gap: false,
@@ -138,6 +137,8 @@ impl<'a, W: Write> Follower<'a, W> {
     /// Tries the nodes in rounds. Gives up after a round in which no stream started, if a node
     /// rejected the request or if no stream has ever started.
     fn follow(&mut self, client: &Client) -> Stop {
+        let targets = client.targets().chain(&self.arguments.fallback);
+        self.targets = targets.cloned().collect();
         loop {
             let (starts, mut failure) = (self.starts, None);
             for target in self.targets.clone() {

@@ -320,6 +320,11 @@ pub(crate) struct NodeArguments {
           help_heading = MEMBERSHIP)]
     pub(crate) leader_priority: Option<i32>,
 
+    /// Rack or zone of this node. With the cluster setting voters, the leader spreads the votes
+    /// over these names. Default: none
+    #[arg(long, env = "SQLREP_FAILURE_DOMAIN", value_name = "NAME", help_heading = MEMBERSHIP)]
+    pub(crate) failure_domain: Option<String>,
+
     /// Destination of the cluster's continuous backup, as a URL (see docs/backups.md). Use the same
     /// value on all nodes. Default: none
     #[arg(long, env = "SQLREP_BACKUP", value_name = "URL", help_heading = BACKUP)]
@@ -583,6 +588,11 @@ pub(crate) struct NodeArguments {
     /// Format of the log. Default: text
     #[arg(long, env = "SQLREP_LOG_FORMAT", help_heading = TELEMETRY)]
     pub(crate) log_format: Option<LogFormat>,
+
+    /// Log each request whose statements run for this time, without their literals and parameters.
+    /// 0s disables that log. Default: 1s
+    #[arg(long, env = "SQLREP_SLOW_QUERY_TIME", value_name = "DURATION", help_heading = TELEMETRY)]
+    pub(crate) slow_query_time: Option<Period>,
 
     /// OpenTelemetry collector to which the metrics of /metrics are exported over gRPC, as
     /// HOST:PORT or a URL. Default: none

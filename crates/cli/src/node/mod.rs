@@ -18,6 +18,7 @@ mod discovery;
 mod file;
 #[cfg(test)]
 mod limits;
+mod mistakes;
 mod mount;
 mod ready;
 mod run;
@@ -31,7 +32,7 @@ pub use allocator::set_page_release;
 pub(crate) use run::{run, run_as_rqlited};
 pub(crate) use settings::check_origin;
 pub(crate) use sources::NodeCommand;
-pub(crate) use values::Mode;
+pub(crate) use values::{HTTP_PORT, Mode, RAFT_PORT};
 
 /// Validates a node's settings without starting the node.
 #[cfg(test)]

@@ -2,15 +2,19 @@
 
 use super::settings::NodeSettings;
 use super::sources::NodeCommand;
-use super::{allocator, choose_data, ready};
+use super::{allocator, choose_data, mistakes, ready};
+use crate::arguments::Program;
 use crate::exit::Exit;
 use crate::{logging, terminal};
+use clap::CommandFactory;
 use sqlrep_access::AccessError;
 use sqlrep_core::NodeId;
 use sqlrep_node::{Failure, NodeError, NodeOptions};
 use sqlrep_server::{Server, ServerError};
 use std::io;
+use std::path::Path;
 use tokio::io::AsyncReadExt;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The reason why a node stopped without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -83,18 +87,22 @@ fn startup_exit(error: &NodeError) -> Exit {
 
 /// Runs a node until it is asked to stop or fails.
 pub(crate) fn run(command: &NodeCommand) -> Exit {
-    run_with(command, |node| {
-        // An operator who has nodes removed automatically doesn't mean them to stay away.
-        let reap_after = [node.reap_voter_after, node.reap_learner_after];
-        node.rejoin_after_removal = reap_after.iter().flatten().any(|time| !time.is_zero());
-        Ok(())
-    })
+    run_with(
+        command,
+        |_| (),
+        |node| {
+            // An operator who has nodes removed automatically doesn't mean them to stay away.
+            let reap_after = [node.reap_voter_after, node.reap_learner_after];
+            node.rejoin_after_removal = reap_after.iter().flatten().any(|time| !time.is_zero());
+            Ok(())
+        },
+    )
 }
 
 /// Like [`run`], with rqlited's defaults for what has no flag. `default_id` replaces the advertised
 /// Raft address as the id of a new node.
 pub(crate) fn run_as_rqlited(command: &NodeCommand, default_id: Option<&str>) -> Exit {
-    run_with(command, |node| {
+    run_with(command, create_raft_directory, |node| {
         node.rejoin_after_removal = true;
         let address = default_id.or(node.raft_advertised.as_deref());
         if let (None, Some(address)) = (node.node_id, address) {
@@ -106,8 +114,17 @@ pub(crate) fn run_as_rqlited(command: &NodeCommand, default_id: Option<&str>) ->
     })
 }
 
+/// rqlite's recovery procedure writes `raft/peers.json`, and expects the directory to exist.
+fn create_raft_directory(data: &Path) {
+    if let Err(error) = std::fs::create_dir_all(data.join("raft")) {
+        tracing::warn!(%error, "failed to create the directory for raft/peers.json");
+    }
+}
+
+/// `started` is called with the data directory once the node has accepted it.
 fn run_with(
     command: &NodeCommand,
+    started: fn(&Path),
     adapt: impl FnOnce(&mut NodeOptions) -> Result<(), String>,
 ) -> Exit {
     let prepared = NodeSettings::read(command).and_then(|mut settings| {
@@ -122,13 +139,15 @@ fn run_with(
             return Exit::Usage;
         }
     };
-    for warning in &settings.warnings {
+    let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let unknown = mistakes::unknown_variables(&Program::command(), variables);
+    for warning in settings.warnings.iter().chain(&unknown) {
         terminal::note(&format!("warning: {warning}\n"));
     }
     if settings.has_memory_limit {
         allocator::release_freed_pages();
     }
-    match serve(settings) {
+    match serve(settings, started) {
         Ok(()) => Exit::Ok,
         Err(error) => {
             terminal::error(&error);
@@ -137,11 +156,12 @@ fn run_with(
     }
 }
 
-fn serve(settings: NodeSettings) -> Result<(), RunError> {
+fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
     let mut options = settings.server;
     settings.security.load_into(&mut options)?;
     let node_options = options.node.clone();
     let application = async |server: &Server| {
+        started(&node_options.directory);
         let report_ready = async {
             if let Some(descriptor) = settings.ready_fd {
                 let reported = ready::report(server.node(), &node_options, descriptor).await;
@@ -151,6 +171,7 @@ fn serve(settings: NodeSettings) -> Result<(), RunError> {
         };
         tokio::select! {
             result = report_ready => result,
+            error = ignore_hangups() => Err(ServerError::Runtime(error).into()),
             () = wait_for_end_of_input(), if settings.stop_with_stdin => Ok(()),
         }
     };
@@ -162,6 +183,22 @@ fn serve(settings: NodeSettings) -> Result<(), RunError> {
         }
         result => result,
     }
+}
+
+/// Operators and log rotation send SIGHUP to reload a server, and don't expect it to stop. Returns
+/// only if the handler can't be installed.
+async fn ignore_hangups() -> io::Error {
+    let mut hangups = match signal(SignalKind::hangup()) {
+        Ok(hangups) => hangups,
+        Err(error) => return error,
+    };
+    while hangups.recv().await.is_some() {
+        tracing::warn!(
+            "ignoring SIGHUP: certificates and users are reloaded when their files change, and \
+             other settings need a restart"
+        );
+    }
+    std::future::pending().await
 }
 
 async fn wait_for_end_of_input() {

@@ -7,7 +7,7 @@ use super::arguments::NodeArguments;
 use super::security::Security;
 use super::sources::NodeCommand;
 use super::values::{HTTP_PORT, Mode, Profile, RAFT_PORT};
-use super::{backup, change_feed, discovery, telemetry};
+use super::{backup, change_feed, discovery, mistakes, telemetry};
 use crate::address::Address;
 use crate::logging::{self, LEVEL_DEFAULT, LogFormat};
 use crate::units::{Period, normalize_setting};
@@ -62,6 +62,7 @@ impl NodeSettings {
         server.metrics_exporter = telemetry::exporter(&arguments)?;
         let mut warnings = change_feed::configure(&arguments, &mut server)?;
         warnings.extend(segment_warning(&arguments));
+        warnings.extend(mistakes::readable_secrets(&arguments));
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
         server.optimize_interval = nonzero(arguments.auto_optimize_int);
         server.leave_on_stop = arguments.leave_on_stop.unwrap_or(false);
@@ -131,6 +132,10 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
     node.reap_learner_after = arguments.reap_read_only_node_timeout.map(|period| period.0);
     set(&mut node.profile, arguments.profile.map(Profile::into));
     set(&mut node.leader_priority, arguments.leader_priority);
+    set(&mut node.failure_domain, arguments.failure_domain.clone());
+    if arguments.slow_query_time.is_some() {
+        node.slow_query_time = nonzero(arguments.slow_query_time);
+    }
     let join_timeout = nonzero(arguments.bootstrap_expect_timeout);
     set(&mut node.enter_wait_max, join_timeout);
     let rejoin_wait = arguments.rejoin_wait.map(|period| period.0);

@@ -12,11 +12,14 @@ pub(super) const HELP: &str = "\
 .consistency [LEVEL]  Show or set the read consistency: none, weak, linearizable, strong, auto
 .dump [TABLE …]       Print the database, or the given tables, as SQL
 .extensions           List the extensions that the node has loaded from files
+.headers on|off       Show or hide the column names in tables and CSV
 .help                 Show this help
 .import FILE TABLE    Import the rows of a CSV or TSV file into a table
                       Options: --csv, --skip LINES, --no-header
+.indexes [TABLE]      List the indexes of one table or all tables
 .mode [FORMAT]        Show or set the output format: table, csv, json, line
 .nodes                List the members of the cluster
+.output [FILE]        Write results to a file, or to standard output again
 .quit                 Exit the shell (or press Ctrl-D)
 .read FILE            Run the statements and commands in a file
 .restore FILE         Replace the database with a SQLite file, or load a SQL script
@@ -26,6 +29,7 @@ pub(super) const HELP: &str = "\
 .timer on|off         Show the time that each statement takes
 End SQL statements with a semicolon. BEGIN [IMMEDIATE|READ] opens a transaction, and the prompt
 changes to sqlrep*> until the transaction ends. Quote a name that contains spaces.
+Tab completes a word, and Ctrl-C cancels a statement.
 ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +42,12 @@ pub(super) enum DotCommand {
     Restore(PathBuf),
     /// Sets the consistency level. `None` shows the current level.
     Consistency(Option<Level>),
+    Headers(bool),
     Help,
+    /// Lists the indexes of one table, or of all tables.
+    Indexes(Option<String>),
+    /// Redirects the results to a file. `None` selects standard output.
+    Output(Option<PathBuf>),
     /// Sets the output format. `None` shows the current format.
     Mode(Option<Format>),
     Nodes,
@@ -77,9 +86,14 @@ impl DotCommand {
             (".read", Some(file)) => Ok(Self::Read(file.into())),
             (".read", None) => Err(".read needs a file".to_owned()),
             (".schema", table) => Ok(Self::Schema(table.map(str::to_owned))),
-            (".timer", Some("on")) => Ok(Self::Timer(true)),
-            (".timer", Some("off")) => Ok(Self::Timer(false)),
-            (".timer", _) => Err(".timer needs on or off".to_owned()),
+            (".indexes" | ".indices", table) => Ok(Self::Indexes(table.map(str::to_owned))),
+            (".output", None | Some("stdout")) => Ok(Self::Output(None)),
+            (".output", Some(file)) if file.starts_with('|') => {
+                Err(".output writes only to files; use a pipe in your own shell".to_owned())
+            }
+            (".output", Some(file)) => Ok(Self::Output(Some(file.into()))),
+            (".headers" | ".header", value) => switch(name, value).map(Self::Headers),
+            (".timer", value) => switch(name, value).map(Self::Timer),
             (name, None) => Self::bare(name),
             (name, Some(_)) => match Self::bare(name) {
                 Ok(_) => Err(format!("{name} takes no argument")),
@@ -98,6 +112,14 @@ impl DotCommand {
             ".tables" => Ok(Self::Tables),
             other => Err(format!("unknown command {other}; .help lists the commands")),
         }
+    }
+}
+
+fn switch(name: &str, value: Option<&str>) -> Result<bool, String> {
+    match value.map(str::to_ascii_lowercase).as_deref() {
+        Some("on") => Ok(true),
+        Some("off") => Ok(false),
+        _ => Err(format!("{name} needs on or off")),
     }
 }
 

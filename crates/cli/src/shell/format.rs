@@ -34,6 +34,27 @@ pub(crate) enum Format {
     Line,
 }
 
+/// The narrowest column in which wrapped text is still readable.
+const COLUMN_WIDTH_MIN: usize = 20;
+
+/// The options that apply to the formats.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    /// Whether a table and CSV begin with the column names.
+    pub(super) headers: bool,
+    /// The width of the terminal, if the output goes to one.
+    pub(super) width: Option<u16>,
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self {
+            headers: true,
+            width: None,
+        }
+    }
+}
+
 impl Format {
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -44,15 +65,20 @@ impl Format {
         }
     }
 
+    #[cfg(test)]
+    fn show(self, result: &Rows) -> String {
+        self.lay_out(result, Layout::default())
+    }
+
     /// Formats the rows. Returns an empty string for a statement that has no result columns.
-    pub(super) fn show(self, result: &Rows) -> String {
+    pub(super) fn lay_out(self, result: &Rows, layout: Layout) -> String {
         let (columns, rows) = (&result.columns, &result.values);
         if columns.is_empty() {
             return String::new();
         }
         match self {
-            Self::Table => table(columns, rows),
-            Self::Csv => csv(columns, rows),
+            Self::Table => table(columns, rows, layout),
+            Self::Csv => csv(columns, rows, layout),
             Self::Json => json(columns, rows),
             Self::Line => line(columns, rows),
         }
@@ -98,21 +124,37 @@ fn visible(value: &Value) -> String {
     }
 }
 
-fn table(columns: &[String], rows: &[Vec<Value>]) -> String {
+/// A table that is too wide for the terminal wraps its cells, or becomes one line per value if it
+/// has too many columns for that.
+fn table(columns: &[String], rows: &[Vec<Value>], layout: Layout) -> String {
     let mut table = Table::new();
     table
         .load_style(presets::UTF8_FULL_CONDENSED)
-        .set_content_arrangement(ContentArrangement::Disabled)
-        .set_header(columns.iter().map(|name| escape_control(name)));
+        .set_content_arrangement(ContentArrangement::Disabled);
+    if layout.headers {
+        table.set_header(columns.iter().map(|name| escape_control(name)));
+    }
     for row in rows {
         table.add_row(row.iter().map(visible));
+    }
+    if let Some(width) = layout.width {
+        // Each column has a border and two spaces.
+        let widths = table.column_max_content_widths().into_iter();
+        let narrowest = widths.map(|it| usize::from(it).min(COLUMN_WIDTH_MIN) + 3);
+        if narrowest.sum::<usize>() >= width.into() && !rows.is_empty() {
+            return line(columns, rows);
+        }
+        table.set_content_arrangement(ContentArrangement::Dynamic);
+        table.set_width(width);
     }
     format!("{table}\n")
 }
 
-fn csv(columns: &[String], rows: &[Vec<Value>]) -> String {
+fn csv(columns: &[String], rows: &[Vec<Value>], layout: Layout) -> String {
     let mut text = String::new();
-    csv_row(&mut text, columns.iter().cloned());
+    if layout.headers {
+        csv_row(&mut text, columns.iter().cloned());
+    }
     for row in rows {
         csv_row(&mut text, row.iter().map(plain));
     }
@@ -252,6 +294,25 @@ mod tests {
         );
         assert!(text.contains("NULL"), "{text}");
         assert!(Format::Table.show(&rows(&["x"], &[])).contains('x'));
+    }
+
+    #[test]
+    fn wide_rows_fit_the_terminal_and_lose_nothing() {
+        let layout = Layout {
+            headers: true,
+            width: Some(60),
+        };
+        let long = string(&"x".repeat(50));
+        for (count, is_table) in [(2, true), (3, false)] {
+            let wide = rows(&vec!["a"; count], &[&vec![long.clone(); count]]);
+            let text = Format::Table.lay_out(&wide, layout);
+            assert!(
+                text.lines().all(|line| line.chars().count() <= 60),
+                "{text}"
+            );
+            assert_eq!(text.matches('x').count(), 50 * count);
+            assert_eq!(text.contains('│'), is_table, "{text}");
+        }
     }
 
     #[test]

@@ -6,11 +6,14 @@
 //! shell exits is rolled back.
 
 mod command;
+mod completion;
 mod connection;
 mod format;
 mod hrana;
 mod import;
+mod interrupt;
 mod level;
+mod plan;
 mod read;
 mod session;
 mod stateless;
@@ -21,17 +24,20 @@ use crate::exit::Exit;
 use crate::remote::NodeAddress;
 use crate::terminal;
 use clap::Args;
+use completion::Completion;
 use connection::Connection;
-use format::Format;
+use format::{Format, Layout};
+use interrupt::Interrupts;
 use level::Level;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
-use rustyline::{Config, Editor};
+use rustyline::{CompletionType, Config, Editor};
 use session::{Next, Node, Session, ShellError};
 use sqlrep_env::Env;
 use statements::Statements;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 const HISTORY_LINES_MAX: usize = 1000;
 
@@ -62,12 +68,24 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
     };
     let target = client.target().clone();
     let env = Env::real();
+    let completion = Completion(client.quick());
+    let cancel_key = format!("{:016x}{:016x}", env.entropy.next(), env.entropy.next());
+    let (client, interrupts) = (
+        client.with_cancel_key(cancel_key),
+        Arc::<Interrupts>::default(),
+    );
+    if let Err(error) = interrupts.listen(client.clone()) {
+        return exit_code(Err(error.into()));
+    }
     let mut out = terminal::stdout();
     let mut session = Session {
         node: Connection::new(client.unlimited(), env.clone()),
         clock: &*env.clock,
         out: &mut out,
+        file: None,
+        interrupts,
         format: arguments.format,
+        layout: Layout::default(),
         level: arguments.level,
         timer: false,
         depth: 0,
@@ -76,7 +94,7 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         session.texts(&arguments.commands)
     } else if io::stdin().is_terminal() {
         terminal::note(&format!("sqlrep shell, {target}; .help lists commands\n"));
-        interactive(&mut session)
+        interactive(&mut session, completion)
     } else {
         session.script(io::stdin().lock()).map(drop)
     };
@@ -99,13 +117,18 @@ fn exit_code(done: Result<(), ShellError>) -> Exit {
     }
 }
 
-fn interactive<N: Node>(session: &mut Session<'_, N>) -> Result<(), ShellError> {
+fn interactive<N: Node>(
+    session: &mut Session<'_, N>,
+    completion: Completion,
+) -> Result<(), ShellError> {
     let io_error = |error: ReadlineError| ShellError::Io(io::Error::other(error));
     let config = Config::builder()
+        .completion_type(CompletionType::List)
         .max_history_size(HISTORY_LINES_MAX)
         .map_err(io_error)?
         .build();
-    let mut editor: Editor<(), FileHistory> = Editor::with_config(config).map_err(io_error)?;
+    let mut editor = Editor::with_config(config).map_err(io_error)?;
+    editor.set_helper(Some(completion));
     let history = history_file();
     if let Some(path) = &history {
         warn_about_history(editor.load_history(path));
@@ -119,7 +142,7 @@ fn interactive<N: Node>(session: &mut Session<'_, N>) -> Result<(), ShellError> 
 
 fn prompt<N: Node>(
     session: &mut Session<'_, N>,
-    editor: &mut Editor<(), FileHistory>,
+    editor: &mut Editor<Completion, FileHistory>,
 ) -> Result<(), ReadlineError> {
     let mut pending = Statements::default();
     loop {
@@ -138,6 +161,9 @@ fn prompt<N: Node>(
             Err(error) => return Err(error),
         };
         editor.add_history_entry(&line)?;
+        session.interrupts.reset();
+        let width = editor.dimensions().map(|(columns, _)| columns);
+        session.layout.width = width.filter(|_| io::stdout().is_terminal());
         match session.line(&line, 1, &mut pending) {
             Ok(Next::Quit) => return Ok(()),
             Ok(Next::Continue) => {}

@@ -5,11 +5,12 @@
 
 use super::command::{DotCommand, HELP};
 use super::connection::Connection;
-use super::format::{Format, Rows};
+use super::format::{Format, Layout, Rows};
 use super::import::Import;
+use super::interrupt::Interrupts;
 use super::level::Level;
-use super::read;
 use super::statements::{Part, Statements};
+use super::{plan, read};
 use crate::client::{Client, ClientError};
 use crate::files::{self, FileError};
 use crate::status;
@@ -19,6 +20,7 @@ use sqlrep_script::{Lines, ScriptError, cast_invalid_text};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 /// Maximum nesting depth of `.read`. It stops a file that reads itself.
 const READ_DEPTH_MAX: usize = 16;
@@ -149,7 +151,11 @@ pub(super) struct Session<'a, N> {
     pub(super) node: N,
     pub(super) clock: &'a dyn Clock,
     pub(super) out: &'a mut dyn Write,
+    /// The file that `.output` has selected in place of `out`.
+    pub(super) file: Option<File>,
+    pub(super) interrupts: Arc<Interrupts>,
     pub(super) format: Format,
+    pub(super) layout: Layout,
     pub(super) level: Level,
     pub(super) timer: bool,
     pub(super) depth: usize,
@@ -178,6 +184,9 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a statement or dot command that ends in this line.
     fn part(&mut self, part: &Part, last_line: u64) -> Result<Next, ShellError> {
+        let interrupted =
+            || ShellError::Command("interrupted before the next statement".to_owned());
+        let _running = self.interrupts.begin().ok_or_else(interrupted)?;
         match part {
             Part::Command(command) => {
                 self.command(DotCommand::parse(command).map_err(ShellError::Command)?)
@@ -224,7 +233,10 @@ impl<N: Node> Session<'_, N> {
         let begun = self.clock.now();
         let rows = self.node.execute(statement, &[], self.level)?;
         let took = self.clock.now().since(begun);
-        self.print(&self.format.show(&rows))?;
+        let mut layout = self.layout;
+        layout.width = layout.width.filter(|_| self.file.is_none());
+        let tree = plan::tree(statement, &rows).filter(|_| self.format == Format::Table);
+        self.print(&tree.unwrap_or_else(|| self.format.lay_out(&rows, layout)))?;
         if self.timer {
             self.print(&format!("{:.3} ms\n", took.as_secs_f64() * 1000.0))?;
         }
@@ -240,8 +252,9 @@ impl<N: Node> Session<'_, N> {
     }
 
     fn print(&mut self, text: &str) -> Result<(), ShellError> {
-        self.out.write_all(text.as_bytes())?;
-        Ok(self.out.flush()?)
+        let out = output(&mut self.file, self.out);
+        out.write_all(text.as_bytes())?;
+        Ok(out.flush()?)
     }
 
     fn command(&mut self, command: DotCommand) -> Result<Next, ShellError> {
@@ -250,7 +263,18 @@ impl<N: Node> Session<'_, N> {
             DotCommand::Read(path) => return self.read(&path),
             DotCommand::Help => self.print(HELP)?,
             DotCommand::Backup(file) => self.node.save(&file)?,
-            DotCommand::Dump(tables) => self.node.dump(&tables, self.out)?,
+            DotCommand::Dump(tables) => {
+                self.node.dump(&tables, output(&mut self.file, self.out))?
+            }
+            DotCommand::Headers(on) => self.layout.headers = on,
+            DotCommand::Output(None) => self.file = None,
+            DotCommand::Output(Some(path)) => {
+                let failed = |error| ShellError::Command(format!("{}: {error}", path.display()));
+                self.file = Some(File::create(&path).map_err(failed)?);
+            }
+            DotCommand::Indexes(table) => {
+                self.print_first_column(INDEXES, &[table.as_deref().unwrap_or("%")])?;
+            }
             DotCommand::Restore(file) => self.outside_transaction()?.restore(&file)?,
             DotCommand::Import(import) => self.outside_transaction()?.import(&import)?,
             DotCommand::Consistency(None) => self.print(&format!("{}\n", self.level.name()))?,
@@ -320,6 +344,16 @@ impl<N: Node> Session<'_, N> {
         })
     }
 }
+
+fn output<'a>(file: &'a mut Option<File>, standard: &'a mut dyn Write) -> &'a mut dyn Write {
+    match file {
+        Some(file) => file,
+        None => standard,
+    }
+}
+
+const INDEXES: &str =
+    "SELECT name FROM sqlite_schema WHERE type = 'index' AND tbl_name LIKE ? ORDER BY name";
 
 const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') \
                       AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";

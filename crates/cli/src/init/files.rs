@@ -1,0 +1,99 @@
+//! Creates the files of a configuration, either all of them or none.
+
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+/// Who needs a file, apart from its owner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    Operator,
+    Node,
+}
+
+pub(super) struct File {
+    pub(super) name: &'static str,
+    pub(super) reader: Reader,
+    pub(super) text: String,
+}
+
+/// Creates `files` with mode 0600. If root runs this in a directory of another group, as the
+/// package's is, that group may read the node's files. No existing file is replaced.
+pub(super) fn create_all(directory: &Path, files: &[File]) -> Result<(), String> {
+    let failed = |path: &Path, error: io::Error| {
+        let advice = match error.kind() {
+            ErrorKind::AlreadyExists => "; sqlrep init replaces no file, so choose another --dir",
+            ErrorKind::PermissionDenied => "; run sqlrep init as root, or choose another --dir",
+            _ => "",
+        };
+        format!("failed to create {}: {error}{advice}", path.display())
+    };
+    let created = DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory);
+    let group = created.and_then(|()| Ok(directory.metadata()?.gid()));
+    let group = group.map_err(|error| failed(directory, error))?;
+    let group = (rustix::process::geteuid().is_root() && group != 0).then_some(group);
+    let mut created = Vec::new();
+    let result = files.iter().try_for_each(|file| {
+        let path = directory.join(file.name);
+        let opened = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let opened = opened.map_err(|error| failed(&path, error))?;
+        created.push(path.clone());
+        let group = group.filter(|_| file.reader == Reader::Node);
+        fill(opened, &file.text, group).map_err(|error| failed(&path, error))
+    });
+    let sync = || fs::File::open(directory)?.sync_all();
+    let result = result.and_then(|()| sync().map_err(|error| failed(directory, error)));
+    result.map_err(|mut message| {
+        for path in created {
+            if let Err(error) = fs::remove_file(&path) {
+                message += &format!("\nfailed to delete {}: {error}", path.display());
+            }
+        }
+        message
+    })
+}
+
+fn fill(mut file: fs::File, text: &str, group: Option<u32>) -> io::Result<()> {
+    if group.is_some() {
+        fchown(&file, None, group)?;
+        file.set_permissions(Permissions::from_mode(0o640))?;
+    }
+    writeln!(file, "{}", text.trim_end())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_private_and_an_existing_file_prevents_all_of_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let create = |names: &[&'static str], text: &str| {
+            let file = |name: &&'static str| File {
+                name,
+                reader: Reader::Operator,
+                text: text.to_owned(),
+            };
+            create_all(directory.path(), &Vec::from_iter(names.iter().map(file)))
+        };
+        create(&["b"], "first").unwrap();
+        assert!(
+            create(&["a", "b"], "second")
+                .unwrap_err()
+                .contains("replaces no file")
+        );
+        let kept = directory.path().join("b");
+        assert_eq!(fs::read_to_string(&kept).unwrap(), "first\n");
+        assert_eq!(kept.metadata().unwrap().mode() & 0o777, 0o600);
+        assert!(!directory.path().join("a").exists());
+    }
+}

@@ -1,0 +1,115 @@
+//! The cluster secret: everything that the machines of a cluster share, as one line of text.
+
+use super::authority::Authority;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use sqlrep_access::{hash_password, read_text};
+use sqlrep_env::Env;
+use std::path::Path;
+
+/// Identifies the format, which `docs/formats.md` specifies.
+const PREFIX: &str = "sqlrep1-";
+
+const BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ClusterSecret {
+    pub(super) node_secret: String,
+    pub(super) authority: Authority,
+    /// The administrator's password.
+    pub(super) password: String,
+    /// Nodes compare their users files, so all of them need the same salt.
+    pub(super) password_hash: String,
+    /// The URL of the first machine.
+    pub(super) first: String,
+    pub(super) backup: Option<Backup>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Backup {
+    pub(super) url: String,
+    /// The text of an age identity file.
+    pub(super) key: String,
+}
+
+impl ClusterSecret {
+    pub(super) fn generate(
+        env: &Env,
+        first: String,
+        backup: Option<String>,
+    ) -> Result<Self, String> {
+        let random = |words: usize| -> String {
+            let word = || format!("{:016x}", env.entropy.next());
+            std::iter::repeat_with(word).take(words).collect()
+        };
+        let password = random(2);
+        Ok(Self {
+            node_secret: random(4),
+            authority: Authority::generate(env)?,
+            password_hash: hash_password(&password, &*env.entropy),
+            password,
+            first,
+            backup: backup.map(|url| Backup {
+                url,
+                key: sqlrep_backup::generate_age_key(),
+            }),
+        })
+    }
+
+    pub(super) fn encode(&self) -> String {
+        let json = serde_json::to_vec(self).expect("strings serialize to JSON");
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json))
+    }
+
+    pub(super) fn read(file: &Path) -> Result<Self, String> {
+        // An error must not quote a secret that was given in place of its file.
+        if file.to_string_lossy().starts_with(PREFIX) && !file.exists() {
+            return Err(
+                "--secret takes a file, because other users can read command lines; use - \
+                        to paste the secret into standard input"
+                    .to_owned(),
+            );
+        }
+        let path = match file == Path::new("-") {
+            true => Path::new("/dev/stdin"),
+            false => file,
+        };
+        let text = read_text(path, BYTES_MAX).map_err(|error| format!("--secret: {error}"))?;
+        Self::decode(&text).map_err(|why| format!("invalid --secret {}: {why}", file.display()))
+    }
+
+    /// Ignores white space, which a terminal or a mail program may have added.
+    fn decode(text: &str) -> Result<Self, String> {
+        let text: String = text.split_whitespace().collect();
+        let Some(encoded) = text.strip_prefix(PREFIX) else {
+            return Err(format!(
+                "expected the file cluster-secret, which begins with {PREFIX}"
+            ));
+        };
+        let json = URL_SAFE_NO_PAD.decode(encoded).ok();
+        let secret = json.and_then(|json| serde_json::from_slice(&json).ok());
+        secret.ok_or_else(|| "the secret is incomplete or damaged; copy it again".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_survives_line_breaks_but_not_a_truncation() {
+        let secret = ClusterSecret::generate(&Env::real(), "https://a:1".to_owned(), None).unwrap();
+        let text = secret.encode();
+        let wrapped = format!(" {}\r\n{}\r\n", &text[..80], &text[80..]);
+        assert_eq!(ClusterSecret::decode(&wrapped).unwrap().encode(), text);
+        for (text, fragment) in [(&text[..400], "incomplete"), (&text[1..], "begins with")] {
+            assert!(
+                ClusterSecret::decode(text)
+                    .err()
+                    .unwrap()
+                    .contains(fragment)
+            );
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Listing and canceling running statements with the command line, and the slow-query log.
+
+use crate::cluster::Cluster;
+use crate::command::{Run, program, run};
+use crate::process::NodeProcess;
+use crate::waiting::until;
+use serde_json::{Value, json};
+
+/// A subquery whose steps are so slow that no test sees it reach the step budget.
+pub(crate) const ENDLESS: &str = "(WITH n(i) AS (SELECT 7171717 UNION ALL SELECT i + 1 FROM n) \
+                                  SELECT max(hex(zeroblob(20000 + i % 2))) FROM n)";
+
+fn command(node: &NodeProcess, words: &[&str]) -> Run {
+    let mut command = program();
+    command.args(words).arg(format!("--addr={}", node.http));
+    run(command, "")
+}
+
+fn activity(node: &NodeProcess) -> Value {
+    let listed = command(node, &["activity", "--json"]);
+    listed.out.parse::<Value>().unwrap()["activity"].take()
+}
+
+/// Waits until the only activity satisfies `wanted`, and returns its ID.
+fn only_activity(node: &NodeProcess, wanted: impl Fn(&Value) -> bool) -> String {
+    until("the statement is listed", || match activity(node) {
+        Value::Array(all) if all.len() == 1 && wanted(&all[0]) => {
+            Some(all[0]["id"].as_str()?.to_owned())
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn endless_statements_are_canceled_wherever_they_run() {
+    let flags = ["--mode=page", "--slow-query-time=1ms"];
+    let mut cluster = Cluster::with_flags(3, &flags);
+    cluster.start_all();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x); INSERT INTO t VALUES (1), (2)");
+    let at = cluster.leader();
+    let [leader, follower, operator] = [0, 1, 2].map(|step| &cluster.nodes[(at + step) % 3]);
+    let select = format!("SELECT {ENDLESS}");
+    let delete = format!("DELETE FROM t WHERE x = 1 OR x < {ENDLESS}");
+    let in_transaction = format!("BEGIN; INSERT INTO t VALUES (3); {delete}; COMMIT");
+    for node in [leader, follower] {
+        for (sql, kind, error) in [
+            (&select, "query", "interrupted"),
+            (&delete, "write", "interrupted"),
+            (&in_transaction, "transaction", "canceled"),
+        ] {
+            let mut shell = program();
+            shell.args(["shell", "--addr", &node.http, "-c", sql]);
+            #[allow(clippy::disallowed_methods, reason = "the client blocks its thread")]
+            let shell = std::thread::spawn(move || run(shell, ""));
+            let id = only_activity(operator, |it| {
+                let is_endless = it["sql"].as_str().unwrap().contains("SELECT ? UNION");
+                is_endless && it["kind"] == kind && it["holds_writer"] == (kind != "query")
+            });
+            let canceled = command(operator, &["cancel", &id]);
+            assert_eq!((canceled.code, &*canceled.out), (Some(0), "canceled\n"));
+            let ended = shell.join().unwrap();
+            assert!(
+                ended.code == Some(1) && ended.err.contains(error),
+                "{ended:?}"
+            );
+            until("the leader has stopped reading", || {
+                (leader.status()["sqlrep"]["metrics"]["readers_busy"] == 0.0).then_some(())
+            });
+        }
+    }
+    // A write outlives the client that gave up on it.
+    let (_, timed_out) = follower
+        .post("/db/execute?timeout=1s", &json!([delete]))
+        .unwrap();
+    assert!(timed_out["error"].as_str().unwrap().contains("unknown"));
+    let id = only_activity(operator, |it| it["holds_writer"] == true);
+    assert_eq!(command(operator, &["cancel", &id]).code, Some(0));
+    assert_eq!(command(operator, &["cancel", &id]).code, Some(1));
+
+    follower.execute_ok("INSERT INTO t VALUES (10)");
+    assert_eq!(cluster.query_all("SELECT sum(x) FROM t"), json!([[13]]));
+    for text in [follower.stderr(), command(operator, &["statistics"]).out] {
+        assert!(
+            text.contains("DELETE FROM t WHERE x = ? OR") && !text.contains("7171717"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn activity_needs_its_own_permission_and_shows_only_verified_users() {
+    let directory = tempfile::tempdir().unwrap();
+    let users = directory.path().join("users.json");
+    let file = json!([
+        {"username": "app", "password": "pw", "perms": ["query", "execute"]},
+        {"username": "ops", "password": "pw", "perms": ["activity"]},
+        {"username": "*", "perms": ["ready", "status", "query"]},
+    ]);
+    std::fs::write(&users, file.to_string()).unwrap();
+    let mut cluster = Cluster::with_flags(1, &[&format!("--auth={}", users.display())]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    let send = |user: &str, method, path: &str, body: &str| {
+        let credentials = sqlrep_access::Credentials::from_pair(user)
+            .unwrap()
+            .header();
+        let key = ("X-Sqlrep-Cancel-Key", "0123456789abcdef");
+        let headers = [("Authorization", &*credentials), key];
+        node.request_with(method, path, &headers, body).unwrap()
+    };
+    assert_eq!(
+        send("app:pw", "POST", "/v1/sessions", r#"{"idle_ms":600000}"#).status,
+        201
+    );
+    std::thread::scope(|scope| {
+        let body = json!([format!("SELECT {ENDLESS}")]).to_string();
+        let query = scope.spawn(move || send("ops:wrong", "POST", "/db/query", &body));
+        let all = until("the query is listed", || {
+            let all = send("ops:pw", "GET", "/v1/activity", "").json()["activity"].take();
+            all.get(1).is_some().then_some(all)
+        });
+        assert_eq!(
+            (&all[0]["user"], &all[1]["user"]),
+            (&json!("app"), &Value::Null)
+        );
+        let one = format!("/v1/activity/{}", all[1]["id"].as_str().unwrap());
+        for (method, path) in [
+            ("GET", "/v1/activity"),
+            ("DELETE", &one),
+            ("GET", "/v1/statistics"),
+        ] {
+            assert_eq!(send("app:pw", method, path, "").status, 401, "{path}");
+        }
+        let other_key = [("X-Sqlrep-Cancel-Key", "0123456789abcdeg")];
+        assert_eq!(
+            node.request_with("POST", "/v1/cancel", &other_key, "")
+                .unwrap()
+                .status,
+            404
+        );
+        assert_eq!(
+            send("a:b", "POST", "/v1/cancel", "").json()["outcome"],
+            "canceled"
+        );
+        assert_eq!(
+            query.join().unwrap().json()["results"][0]["error"],
+            "interrupted"
+        );
+    });
+}

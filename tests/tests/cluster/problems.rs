@@ -1,0 +1,129 @@
+//! Real failures appear in the command line and in `/status`, and satisfy their alert rules.
+
+use crate::cluster::Cluster;
+use crate::command::sqlrep;
+use crate::process::NodeProcess;
+use crate::waiting::until;
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Returns the alerts whose expressions hold for the node's metrics. Each expression compares one
+/// series with 1.
+fn alerts(node: &NodeProcess) -> Vec<&'static str> {
+    let (_, metrics) = node.get("/metrics").unwrap();
+    let rules = include_str!("../../../deploy/alerts.yaml").split("- alert: Sqlrep");
+    let firing = rules.skip(1).filter_map(|rule| {
+        let mut lines = rule.lines();
+        let name = lines.next()?;
+        let series = lines
+            .next()?
+            .trim()
+            .strip_prefix("expr: ")?
+            .strip_suffix(" == 1")?;
+        assert!(metrics.contains(series), "{series}");
+        metrics.contains(&format!("\n{series} 1\n")).then_some(name)
+    });
+    firing.collect()
+}
+
+/// Waits for an alert on `node`, and checks that `sqlrep status` shows its cause through `other`.
+fn expect(node: &NodeProcess, other: &NodeProcess, alert: &str, cause: &str) {
+    until(alert, || {
+        let own: Value = node.status()["sqlrep"]["problems"].take();
+        (alerts(node).contains(&alert) && own.to_string().contains(cause)).then_some(())
+    });
+    until(cause, || {
+        let shown = sqlrep(&["status", "--addr", &other.http], "");
+        assert_eq!(shown.code, Some(0));
+        let mut lines = shown.out.lines();
+        lines
+            .any(|line| line.starts_with("problem") && line.contains(cause))
+            .then_some(())
+    });
+}
+
+/// Writes a certificate that was issued long ago and expires after this many days.
+fn write_certificate(path: &Path, key: &KeyPair, days: u64) {
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap();
+    params.not_after = now + Duration::from_secs(days * 24 * 3600 + 3600);
+    fs::write(path, params.self_signed(key).unwrap().pem()).unwrap();
+}
+
+#[test]
+fn failures_appear_everywhere() {
+    let directory = tempfile::tempdir().unwrap();
+    let [certificate, key_file, backup] =
+        ["cert.pem", "key.pem", "backup"].map(|name| directory.path().join(name));
+    let key = KeyPair::generate().unwrap();
+    fs::write(&key_file, key.serialize_pem()).unwrap();
+    write_certificate(&certificate, &key, 100);
+    let flags = [
+        format!("--node-cert={}", certificate.display()),
+        format!("--node-key={}", key_file.display()),
+        format!("--backup={}", backup.join("app").display()),
+    ];
+    let mut cluster = Cluster::with_flags(3, &flags.each_ref().map(String::as_str));
+    cluster.start_all();
+    let at = cluster.leader();
+    let (leader, follower) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    until("the cluster is healthy", || {
+        alerts(leader).is_empty().then_some(())
+    });
+
+    follower
+        .post(
+            "/db/execute?queue",
+            &json!(["INSERT INTO missing VALUES (1)"]),
+        )
+        .unwrap();
+    expect(
+        follower,
+        leader,
+        "QueuedWritesFail",
+        "a queued write failed",
+    );
+    fs::write(&certificate, "half a file").unwrap();
+    expect(leader, follower, "ReloadFails", "no certificate found");
+    write_certificate(&certificate, &key, 3);
+    expect(leader, follower, "CertificateExpires", "expires in 3 days");
+    assert!(!alerts(leader).contains(&"ReloadFails"));
+
+    leader
+        .post("/db/execute?durable=backup", &json!(["CREATE TABLE t (x)"]))
+        .unwrap();
+    until("the destination is unusable", || {
+        // The node may create the directory again between the two steps.
+        fs::remove_dir_all(&backup)
+            .and_then(|()| fs::write(&backup, ""))
+            .ok()
+    });
+    leader.execute_ok("INSERT INTO t VALUES (1)");
+    let at = cluster.leader();
+    let (next, last) = ((at + 1) % 3, (at + 2) % 3);
+    expect(
+        &cluster.nodes[at],
+        &cluster.nodes[next],
+        "BackupFails",
+        "the backup is failing",
+    );
+
+    cluster.nodes[last].kill();
+    expect(
+        &cluster.nodes[at],
+        &cluster.nodes[next],
+        "MemberUnreachable",
+        "doesn't respond",
+    );
+    cluster.nodes[next].kill();
+    let alone = &cluster.nodes[at];
+    expect(alone, alone, "NoLeader", "has no leader");
+    let (_, metrics) = alone.get("/metrics").unwrap();
+    assert!(
+        metrics.contains("sqlrep_raft_state{state=\"leader\"} 0\n"),
+        "{metrics}"
+    );
+}
