@@ -17,6 +17,7 @@ mod cargo;
 mod clients;
 mod cluster;
 mod console;
+mod dist;
 mod docs;
 mod dqlite;
 mod drivers;
@@ -60,6 +61,7 @@ Checks and generated files:
                           print the API of a checkout, or the breaks between two checkouts
   settings                regenerate the flag tables in docs/settings.md
   licences                regenerate the list of third-party licenses
+  dist [--program BINARY] build an archive and a Debian package in target/packages
 
 Tests:
   full [--resume] [SUITE...] | --list
@@ -118,6 +120,8 @@ fn run(words: &[&str]) -> ExitCode {
         ["console"] => console::run(&Tree::read(), None),
         ["console", screenshot] => console::run(&Tree::read(), Some(screenshot)),
         ["apps", ref words @ ..] => apps::run(&Tree::read(), words),
+        ["dist"] => dist::run(&Tree::read(), None),
+        ["dist", "--program", program] => dist::run(&Tree::read(), Some(program)),
         ["tuned"] => tuned::run(&Tree::read()),
         ["valgrind"] => valgrind::run(&Tree::read()),
         ["pods"] => pods::run(&Tree::read()),
