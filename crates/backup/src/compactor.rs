@@ -165,7 +165,13 @@ impl Compactor {
                     self.monitor = Some(monitor);
                     match result {
                         Ok(damage) => return damage,
-                        Err(error) => tracing::warn!(%error, "failed to check the backup"),
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to check the backup");
+                            // Only the next snapshot makes the backup readable with these keys.
+                            if matches!(error, BackupError::Key { .. }) {
+                                self.observer.report(Job::Snapshot, Some(&error));
+                            }
+                        }
                     }
                 }
                 Err(error) => tracing::warn!(%error, "failed to check the backup"),

@@ -161,6 +161,11 @@ impl Monitor {
                 Err(error @ BackupError::Damaged { .. }) => {
                     return Ok(Some(Damage::new(Some(file.id), newest, &error)));
                 }
+                // The key fits the newest file, so a snapshot with that key is a repair. The old
+                // file isn't named, because it may still be readable with another key.
+                Err(error @ BackupError::Key { .. }) if file.id.max < newest => {
+                    return Ok(Some(Damage::new(None, newest, &error)));
+                }
                 Err(error) => return Err(error),
             };
         }

@@ -15,6 +15,7 @@ use crate::restore::check_name;
 use crate::stamp::Stamp;
 use crate::store::{FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{HEADER_BYTES, Header, Txid};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Fixed cost of the request for one file, expressed as an equivalent number of bytes.
@@ -40,6 +41,24 @@ pub struct Plan {
     pub files: Vec<StoredFile>,
     /// The transaction that the restored database ends with.
     pub txid: Txid,
+}
+
+impl Plan {
+    /// Reads the files that aren't in `verified` yet, checks their checksums, and adds them.
+    #[doc(hidden)]
+    pub async fn verify_files(
+        &self,
+        store: &Arc<dyn Store>,
+        verified: &mut BTreeSet<FileId>,
+    ) -> Result<(), BackupError> {
+        for file in &self.files {
+            if !verified.contains(&file.id) {
+                crate::monitor::verify(store, *file).await?;
+                verified.insert(file.id);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Lists all files of a backup, ordered by level.

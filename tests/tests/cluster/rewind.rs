@@ -36,6 +36,10 @@ fn a_rewind_needs_a_confirmation_and_can_be_undone() {
         "{run:?}"
     );
 
+    let body = json!({ "timestamp": "2999-01-01T00:00:00Z" }).to_string();
+    let misplaced = cluster.nodes[0].request_with("POST", "/v1/rewind?dry_run", &[], &body);
+    assert_eq!(misplaced.unwrap().status, 400);
+
     let run = sqlrep(&["rewind", &address, &txid, "--yes"], "");
     assert_eq!((run.code, value()), (Some(0), json!(1)), "{run:?}");
     let (_, undo) = run.out.split_once("To undo this: sqlrep ").unwrap();

@@ -2,7 +2,8 @@
 //! the `age` command turns them into an ordinary backup. Names and metadata files stay readable.
 //!
 //! Invariant: a file that can't be read because of the key is reported as [`BackupError::Key`], and
-//! never as damaged or missing. A writer would otherwise replace the backup.
+//! never as damaged or missing. A writer would otherwise replace the backup. Only a writer that can
+//! read the newest file adds a snapshot because of such a file.
 
 #[cfg(feature = "places")]
 mod key;

@@ -18,6 +18,10 @@ pub(crate) async fn handle(
                     {\"txid\": \"00000000000000a1\"}, and optionally dry_run and force";
         ApiError::BadRequest(text.to_owned())
     })?;
+    if call.params.has("dry_run") || call.params.has("force") {
+        let text = "dry_run and force are keys of the body, not parameters";
+        return Err(ApiError::BadRequest(text.to_owned()));
+    }
     router.redirect(call).await?;
     let rewound = router.api.admin.rewind(options).await?;
     let time = Timestamp::from_millisecond(rewound.unix_ms).ok();

@@ -54,7 +54,11 @@ impl Verifier {
         }
         match result {
             Ok(index) => self.note(index).await,
-            Err(why) if is_damage(&why) => self.shared.report_damage(&why, why.file),
+            Err(why) if is_damage(&why) => {
+                // A file for another key isn't deleted, because that key may still exist.
+                let is_useless = !matches!(why.error, BackupError::Key { .. });
+                (self.shared).report_damage(&why, why.file.filter(|_| is_useless));
+            }
             Err(error) => tracing::warn!(%error, "failed to read the backup for verification"),
         }
     }
@@ -107,9 +111,13 @@ impl Verifier {
     }
 }
 
-/// Returns whether the error indicates damage rather than a transient failure or a wrong key.
+/// Returns whether the error indicates damage rather than a transient failure. A wrong key counts
+/// only for the files that are read after the key has fitted the newest one.
 fn is_damage(why: &VerifyError) -> bool {
-    why.error.retry() != Retry::Safe && !matches!(why.error, BackupError::Key { .. })
+    match why.error {
+        BackupError::Key { .. } => why.file.is_some(),
+        _ => why.error.retry() != Retry::Safe,
+    }
 }
 
 /// Publishes a successful verification in the backup status.

@@ -1,14 +1,15 @@
 //! Replaces the database with an earlier state from the continuous backup.
 //!
-//! Invariant: unless it is forced, a rewind replaces only a state that the backup has. The load is
-//! conditional on the checksum of the newest backup file, so any later write makes it fail. A load
-//! also makes the backup continue with a snapshot, and compaction never merges across the gap that
-//! this leaves, so the replaced state stays restorable until it expires.
+//! Invariant: unless it is forced, a rewind replaces only a state whose backup files it has read
+//! back. The load is conditional on the checksum of the newest of them, so any later write makes it
+//! fail. A load also makes the backup continue with a snapshot, and compaction never merges across
+//! the gap that this leaves, so the replaced state stays restorable until it expires.
 
 use super::NodeService;
 use sqlrep_backup::{BackupError, Goal, Plan, Provenance, Store, Txid, restore};
 use sqlrep_core::LogIndex;
 use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,10 +82,21 @@ impl NodeService {
         let replacer = loads.start_replacement().await?;
         let restored = restore(store.clone(), plan, replacer.scratch_path()?).await;
         let restored = restored.map_err(backup_error)?;
+        let mut verified = BTreeSet::new();
         for _ in 0..ATTEMPTS {
             // The slow part comes first, so that few writes can fall between the next two steps.
             let prepared = replacer.prepare(restored.open().map_err(failed)?).await?;
-            let (txid, checksum) = self.back_up_current_state(store, options.wait_max).await?;
+            let (current, checksum) = self.back_up_current_state(store, options.wait_max).await?;
+            let txid = current.txid;
+            if !options.force {
+                let read = current.verify_files(store, &mut verified).await;
+                read.map_err(|error| {
+                    failed(format!(
+                        "the database wasn't rewound, because the backup of its current state \
+                         can't be read: {error}; save that state with sqlrep backup, and use --force"
+                    ))
+                })?;
+            }
             let base = (!options.force).then_some(checksum);
             match replacer.replace(prepared, base).await {
                 Ok(index) if options.force => {
@@ -106,13 +118,13 @@ impl NodeService {
         ))
     }
 
-    /// Waits until the backup has every committed write. Returns its newest transaction, and the
-    /// checksum of the database after that transaction.
+    /// Waits until the backup has every committed write. Returns the plan of its newest state, and
+    /// the checksum of that state.
     async fn back_up_current_state(
         &self,
         store: &Arc<dyn Store>,
         wait_max: Duration,
-    ) -> Result<(Txid, u64), FileError> {
+    ) -> Result<(Plan, u64), FileError> {
         let not_stored = |cause: &dyn std::fmt::Display| {
             failed(format!(
                 "failed to rewind, because the current state isn't in the backup: {cause}"
@@ -127,8 +139,7 @@ impl NodeService {
         let (txid, stamp) =
             newest.ok_or_else(|| not_stored(&"no cluster wrote the newest file"))?;
         let plan = Plan::find(store, Goal::Txid(txid)).await;
-        plan.map_err(|error| not_stored(&error))?;
-        Ok((txid, stamp.checksum))
+        Ok((plan.map_err(|error| not_stored(&error))?, stamp.checksum))
     }
 
     /// Returns the last transaction that the backup has from before the log entry `load`.

@@ -164,6 +164,8 @@ fn mistakes_are_reported_by_name() {
             "",
             "none of which is empty",
         ),
+        ("age:\n  identities: $UNSET", "", "", "there is no identity"),
+        ("age: {identities: []}", "", "", "there is no identity"),
         ("age: {identity: hush}", "", "", "age.identity"),
         ("webdav-url: hush", "", "", "webdav-url"),
         ("exec: a\nexec: b", "", "", "line 2: duplicate key exec"),

@@ -4,8 +4,8 @@ use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
 use bytes::Bytes;
 use sqlrep_backup::{
-    BackupKey, Config, Content, Follower, FullBackup, Monitor, Provenance, decrypt_if_encrypted,
-    generate_age_key,
+    BackupKey, Compactor, Config, Content, Follower, FullBackup, Monitor, Provenance,
+    decrypt_if_encrypted, generate_age_key,
 };
 use sqlrep_env::{Entropy, SimulatedEntropy};
 use std::io::Read;
@@ -213,8 +213,28 @@ async fn an_old_key_is_needed_only_for_old_files() {
     backup.assert_complete().await;
     backup.use_key(&new).await;
     assert_key_error(backup.restored(Goal::Newest).await, "another key");
+    let damage = Monitor::new(backup.store.clone()).check(Txid(1)).await;
+    let damage = damage.unwrap().unwrap();
+    assert!(damage.file.is_none() && damage.to_string().contains("another key"));
     backup.snapshot().await;
     backup.assert_complete().await;
+}
+
+#[tokio::test]
+async fn a_newest_file_for_another_key_is_reported_to_the_observer() {
+    let backup = TestBackup::encrypted(&generate_age_key()).await;
+    let store = key(&generate_age_key()).wrap(open_store(backup.directory.path()));
+    let (report, reports) = std::sync::mpsc::sync_channel(1);
+    let mut compactor = Compactor::new(store, Levels::default())
+        .with_observer(move |_, error| report.send(error.map(ToString::to_string)).unwrap());
+    let reported = loop {
+        assert!(compactor.poll_damage(backup.writer.newest(), 0).is_none());
+        match reports.try_recv() {
+            Ok(error) => break error.unwrap(),
+            Err(_) => tokio::task::yield_now().await,
+        }
+    };
+    assert!(reported.contains("another key"), "{reported}");
 }
 
 #[tokio::test]

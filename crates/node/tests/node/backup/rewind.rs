@@ -140,6 +140,29 @@ async fn a_state_that_cannot_be_backed_up_is_not_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_state_whose_backup_is_damaged_is_not_replaced() {
+    let fixture = Box::pin(Fixture::start(Mode::Page)).await;
+    fixture.ids_after_write(2).await;
+    fixture.ids_after_write(3).await;
+    let plan = Plan::find(&fixture.store, Goal::Newest).await.unwrap();
+    let id = plan.files[plan.files.len() - 2].id;
+    let name = format!("backup/ltx/{}/{}-{}.ltx", id.level.0, id.min, id.max);
+    let path = fixture.directory.path().join(name);
+    let mut bytes = fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&path, bytes).unwrap();
+    // The rewind may succeed if the backup has been repaired in the meantime.
+    match fixture.rewind(fixture.back).await {
+        Ok(Rewound { replaced, .. }) => {
+            let replaced = Goal::Txid(Txid(replaced.unwrap().1));
+            assert_eq!(fixture.ids_at(replaced).await, [1, 2, 3]);
+        }
+        Err(error) => assert!(error.to_string().contains("wasn't rewound"), "{error}"),
+    }
+    fixture.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writes_are_lost_only_by_force() {
     for force in [false, true] {
         let fixture = Box::pin(Fixture::start(Mode::Page)).await;
