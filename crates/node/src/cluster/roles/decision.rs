@@ -58,13 +58,30 @@ pub(super) fn decide(members: &[Candidate], leader: NodeId, target: usize) -> Op
         return None;
     }
     if has_surplus {
-        let others = voters().filter(|voter| voter.node != leader);
-        let worst =
-            others.max_by_key(|it| (!it.may_vote, sharing(it), Reverse(it.priority), it.node));
-        return worst.map(|voter| Change::Demote(voter.node));
+        return least_useful(&Vec::from_iter(voters()), leader)
+            .map(|voter| Change::Demote(voter.node));
     }
     let most = voters().map(sharing).max()?;
-    best_spare(&|spare| !spare.domain.is_empty() && sharing(spare) + 1 < most)
+    let spreads = |spare: &Candidate| !spare.domain.is_empty() && sharing(spare) + 1 < most;
+    let is_preferred = |spare: &Candidate| {
+        let mut all = Vec::from_iter(voters());
+        all.push(spare);
+        let replaced = least_useful(&all, leader);
+        replaced.is_some_and(|replaced| replaced.priority < spare.priority)
+    };
+    best_spare(&spreads).or_else(|| best_spare(&is_preferred))
+}
+
+/// Returns the one of these voters that is demoted first.
+fn least_useful<'a>(voters: &[&'a Candidate], leader: NodeId) -> Option<&'a Candidate> {
+    let sharing = |member: &Candidate| {
+        voters
+            .iter()
+            .filter(|it| it.domain == member.domain)
+            .count()
+    };
+    let others = voters.iter().copied().filter(|voter| voter.node != leader);
+    others.max_by_key(|it| (!it.may_vote, sharing(it), Reverse(it.priority), it.node))
 }
 
 #[cfg(test)]
@@ -72,8 +89,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Parses words such as `Va`: a voter (V), spare (S) or read replica (R) in the domain `a`. The
-    /// suffix `?` marks an unsteady member, and `!` a silent one. The first member is the leader.
+    /// Parses words such as `Va`: a voter (V), spare (S) or read replica (R) in the domain `a`. `+`
+    /// marks a higher priority, the suffix `?` an unsteady member, and `!` a silent one. The first
+    /// member is the leader.
     fn members(text: &str) -> Vec<Candidate> {
         let parse = |(number, word): (u64, &str)| Candidate {
             node: NodeId::new(number).unwrap(),
@@ -85,7 +103,7 @@ mod tests {
             },
             may_vote: !word.starts_with('R'),
             domain: word.matches(char::is_lowercase).collect(),
-            priority: 0,
+            priority: word.contains('+').into(),
         };
         (0..).zip(text.split(' ')).map(parse).collect()
     }
@@ -118,6 +136,9 @@ mod tests {
             ("Va Va Vb S", &[0, 1, 2]),
             ("Va Va Vb Vb Vc", &[0, 2, 4]),
             ("V S S S", &[0, 1, 2]),
+            ("V V V S+", &[0, 1, 3]),
+            ("Va Vb Vc Sb+", &[0, 2, 3]),
+            ("Va Vb Vc Sa+", &[0, 1, 2]),
         ] {
             assert_eq!(settle(members(text), 3), expected, "{text}");
         }
@@ -131,7 +152,7 @@ mod tests {
 
         #[test]
         fn roles_settle_and_keep_the_leader(
-            text in "V[abc]?( [VSR][abc]?[?!]?){0,8}",
+            text in "V[abc]?[+]?( [VSR][abc]?[+]?[?!]?){0,8}",
             target in 3usize..6,
         ) {
             prop_assert_eq!(settle(members(&text), target)[0], 0);
