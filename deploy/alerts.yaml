@@ -8,6 +8,10 @@ groups:
         for: 2m
         annotations:
           summary: "{{ $labels.instance }} is unreachable; losing another node may stop writes"
+      - alert: SqlrepTwoClusters
+        expr: sqlrep_problem{kind="two_clusters"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} may have formed a second cluster; stop it and see its log"
       - alert: SqlrepNoLeader
         expr: sqlrep_problem{kind="no_leader"} == 1
         for: 30s

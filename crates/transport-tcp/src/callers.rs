@@ -26,6 +26,11 @@ impl Callers {
         self.calls.values().copied().collect()
     }
 
+    /// Returns whether a second cluster has been reported recently.
+    pub(crate) fn is_claimed(&self) -> bool {
+        (self.reported).is_some_and(|at| at.elapsed() < 6 * REPORT_INTERVAL)
+    }
+
     /// Records `call`, regardless of the handshake's outcome. Returns the call if it is time to
     /// report that this node belongs to one cluster while another cluster still counts it as a
     /// member.
@@ -115,5 +120,8 @@ mod tests {
         assert!(reports(7, id(1, 4)) && !reports(7, id(1, 4)));
         tokio::time::advance(REPORT_INTERVAL).await;
         assert!(reports(7, id(1, 4)));
+        assert!(callers.is_claimed());
+        tokio::time::advance(6 * REPORT_INTERVAL).await;
+        assert!(!callers.is_claimed());
     }
 }

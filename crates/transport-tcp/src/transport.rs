@@ -215,6 +215,13 @@ impl TcpTransport {
         self.shared.state().other_mode.clone()
     }
 
+    /// Returns whether a member of another cluster has recently expected this node to be its peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_claimed_by_other_cluster(&self) -> bool {
+        self.shared.state().callers.is_claimed()
+    }
+
     /// Returns the statistics since startup.
     #[must_use]
     pub fn stats(&self) -> Stats {

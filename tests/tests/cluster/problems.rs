@@ -127,3 +127,19 @@ fn failures_appear_everywhere() {
         "{metrics}"
     );
 }
+
+#[test]
+fn a_node_that_has_formed_a_second_cluster_reports_it() {
+    let mut cluster = Cluster::start(3);
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    fs::remove_dir_all(&cluster.nodes[0].directory).unwrap();
+    cluster.nodes[0].spawn(&[]);
+    until("the node has formed a cluster", || {
+        cluster.nodes[0].is_ready().then_some(())
+    });
+    for node in &mut cluster.nodes[1..] {
+        node.spawn(&[]);
+    }
+    let node = &cluster.nodes[0];
+    expect(node, node, "TwoClusters", "another cluster");
+}

@@ -267,6 +267,14 @@ fn next_steps(arguments: &InitArguments, url: &str, raft: &Address, has_backup: 
         ),
         format!("  sqlrep shell{profile}"),
     ];
+    let directory = arguments.mount.as_deref().and_then(Path::parent);
+    if let Some(missing) = directory.filter(|it| *it != Path::new("") && !it.is_dir()) {
+        let missing = missing.display();
+        lines.insert(
+            0,
+            format!("Create {missing}, and let the node write there."),
+        );
+    }
     if arguments.join.is_empty() {
         lines.push(format!(
             "Copy {} to each further machine, and run there:",
@@ -279,6 +287,11 @@ fn next_steps(arguments: &InitArguments, url: &str, raft: &Address, has_backup: 
                 "Keep a copy of {key} elsewhere: a restore needs it."
             ));
         }
+    } else {
+        lines.push(format!(
+            "If the first machine's {CONFIG} has no join yet, add this line, so that it doesn't\n\
+             form a second cluster after losing its data:\n  join = [\"{raft}\"]"
+        ));
     }
     lines.join("\n") + "\n"
 }

@@ -134,7 +134,17 @@ impl Monitor for NodeService {
     }
 
     fn own_problems(&self) -> Vec<Problem> {
-        self.problems.of(self, &self.peers.member.status())
+        let tcp = self.peers.tcp.as_ref();
+        let claimed = tcp
+            .filter(|tcp| tcp.is_claimed_by_other_cluster())
+            .map(|_| {
+                ProblemKind::TwoClusters.with(
+                "another cluster counts this node as its member; if this node has lost its data, \
+                 stop it, empty its data directory and start it with --join",
+            )
+            });
+        let others = self.problems.of(self, &self.peers.member.status());
+        claimed.into_iter().chain(others).collect()
     }
 
     async fn problems(&self) -> Gathered<(NodeId, Problem)> {

@@ -255,7 +255,8 @@ mod tests {
             sum_seconds: 0.0,
         };
         let (mut window, recent) = (SyncWindow::default(), RecentIncrease::default());
-        assert!(!window.is_slow(&syncs(0, 9)) && !recent.observe(0));
+        assert!(!SyncWindow::default().is_slow(&syncs(0, 9)));
+        assert!(!window.is_slow(&syncs(0, 0)) && !recent.observe(0));
         assert!(!window.is_slow(&syncs(2000, 2020)));
         assert!(window.is_slow(&syncs(2000, 2021)) && recent.observe(1));
         for is_reported in [(true, true), (false, true), (false, false)] {

@@ -31,6 +31,7 @@ macro_rules! kinds {
 }
 
 kinds! {
+    TwoClusters = "two_clusters",
     NoLeader = "no_leader",
     MemberUnreachable = "member_unreachable",
     OutOfService = "out_of_service",

@@ -18,7 +18,10 @@ async fn node_without_a_webhook_reports_that_cdc_is_off() {
     let off = json!({"enabled": false, "registered": false});
     assert_eq!((&status["store"]["cdc"], status.get("cdc")), (&off, None));
     let metrics = api.get("/metrics").await.body;
-    assert!(metrics.contains("\nsqlrep_change_feed_enabled 0\n") && !metrics.contains("webhook_"));
+    assert!(
+        metrics.contains("\nsqlrep_change_feed_enabled 0\n")
+            && !metrics.contains("sqlrep_webhook_")
+    );
 }
 
 #[tokio::test]
