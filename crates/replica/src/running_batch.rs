@@ -17,11 +17,25 @@ struct Batch {
 
 /// The batch that the writer is running, if there is one.
 #[derive(Default)]
-pub struct RunningBatch(Mutex<Option<Batch>>);
+pub struct RunningBatch {
+    batch: Mutex<Option<Batch>>,
+    /// The name of the last request whose cancellation the writer has noticed.
+    interrupted: Mutex<Option<u64>>,
+}
 
 impl RunningBatch {
     fn lock(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn interrupted(&self) -> MutexGuard<'_, Option<u64>> {
+        (self.interrupted.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the name of the last request that a cancellation has stopped.
+    #[must_use]
+    pub fn last_interrupted(&self) -> Option<u64> {
+        *self.interrupted()
     }
 
     /// Records that the writer has begun to run `requests`.
@@ -52,12 +66,15 @@ impl RunningBatch {
         let _ended = self.lock().take();
     }
 
-    /// Returns whether the running request has been canceled.
+    /// Returns whether the running request has been canceled, and is therefore to be stopped.
     #[must_use]
     pub fn is_canceled(&self) -> bool {
         let batch = self.lock();
         let current = (batch.as_ref()).and_then(|batch| batch.cancellations.get(batch.current));
-        current.is_some_and(Cancellation::is_canceled)
+        let canceled = current.filter(|current| current.is_canceled());
+        canceled
+            .inspect(|canceled| *self.interrupted() = Some(canceled.name()))
+            .is_some()
     }
 
     /// Cancels the requests whose name is `wanted`, unless they have already run. Returns whether

@@ -77,6 +77,22 @@ fn endless_statements_are_canceled_wherever_they_run() {
     assert_eq!(command(operator, &["cancel", &id]).code, Some(0));
     assert_eq!(command(operator, &["cancel", &id]).code, Some(1));
 
+    // A canceled load must not start again on a copy, and a queued write is listed once.
+    let (script, queued) = (format!("{delete};"), json!([delete]).to_string());
+    for (path, body, status) in [
+        ("/db/load", &script, 503),
+        ("/db/execute?queue", &queued, 200),
+    ] {
+        std::thread::scope(|scope| {
+            let sent = scope.spawn(|| follower.request_with("POST", path, &[], body).unwrap());
+            let id = only_activity(operator, |it| {
+                it["holds_writer"] == true && it["client"] != "unknown or disconnected"
+            });
+            assert_eq!(command(operator, &["cancel", &id]).out, "canceled\n");
+            assert_eq!(sent.join().unwrap().status, status);
+        });
+    }
+
     follower.execute_ok("INSERT INTO t VALUES (10)");
     assert_eq!(cluster.query_all("SELECT sum(x) FROM t"), json!([[13]]));
     for text in [follower.stderr(), command(operator, &["statistics"]).out] {

@@ -88,6 +88,7 @@ impl DotCommand {
             (".schema", table) => Ok(Self::Schema(table.map(str::to_owned))),
             (".indexes" | ".indices", table) => Ok(Self::Indexes(table.map(str::to_owned))),
             (".output", None | Some("stdout")) => Ok(Self::Output(None)),
+            (".output", Some("off")) => Ok(Self::Output(Some("/dev/null".into()))),
             (".output", Some(file)) if file.starts_with('|') => {
                 Err(".output writes only to files; use a pipe in your own shell".to_owned())
             }

@@ -184,8 +184,11 @@ impl<N: Node> Session<'_, N> {
 
     /// Runs a statement or dot command that ends in this line.
     fn part(&mut self, part: &Part, last_line: u64) -> Result<Next, ShellError> {
-        let interrupted =
-            || ShellError::Command("interrupted before the next statement".to_owned());
+        let interrupted = || {
+            ShellError::Command(
+                "interrupted between two statements; the earlier one has completed".to_owned(),
+            )
+        };
         let _running = self.interrupts.begin().ok_or_else(interrupted)?;
         match part {
             Part::Command(command) => {

@@ -99,8 +99,8 @@ fn cancel_response(
         CancelOutcome::Released => (
             StatusCode::OK,
             "released",
-            "the transaction has lost the writer; its application is still running, and its \
-             COMMIT fails if anything else is written first",
+            "the transaction has lost the writer or its place in the queue; its application is \
+             still running, and can still commit unless something else is written first",
         ),
         CancelOutcome::Finished => (
             StatusCode::CONFLICT,

@@ -4,12 +4,12 @@
 use sqlrep_lexer::{Tokens, tokens};
 
 /// Length after which a text is cut off.
-const BYTES_MAX: usize = 1000;
+pub(super) const BYTES_MAX: usize = 1000;
 
 /// Number of tokens after which a text is cut off, even if its lists have been collapsed.
 const TOKENS_MAX: usize = 20_000;
 
-const MORE: &str = "…";
+pub(super) const MORE: &str = "…";
 
 /// The keywords that only a name can follow.
 const BEFORE_NAME: [&str; 13] = [

@@ -3,10 +3,10 @@
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use super::texts::Texts;
-use sqlrep_core::{Cancellation, NodeId};
+use sqlrep_core::{Cancellation, NodeId, WriteError};
 use sqlrep_env::{Clock, Moment};
-use sqlrep_service::SessionId;
 use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, StatementTotals};
+use sqlrep_service::{Response, SessionId};
 use sqlrep_sql::{Reply, Request};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +28,13 @@ pub(crate) struct Running {
     pub(crate) cancellation: Cancellation,
     /// Set when the request ends, to whether it was canceled.
     pub(crate) ended: OnceLock<bool>,
+}
+
+/// The execution time of a request, and the statement that took most of it.
+#[derive(Default)]
+struct Cost<'a> {
+    took: Duration,
+    slowest: Option<&'a str>,
 }
 
 #[derive(Default)]
@@ -126,14 +133,23 @@ impl Tracker {
 }
 
 impl State {
-    /// Adds a request to the statistics, and returns its execution time.
-    fn record(&mut self, texts: &Texts, reply: Option<&Reply>, elapsed: Duration) -> Duration {
-        let mut took = Duration::ZERO;
+    /// Adds a request to the statistics.
+    fn record<'a>(
+        &mut self,
+        texts: &'a Texts,
+        reply: Option<&Reply>,
+        elapsed: Duration,
+    ) -> Cost<'a> {
+        let (mut cost, mut longest) = (Cost::default(), Duration::ZERO);
         texts.attribute(reply, elapsed, |text, totals| {
-            took += totals.total;
+            cost.took += totals.total;
+            // Without a reply, any of the statements may have taken the time.
+            if reply.is_some() && totals.total > longest {
+                (longest, cost.slowest) = (totals.total, Some(text));
+            }
             self.statistics.add(text, totals);
         });
-        took
+        cost
     }
 
     fn remember(&mut self, session: SessionId, call: &Arc<Running>) {
@@ -172,6 +188,21 @@ impl Tracked<'_> {
         });
     }
 
+    /// Records the end of a write, and returns whether it was canceled.
+    pub(crate) fn written(self, result: &Result<Response, WriteError>) -> bool {
+        let is_canceled = match result {
+            Ok(response) => response.reply.is_interrupted(),
+            Err(WriteError::Unsupported { what }) => what == Cancellation::WITHDRAWN,
+            Err(_) => false,
+        };
+        match result {
+            Ok(response) if response.replayed && !is_canceled => self.passed(),
+            Ok(response) => self.replied(&response.reply),
+            Err(_) => self.failed(is_canceled),
+        }
+        is_canceled
+    }
+
     /// Records the end of a request that has no reply.
     pub(crate) fn failed(self, is_canceled: bool) {
         let outcome = if is_canceled { "canceled" } else { "failed" };
@@ -181,30 +212,34 @@ impl Tracked<'_> {
     /// Records the end of a request that doesn't count as an execution: the COMMIT of a session, or
     /// a query that is going to run again as a write.
     pub(crate) fn passed(self) {
-        self.end("completed", |_, _, _| Duration::ZERO);
+        self.end("completed", |_, _, _| Cost::default());
     }
 
     /// Records that a BEGIN has opened `session`.
     pub(crate) fn opened(self, session: SessionId) {
         self.end("completed", |_, _, state| {
             state.remember(session, &self.running);
-            Duration::ZERO
+            Cost::default()
         });
     }
 
-    fn record_failure(texts: &Texts, elapsed: Duration, state: &mut State) -> Duration {
+    fn record_failure<'t>(texts: &'t Texts, elapsed: Duration, state: &mut State) -> Cost<'t> {
         state.record(texts, None, elapsed)
     }
 
-    /// `record` returns the execution time. A request that has only waited for another one isn't
-    /// logged, so that the log shows the causes.
-    fn end(&self, outcome: &str, record: impl FnOnce(&Texts, Duration, &mut State) -> Duration) {
+    /// A request that has only waited for another one isn't logged, so that the log shows the
+    /// causes.
+    fn end<'t>(
+        &'t self,
+        outcome: &str,
+        record: impl FnOnce(&'t Texts, Duration, &mut State) -> Cost<'t>,
+    ) {
         let (tracker, running) = (self.tracker, &self.running);
         if running.ended.set(outcome == "canceled").is_err() {
             return;
         }
         let now = tracker.clock.now();
-        let took = {
+        let Cost { took, slowest } = {
             let mut state = tracker.state();
             state.running.remove(&running.id);
             if let Some(session) = running.session {
@@ -213,7 +248,8 @@ impl Tracked<'_> {
             record(&running.texts, now.since(running.since), &mut state)
         };
         if tracker.slow_log.is_slow(took) {
-            let (caller, sql) = (running.caller.as_deref(), running.texts.summary());
+            let sql = slowest.map_or_else(|| running.texts.summary(), str::to_owned);
+            let caller = running.caller.as_deref();
             tracker.slow_log.write(now, took, caller, &sql, outcome);
         }
     }

@@ -1,6 +1,6 @@
 //! The normalized statements of a request, and how its reply is attributed to them.
 
-use super::normalize::normalize;
+use super::normalize::{BYTES_MAX, MORE, normalize};
 use sqlrep_service::monitor::StatementTotals;
 use sqlrep_sql::{Outcome, Reply, Request};
 use std::time::Duration;
@@ -45,25 +45,32 @@ impl Texts {
         Self(vec![(text.to_owned(), 1)])
     }
 
-    /// Returns the first statement that does any work, and the number of statements.
+    /// Returns the statements as one text, because it isn't known which of them is running.
     pub(crate) fn summary(&self) -> String {
-        let all = || self.0.iter().filter(|(text, _)| !is_setting(text));
-        let first = all().find(|(text, _)| !starts_with(text, "BEGIN"));
-        let first = first.or(self.0.first()).map_or("", |(text, _)| text);
-        match all().map(|(_, count)| count).sum::<usize>() {
-            0 | 1 => first.to_owned(),
-            count => format!("{first} /* one of {count} statements */"),
+        let mut summary = String::new();
+        for (text, count) in self.0.iter().filter(|(text, _)| !is_setting(text)) {
+            if summary.len() > BYTES_MAX {
+                return summary + "; " + MORE;
+            }
+            if !summary.is_empty() {
+                summary.push_str("; ");
+            }
+            summary.push_str(text);
+            if *count > 1 {
+                summary = format!("{summary} /* {count} times */");
+            }
         }
+        summary
     }
 
     /// Calls `record` for each statement that was executed. A failure reports no time, so the first
     /// one is charged with what remains of `elapsed`. A request without a reply counts as a failure
     /// of its first statement.
-    pub(super) fn attribute(
-        &self,
+    pub(super) fn attribute<'a>(
+        &'a self,
         reply: Option<&Reply>,
         elapsed: Duration,
-        mut record: impl FnMut(&str, &StatementTotals),
+        mut record: impl FnMut(&'a str, &StatementTotals),
     ) {
         let failure = |took| StatementTotals {
             calls: 1,
@@ -114,5 +121,25 @@ fn took(outcome: &Outcome) -> Duration {
         Outcome::Rows(rows) => rows.took,
         Outcome::Written(written) => written.took,
         Outcome::Failed(_) => Duration::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_has_every_statement_up_to_a_limit() {
+        let summary = |all: Vec<String>| {
+            let mut request = Request::execute("PRAGMA foreign_keys=ON");
+            let statements = all.into_iter().map(Request::execute);
+            (request.statements).extend(statements.flat_map(|one| one.statements));
+            Texts::of(&request).summary()
+        };
+        let three = ["SELECT 1", "SELECT 2", "DELETE FROM t"].map(str::to_owned);
+        let expected = "SELECT ? /* 2 times */; DELETE FROM t";
+        assert_eq!(summary(three.into()), expected);
+        let long = summary((0..999).map(|at| format!("SELECT c{at}")).collect());
+        assert!(long.len() < 1100 && long.ends_with("; …"), "{long}");
     }
 }

@@ -19,6 +19,7 @@ use super::missing::log_missing_parts;
 use super::replicate::Replicator;
 use super::scratch::{Scratch, ScratchSpace};
 use super::{failed, replica_error, request, store_error, validate};
+use crate::activity::Tracker;
 use crate::machine::Member;
 use crate::peer::Peers;
 use crate::requests::{Gate, Writes};
@@ -26,10 +27,11 @@ use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use flate2::read::MultiGzDecoder;
 use futures_util::future::BoxFuture;
-use sqlrep_core::{Cancellation, EntryId, ReadBound, ReadLevel, WriteError};
+use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
+use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome, SqlSettings};
 use sqlrep_vfs::Meter;
@@ -72,6 +74,7 @@ pub(crate) struct Loads {
     storage: Storage,
     gate: Arc<Gate>,
     writes: Arc<Writes>,
+    tracker: Arc<Tracker>,
     pub(super) scratch: ScratchSpace,
     pub(crate) replicator: Replicator,
     /// Serializes the loads and compactions through this node.
@@ -84,6 +87,7 @@ impl Loads {
         storage: Storage,
         gate: Arc<Gate>,
         writes: Arc<Writes>,
+        tracker: Arc<Tracker>,
         scratch: ScratchSpace,
     ) -> Self {
         Self {
@@ -92,6 +96,7 @@ impl Loads {
             storage,
             gate,
             writes,
+            tracker,
             scratch,
             lock: Mutex::default(),
         }
@@ -232,7 +237,14 @@ impl Loads {
         };
         let result = match self.gate.admit_write(WriteOptions::default()).await {
             Ok(options) => {
-                Box::pin(self.writes.write(request, options, Cancellation::default())).await
+                let tracked = self.tracker.track(ActivityKind::Write, &request);
+                let cancellation = tracked.cancellation().clone();
+                let result = Box::pin(self.writes.write(request, options, cancellation)).await;
+                // Any other failure makes the script run again on a copy.
+                if tracked.written(&result) {
+                    return Err(failed("the load was canceled, and has changed nothing"));
+                }
+                result
             }
             Err(closed) => Err(closed.into()),
         };

@@ -132,7 +132,10 @@ impl Vacuum {
                     key: None,
                 };
                 match self.gate.admit_write(options).await {
-                    Ok(options) => Box::pin(self.write(Request::execute("VACUUM"), options)).await,
+                    Ok(options) => {
+                        let request = Request::execute("VACUUM");
+                        Box::pin(self.write(request, options, Cancellation::default())).await
+                    }
                     Err(closed) => Err(closed.into()),
                 }
             }
@@ -153,18 +156,19 @@ impl Vacuum {
         &self,
         request: Request,
         options: WriteOptions,
+        cancellation: Cancellation,
     ) -> Result<Response, WriteError> {
         let wait_max = options.wait_max.unwrap_or(WRITE_WAIT_MAX);
         if self.is_too_large_for_statement() || self.may_reorder_index(wait_max).await {
             return match self.compact(wait_max).await {
                 // A member runs an earlier release.
                 Err(WriteError::Unsupported { .. }) => {
-                    (self.writes.write(request, options, Cancellation::default())).await
+                    self.writes.write(request, options, cancellation).await
                 }
                 compacted => compacted,
             };
         }
-        let response = (self.writes.write(request, options, Cancellation::default())).await?;
+        let response = self.writes.write(request, options, cancellation).await?;
         if !needs_compaction(&response.reply) {
             return Ok(response);
         }

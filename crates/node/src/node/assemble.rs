@@ -135,6 +135,7 @@ fn database_service(
         storage.clone(),
         gate.clone(),
         writes.clone(),
+        router.tracker.clone(),
         scratch.clone(),
     ));
     let (recorder, registry) = (opened.recorder.clone(), router.registry.clone());

@@ -103,11 +103,12 @@ impl LocalActivity<'_> {
         if all.any(|hold| ActivityId::new(hold) == id && holds.revoke(hold)) {
             return CancelOutcome::Released;
         }
-        // Nobody is waiting for the outcome of this write, so its last observation has to do.
+        // Nobody is waiting for the outcome of this write, so only the writer knows it.
         let batch = database.storage.replica.running_batch();
         let cancel = || batch.cancel(|name| ActivityId::new(name) == id);
+        let was_stopped = || batch.last_interrupted().map(ActivityId::new) == Some(id);
         match cancel() {
-            true => wait_for_end(|| (!cancel()).then_some(true)).await,
+            true => wait_for_end(|| (!cancel()).then(was_stopped)).await,
             false => CancelOutcome::NotFound,
         }
     }

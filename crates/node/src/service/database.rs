@@ -12,7 +12,7 @@ use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
 use async_trait::async_trait;
-use sqlrep_core::{Cancellation, IdempotencyKey, ReadError, WriteError};
+use sqlrep_core::{IdempotencyKey, ReadError, WriteError};
 use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{
     CallNumber, CommitName, Committed, ConnectionDefaults, Database, Executed, FoundCommit,
@@ -50,16 +50,10 @@ impl DatabaseService {
         let tracked = self.tracker.track(ActivityKind::Write, &request);
         let cancellation = tracked.cancellation().clone();
         let result = match is_vacuum(&request) {
-            true => Box::pin(self.vacuum.write(request, options)).await,
+            true => Box::pin(self.vacuum.write(request, options, cancellation)).await,
             false => self.writes.write(request, options, cancellation).await,
         };
-        match &result {
-            Ok(response) if response.replayed && !response.reply.is_interrupted() => {
-                tracked.passed();
-            }
-            Ok(response) => tracked.replied(&response.reply),
-            Err(error) => tracked.failed(is_withdrawn(error)),
-        }
+        tracked.written(&result);
         result
     }
 
@@ -101,7 +95,11 @@ impl DatabaseService {
             Some(index) => writes.truncate(index),
             None => {}
         }
-        let track = |(request, _): &(Request, _)| self.tracker.track(ActivityKind::Write, request);
+        let track = |(request, key): &(Request, _)| {
+            let tracked = self.tracker.track(ActivityKind::Write, request);
+            tracked.cancellation().name_after(key);
+            tracked
+        };
         let tracked: Vec<_> = writes.iter().map(track).collect();
         let results = self.writes.write_batch(writes).await;
         let mut executed = results.iter();
@@ -114,10 +112,6 @@ impl DatabaseService {
         }
         results
     }
-}
-
-fn is_withdrawn(error: &WriteError) -> bool {
-    matches!(error, WriteError::Unsupported { what } if what == Cancellation::WITHDRAWN)
 }
 
 #[async_trait]

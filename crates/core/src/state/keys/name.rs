@@ -113,6 +113,14 @@ pub(crate) struct Key {
     pub reply: Option<Bytes>,
 }
 
+impl crate::Cancellation {
+    /// Gives this handle the name of the writes that have `key`.
+    #[doc(hidden)]
+    pub fn name_after(&self, key: &IdempotencyKey) {
+        self.rename(xxh3_64(&key.name));
+    }
+}
+
 impl Key {
     /// Returns the [name](crate::Cancellation::name) of the writes that have this key.
     pub(crate) fn short_name(&self) -> u64 {
