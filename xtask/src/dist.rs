@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: builds an archive, a Debian package and their checksums in `target/packages`.
+//! `cargo xtask dist`: builds an archive, a Debian package and checksums in `target/packages`.
 //!
 //! Both packages contain the same tree, which the archive unpacks below `/usr/local` and the Debian
 //! package below `/usr`. The task needs `tar`, `gzip`, `dpkg-deb` and `dpkg-shlibdeps`.
