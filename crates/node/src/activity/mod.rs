@@ -4,6 +4,7 @@
 //! Invariant: only normalized SQL is kept, so no literal or parameter can be shown or logged.
 
 mod normalize;
+mod recent;
 mod running;
 mod slow_log;
 mod statistics;

@@ -1,8 +1,10 @@
 //! The normalized statements of a request, and how its reply is attributed to them.
 
-use super::normalize::{BYTES_MAX, MORE, normalize};
+use super::normalize::{BYTES_MAX, MORE};
+use super::recent::normalized;
 use sqlrep_service::monitor::StatementTotals;
 use sqlrep_sql::{Outcome, Reply, Request};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// `SQLITE_ERROR`, which is the code of a statement that doesn't compile.
@@ -10,7 +12,7 @@ const NOT_COMPILED: i32 = 1;
 
 /// The statements of a request that have an outcome, each with its number of repetitions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Texts(Vec<(String, usize)>);
+pub(crate) struct Texts(Vec<(Arc<str>, usize)>);
 
 fn starts_with(text: &str, keyword: &str) -> bool {
     (text.get(..keyword.len())).is_some_and(|start| start.eq_ignore_ascii_case(keyword))
@@ -29,9 +31,9 @@ fn may_change_rows(text: &str) -> bool {
 
 impl Texts {
     pub(crate) fn of(request: &Request) -> Self {
-        let mut texts = Vec::<(String, usize)>::with_capacity(1);
+        let mut texts = Vec::<(Arc<str>, usize)>::with_capacity(1);
         for same in request.statements.chunk_by(|a, b| a.sql == b.sql) {
-            let text = normalize(&same[0].sql);
+            let text = normalized(&same[0].sql);
             match texts.last_mut() {
                 _ if text.is_empty() => {}
                 Some((last, count)) if *last == text => *count += same.len(),
@@ -42,7 +44,7 @@ impl Texts {
     }
 
     pub(super) fn fixed(text: &str) -> Self {
-        Self(vec![(text.to_owned(), 1)])
+        Self(vec![(text.into(), 1)])
     }
 
     /// Returns the statements as one text, because it isn't known which of them is running.
