@@ -1,7 +1,7 @@
 //! Tracks the statements that this node's clients run, for the list of running statements, the
 //! statistics and the slow-query log.
 //!
-//! Invariant: only normalized SQL is kept, so no literal or parameter can be shown or logged.
+//! Invariant: only normalized SQL leaves this module, so it shows and logs no literal or parameter.
 
 mod normalize;
 mod recent;
