@@ -7,8 +7,8 @@ use tokio::sync::Notify;
 
 /// Follows a write from its caller to the leader's epoch. Clones share their state.
 ///
-/// A canceled write leaves the queue if it is still there. Otherwise the epoch decides whether it
-/// can still stop the write.
+/// The leader withdraws a write from its queue by the write's [name](Self::name). After that, the
+/// epoch decides whether it can still stop a canceled write.
 #[derive(Clone, Debug, Default)]
 pub struct Cancellation(Arc<Inner>);
 

@@ -104,6 +104,26 @@ fn endless_statements_are_canceled_wherever_they_run() {
 }
 
 #[test]
+fn slow_request_is_logged_with_its_slowest_statement() {
+    let mut cluster = Cluster::with_flags(1, &["--slow-query-time=1ms"]);
+    cluster.start_all();
+    let slow = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000000) \
+                SELECT max(i) FROM n";
+    let (node, body) = (
+        &cluster.nodes[0],
+        json!(["SELECT 1 AS a", slow, "SELECT 2"]),
+    );
+    node.post("/db/query", &body).unwrap();
+    let line = until("the request is logged", || {
+        let log = node.stderr();
+        log.lines()
+            .find(|it| it.contains("max(i)"))
+            .map(str::to_owned)
+    });
+    assert!(line.contains("sql=\"WITH") && !line.contains(';'), "{line}");
+}
+
+#[test]
 fn activity_needs_its_own_permission_and_shows_only_verified_users() {
     let directory = tempfile::tempdir().unwrap();
     let users = directory.path().join("users.json");

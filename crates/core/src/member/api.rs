@@ -67,10 +67,12 @@ impl<M: StateMachine> Member<M> {
         (writes.write(request, key, route, wait_max, cancellation)).await
     }
 
-    /// Cancels the writes in this node's queue that have this [name](Cancellation::name).
+    /// Withdraws the writes in this node's queue that have this [name](Cancellation::name). Returns
+    /// whether there was such a write, and no earlier attempt has executed it.
     #[doc(hidden)]
-    pub fn cancel_queued(&self, name: u64) {
-        self.inner.writes.cancel_queued(name);
+    #[must_use]
+    pub fn cancel_queued(&self, name: u64) -> bool {
+        self.inner.writes.cancel_queued(name)
     }
 
     /// Makes one attempt to replicate `writes` in order, in one log entry. Each write is a separate

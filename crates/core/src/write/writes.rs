@@ -14,6 +14,7 @@
 use crate::deadline::after;
 use crate::peers::{PeerError, PeerRequest, PeerResponse, Peers};
 use crate::raft::{Raft, Tasks};
+use crate::state::in_flight::reply_to;
 use crate::state::keys::KeyOutcome;
 use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
@@ -67,13 +68,22 @@ impl<M: StateMachine> Writes<M> {
         }
     }
 
-    /// Cancels the queued writes that have this [name](Cancellation::name).
-    pub(crate) fn cancel_queued(&self, name: u64) {
-        self.queue.for_each_request(|queued| {
-            if queued.cancellation.name() == name {
-                queued.cancellation.cancel();
+    /// See [`Member::cancel_queued`](crate::Member::cancel_queued).
+    pub(crate) fn cancel_queued(&self, name: u64) -> bool {
+        let mut is_canceled = false;
+        let named = |queued: &Keyed<M::Request>| {
+            (queued.cancellation.name() == name).then(|| queued.key.clone())
+        };
+        for (number, key) in self.queue.find(named) {
+            // A retry keeps waiting for the outcome of the attempt that is already running.
+            let is_retry = (key.as_ref()).is_some_and(|key| self.state.in_flight.is_claimed(key));
+            if !is_retry && let Some(client) = self.queue.withdraw(number) {
+                let outcome = self.outcome_without_proposal(key.as_ref(), withdrawn());
+                is_canceled |= outcome.as_ref().is_err_and(|error| *error == withdrawn());
+                reply_to(client, outcome);
             }
-        });
+        }
+        is_canceled
     }
 
     /// Waits until no proposal of this node is in flight. The caller must have paused the queue.
@@ -195,32 +205,14 @@ impl<M: StateMachine> Writes<M> {
         let bytes = self.state.machine.request_bytes(&request.request);
         let busy_max = self.state.machine.busy_timeout(&request.request);
         self.state.in_flight.commit_delay.record_request();
-        let (key, cancellation) = (request.key.clone(), request.cancellation.clone());
+        let key = request.key.clone();
         let ticket = match self.queue.push(request, bytes) {
             Ok(ticket) => ticket,
             Err(error) => return QueueResponse::Outcome(Err(error)),
         };
-        let withdraw = ticket.withdrawer();
-        let cancel = async {
-            cancellation.canceled().await;
-            // A retry keeps waiting for the outcome of the attempt that is already running.
-            let is_retry = (key.as_ref()).is_some_and(|key| self.state.in_flight.is_claimed(key));
-            if is_retry || !withdraw() {
-                std::future::pending::<()>().await;
-            }
-        };
-        let response = tokio::select! {
-            biased;
-            response = ticket.response_unless_busy(since, deadline, busy_max) => response,
-            () = cancel => QueueResponse::Outcome(Err(withdrawn())),
-        };
-        let outcome = match response {
-            // A retry that left the queue early must not report its write as not executed.
-            QueueResponse::Outcome(Err(error))
-                if matches!(error, WriteError::Expired { .. }) || error == withdrawn() =>
-            {
-                let recorded = key.and_then(|key| self.recorded_outcome(&key));
-                recorded.unwrap_or(Err(error))
+        let outcome = match ticket.response_unless_busy(since, deadline, busy_max).await {
+            QueueResponse::Outcome(Err(error @ WriteError::Expired { .. })) => {
+                self.outcome_without_proposal(key.as_ref(), error)
             }
             QueueResponse::Outcome(outcome) => outcome,
             back => return back,
@@ -231,13 +223,18 @@ impl<M: StateMachine> Writes<M> {
         })
     }
 
-    /// Returns the outcome of a request whose key is already recorded.
-    fn recorded_outcome(&self, key: &Key) -> Option<Result<Done<M::Reply>, WriteError>> {
+    /// Returns the outcome of a request that left the queue early with `error`. A retry must not
+    /// report its write as not executed.
+    fn outcome_without_proposal(
+        &self,
+        key: Option<&Key>,
+        error: WriteError,
+    ) -> Result<Done<M::Reply>, WriteError> {
         let keys = self.state.keys.borrow();
-        match keys.check(self.state.key_limits, Some(key.known), key)? {
-            KeyOutcome::Replayed { at, reply } => Some(self.state.replayed(at, reply.as_ref())),
-            KeyOutcome::Refused(error @ WriteError::KeyReused) => Some(Err(error)),
-            _ => None,
+        match key.and_then(|key| keys.check(self.state.key_limits, Some(key.known), key)) {
+            Some(KeyOutcome::Replayed { at, reply }) => self.state.replayed(at, reply.as_ref()),
+            Some(KeyOutcome::Refused(reused @ WriteError::KeyReused)) => Err(reused),
+            _ => Err(error),
         }
     }
 

@@ -114,6 +114,11 @@ impl Tracker {
         self.state().sessions.remove(&session);
     }
 
+    /// Stops listing a request that has been withdrawn.
+    pub(crate) fn unlist(&self, id: ActivityId) {
+        self.state().running.remove(&id);
+    }
+
     pub(crate) fn running(&self) -> Vec<Arc<Running>> {
         self.state().running.values().cloned().collect()
     }
@@ -189,7 +194,7 @@ impl Tracked<'_> {
     }
 
     /// Records the end of a write, and returns whether it was canceled.
-    pub(crate) fn written(self, result: &Result<Response, WriteError>) -> bool {
+    pub(crate) fn written(self, result: Result<&Response, &WriteError>) -> bool {
         let is_canceled = match result {
             Ok(response) => response.reply.is_interrupted(),
             Err(WriteError::Unsupported { what }) => what == Cancellation::WITHDRAWN,

@@ -241,7 +241,7 @@ impl Loads {
                 let cancellation = tracked.cancellation().clone();
                 let result = Box::pin(self.writes.write(request, options, cancellation)).await;
                 // Any other failure makes the script run again on a copy.
-                if tracked.written(&result) {
+                if tracked.written(result.as_ref()) {
                     return Err(failed("the load was canceled, and has changed nothing"));
                 }
                 result

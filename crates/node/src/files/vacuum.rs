@@ -20,12 +20,14 @@
 use super::failed;
 use super::load::Loads;
 use super::replicate::step_result;
+use crate::activity::Tracker;
 use crate::peer::{self, PeerRequest, Peers, StepResult};
 use crate::requests::{Gate, Queries, Writes};
 use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
+use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
 use sqlrep_vfs::rusqlite::ffi;
@@ -115,6 +117,7 @@ pub(crate) struct Vacuum {
     pub(crate) queries: Arc<Queries>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) loads: Arc<Loads>,
+    pub(crate) tracker: Arc<Tracker>,
 }
 
 impl Vacuum {
@@ -134,7 +137,11 @@ impl Vacuum {
                 match self.gate.admit_write(options).await {
                     Ok(options) => {
                         let request = Request::execute("VACUUM");
-                        Box::pin(self.write(request, options, Cancellation::default())).await
+                        let tracked = self.tracker.track(ActivityKind::Write, &request);
+                        let cancellation = tracked.cancellation().clone();
+                        let result = Box::pin(self.write(request, options, cancellation)).await;
+                        tracked.written(result.as_ref());
+                        result
                     }
                     Err(closed) => Err(closed.into()),
                 }

@@ -156,6 +156,7 @@ fn database_service(
             queries: queries.clone(),
             writes: writes.clone(),
             loads: loads.clone(),
+            tracker: router.tracker.clone(),
         },
         initial_data: Arc::new(InitialState::open(
             peers.clone(),

@@ -134,33 +134,47 @@ impl LocalActivity<'_> {
             if call.kind != ActivityKind::Write {
                 return std::future::pending().await;
             }
-            loop {
-                let name = call.cancellation.name();
-                self.cancel_write(name);
-                if let Some(leader) = self.peers.member.status().leader
-                    && leader != self.peers.node
-                    && let Err(error) =
-                        ask(self.peers, leader, MonitorCall::CancelWrite(name)).await
-                {
-                    tracing::debug!(%leader, error, "failed to pass on a cancellation");
-                }
+            while !self.withdraw(call.cancellation.name()).await {
                 sleep(POLL_INTERVAL).await;
             }
+            // A write in a batch would end only with the other writes of its batch.
+            self.database.tracker.unlist(call.id);
+            CancelOutcome::Canceled
         };
         tokio::select! {
             biased;
-            never = repeat => never,
+            outcome = repeat => outcome,
             outcome = wait_for_end(|| call.ended.get().copied()) => outcome,
         }
     }
 
+    /// Cancels a write on this node and on the leader. Returns whether it was still queued.
+    async fn withdraw(&self, name: u64) -> bool {
+        if self.cancel_write(name) {
+            return true;
+        }
+        let leader = self.peers.member.status().leader;
+        let Some(leader) = leader.filter(|leader| *leader != self.peers.node) else {
+            return false;
+        };
+        match ask(self.peers, leader, MonitorCall::CancelWrite(name)).await {
+            Ok(response) => matches!(response, MonitorResponse::Canceled(CancelOutcome::Canceled)),
+            Err(error) => {
+                tracing::debug!(%leader, error, "failed to pass on a cancellation");
+                false
+            }
+        }
+    }
+
     /// Cancels the writes with this name that this node has queued or is running as the leader.
-    pub(super) fn cancel_write(&self, name: u64) {
-        self.peers.member.cancel_queued(name);
+    /// Returns whether one was still queued. Only its client learns the outcome of a running write.
+    pub(super) fn cancel_write(&self, name: u64) -> bool {
+        let was_queued = self.peers.member.cancel_queued(name);
         if self.database.storage.mode == Mode::Page {
             let batch = self.database.storage.replica.running_batch();
             batch.cancel(|running| running == name);
         }
+        was_queued
     }
 }
 

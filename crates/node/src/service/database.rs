@@ -53,7 +53,7 @@ impl DatabaseService {
             true => Box::pin(self.vacuum.write(request, options, cancellation)).await,
             false => self.writes.write(request, options, cancellation).await,
         };
-        tracked.written(&result);
+        tracked.written(result.as_ref());
         result
     }
 
@@ -105,8 +105,9 @@ impl DatabaseService {
         let mut executed = results.iter();
         for tracked in tracked {
             match executed.next() {
-                Some(Ok(executed)) => tracked.replied(&executed.answer.reply),
-                Some(Err(_)) => tracked.failed(false),
+                Some(result) => {
+                    tracked.written(result.as_ref().map(|executed| &executed.answer));
+                }
                 None => tracked.passed(),
             }
         }

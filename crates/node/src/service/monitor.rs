@@ -29,9 +29,10 @@ impl NodeService {
             MonitorCall::Activity => MonitorResponse::Activity(local.list()),
             MonitorCall::Cancel(id) => MonitorResponse::Canceled(local.cancel(id).await),
             MonitorCall::CancelWrite(name) => {
-                local.cancel_write(name);
-                // Only the client's node learns the outcome.
-                MonitorResponse::Canceled(CancelOutcome::NotFound)
+                MonitorResponse::Canceled(match local.cancel_write(name) {
+                    true => CancelOutcome::Canceled,
+                    false => CancelOutcome::NotFound,
+                })
             }
             MonitorCall::Statistics { reset } => {
                 MonitorResponse::Statistics(self.database.tracker.statistics(reset))

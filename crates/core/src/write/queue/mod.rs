@@ -252,13 +252,21 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.out.send_modify(|out| *out -= 1);
     }
 
-    /// Calls `visit` for each ordinary request, while the queue is locked.
-    pub(crate) fn for_each_request(&self, visit: impl Fn(&Q)) {
-        for waiting in self.state().waiting.values() {
-            if let Waiting::Request { request, .. } = waiting {
-                visit(request);
-            }
-        }
+    /// Returns the sequence number and the result of `select` for each ordinary request that it
+    /// selects. The queue is locked meanwhile.
+    pub(crate) fn find<T>(&self, select: impl Fn(&Q) -> Option<T>) -> Vec<(u64, T)> {
+        let selected = |(number, waiting): (&u64, &Waiting<Q, R, G>)| match waiting {
+            Waiting::Request { request, .. } => Some((*number, select(request)?)),
+            Waiting::Exclusive(_) => None,
+        };
+        self.state().waiting.iter().filter_map(selected).collect()
+    }
+
+    /// Withdraws a request that [`find`](Self::find) has returned. Returns its client, or `None` if
+    /// it has left the queue.
+    pub(crate) fn withdraw(&self, number: u64) -> Option<Client<Q, R>> {
+        let taken = self.state().take_out(number);
+        taken.map(|(client, _)| client)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -388,13 +396,7 @@ impl<Q, R, G> State<Q, R, G> {
     }
 }
 
-impl<'a, Q, R, G> Ticket<'a, Q, R, G> {
-    /// Returns a function that withdraws the request, and reports whether it was still queued.
-    pub(crate) fn withdrawer(&self) -> impl Fn() -> bool + use<'a, Q, R, G> {
-        let (queue, number) = (self.position.queue, self.position.number);
-        move || queue.state().remove(number).is_some()
-    }
-
+impl<Q, R, G> Ticket<'_, Q, R, G> {
     /// Waits for the response. A request that is still queued at the deadline is withdrawn, so it
     /// is definitely not executed.
     pub(crate) async fn response(self, since: Instant, deadline: Instant) -> QueueResponse<Q, R> {

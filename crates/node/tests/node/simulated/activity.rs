@@ -7,7 +7,7 @@ use super::world::{LIMIT, World, simulated};
 use sqlrep_core::{IdempotencyKey, Retry};
 use sqlrep_node::Node;
 use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
-use sqlrep_service::{SessionOptions, WriteOptions};
+use sqlrep_service::{SessionId, SessionOptions, WriteOptions};
 use sqlrep_sql::Begin;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -89,6 +89,57 @@ fn transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node() 
     });
 }
 
+/// Opens a transaction that holds the writer until it ends.
+async fn hold_writer(node: &Node) -> SessionId {
+    let options = SessionOptions {
+        idle_max: LIMIT,
+        ..SessionOptions::new(Begin::Immediate)
+    };
+    node.database().open(options).await.unwrap()
+}
+
+fn waiting_write_of_a_batch_is_canceled_and_the_others_run() {
+    simulated(async || {
+        let mut world = World::new(4);
+        let nodes = start_with_rows(&mut world).await;
+        let before = query_integer(&nodes[0], COUNT).await;
+        for (canceled, node) in nodes.iter().enumerate() {
+            let session = hold_writer(node).await;
+            let writes = (0..3).map(|at| {
+                let insert = format!("INSERT INTO t (x) SELECT 1 AS c{at}");
+                let key = IdempotencyKey::new(&format!("{canceled}-{at}"));
+                (request_of(&[&insert]), key.unwrap())
+            });
+            let database = node.database();
+            let (results, ()) = tokio::join!(database.execute_batch(writes.collect()), async {
+                let (all, name) = (activity(&nodes[0]).await, format!("c{canceled}"));
+                let write = all.iter().find(|it| it.sql.ends_with(&name)).unwrap();
+                assert_eq!(cancel(&nodes[0], write).await, CancelOutcome::Canceled);
+                assert_eq!(activity(&nodes[0]).await.len(), all.len() - 1);
+                database.rollback(session).await.unwrap();
+            });
+            let failed = Vec::from_iter(results.iter().map(Result::is_err));
+            assert_eq!(failed, [0, 1, 2].map(|at| at == canceled));
+        }
+        assert_eq!(query_integer(&nodes[0], COUNT).await, before + 6);
+    });
+}
+
+fn scheduled_vacuum_is_listed_and_canceled() {
+    simulated(async || {
+        let mut world = World::new(5);
+        let nodes = start_with_rows(&mut world).await;
+        hold_writer(&nodes[0]).await;
+        let (vacuumed, outcome) = tokio::join!(Box::pin(nodes[1].vacuum()), async {
+            let all = activity(&nodes[2]).await;
+            cancel(&nodes[2], all.iter().find(|it| it.sql == "VACUUM").unwrap()).await
+        });
+        let error = vacuumed.unwrap_err().to_string();
+        assert!(error.contains("canceled"), "{error}");
+        assert_eq!(outcome, CancelOutcome::Canceled);
+    });
+}
+
 fn proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named() {
     simulated(async || {
         let mut world = World::new(2);
@@ -146,6 +197,8 @@ fn statistics_of_all_nodes_are_summed_by_statement() {
 
 test_in_both_modes!(
     transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node,
+    waiting_write_of_a_batch_is_canceled_and_the_others_run,
+    scheduled_vacuum_is_listed_and_canceled,
     proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named,
     statistics_of_all_nodes_are_summed_by_statement,
 );
