@@ -47,6 +47,8 @@ struct Normalizer<'a> {
     before: [&'a str; 2],
     /// Whether the last token is part of a number or of a numbered parameter.
     in_number: bool,
+    /// Whether the statement is a PRAGMA, whose value needs no quotes.
+    in_pragma: bool,
 }
 
 /// Returns `sql` on one line, with `?` for each literal and `…` for repetitions. The result is
@@ -97,10 +99,19 @@ impl<'a> Normalizer<'a> {
                 b'"' if !self.is_name(rest.clone()) => self.push_value(),
                 b'(' => self.open_group(),
                 b')' => self.close_group(),
+                _ if self.is_pragma_value(token) => self.push_value(),
                 _ => self.push_word(token),
             }
         }
+        self.in_pragma = match self.before[0] {
+            "" | ";" => is(token, "PRAGMA"),
+            _ => self.in_pragma,
+        };
         self.before = [token, self.before[0]];
+    }
+
+    fn is_pragma_value(&self, token: &str) -> bool {
+        self.in_pragma && ["=", "("].contains(&self.before[0]) && !["-", "+"].contains(&token)
     }
 
     /// The lexer splits a number such as `1.5e-3` at its punctuation.
@@ -212,6 +223,10 @@ mod tests {
                 r#"SELECT "t"."a", ? FROM "t" WHERE "b" >= ? AND ? = c"#,
             ),
             (r#"a IS DISTINCT FROM "hush""#, "a IS DISTINCT FROM ?"),
+            (
+                "PRAGMA key=hush; pragma main.key([hush]); SELECT (a) = b",
+                "PRAGMA key=?; pragma main.key(?); SELECT (a) = b",
+            ),
             ("SELECT [a\n\u{1b}b], 'hush", "SELECT [a  b], ?"),
         ] {
             assert_eq!(normalize(sql), expected, "{sql}");
