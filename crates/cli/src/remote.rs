@@ -83,6 +83,31 @@ impl NodeAddress {
         })
     }
 
+    /// Returns the flags that were given, as words of another command that connects in the same
+    /// way. It must not get an --addr that this one lacks, which would disable the default profile.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
+        let targets = Vec::from_iter(self.targets.iter().map(Target::to_string)).join(",");
+        let values = [
+            ("addr", Some(targets).filter(|it| !it.is_empty())),
+            ("profile", path(&self.profile)),
+            ("user", self.user.clone()),
+            ("password-file", path(&self.password_file)),
+            ("ca-cert", path(&self.ca_cert)),
+            ("client-cert", path(&self.client_cert)),
+            ("client-key", path(&self.client_key)),
+        ];
+        let flag = |(name, value): (_, Option<String>)| {
+            Some(format!("--{name}={}", terminal::quote_word(&value?)))
+        };
+        let insecure = self.insecure.then(|| "--insecure".to_owned());
+        values
+            .into_iter()
+            .filter_map(flag)
+            .chain(insecure)
+            .collect()
+    }
+
     /// Takes what the flags omit from the profile. A default profile applies only without --addr,
     /// so that its password never reaches another server.
     fn with_profile(mut self) -> Result<Self, String> {

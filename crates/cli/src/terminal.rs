@@ -111,6 +111,15 @@ fn ignore_broken_pipe(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
+/// Quotes a word of a command that the user may copy to a shell.
+pub(crate) fn quote_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@+".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
 /// Escapes control characters, so that data can't inject terminal escape sequences.
 pub(crate) fn escape_control(text: &str) -> String {
     let shown = |c: char| match c {

@@ -2,8 +2,10 @@
 
 use crate::backups::write_durably;
 use crate::cluster::Cluster;
-use crate::command::sqlrep;
+use crate::command::{TEST_ENVIRONMENT, program, run, sqlrep};
+use crate::waiting::until;
 use serde_json::json;
+use sqlrep_launcher::clean_command;
 
 #[test]
 fn a_rewind_needs_a_confirmation_and_can_be_undone() {
@@ -57,4 +59,48 @@ fn a_rewind_needs_a_continuous_backup() {
         run.code == Some(1) && run.err.contains("--backup"),
         "{run:?}"
     );
+}
+
+#[test]
+fn the_undo_command_connects_like_the_rewind() {
+    let (home, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1));
+    let (node, directory) = (&mut cluster.nodes[0], home.path().join("it's here"));
+    let shell = |script: &str| {
+        let mut shell = clean_command("sh");
+        shell.envs(TEST_ENVIRONMENT);
+        shell.args(["-c", &format!("sqlrep() {{ \"$0\" \"$@\"; }}; {script}")]);
+        shell.arg(program().get_program()).current_dir(home.path());
+        shell
+            .env("XDG_CONFIG_HOME", home.path())
+            .env("D", &directory);
+        run(shell, "")
+    };
+    let (http, raft) = (&node.http, &node.raft);
+    let init = shell(&format!(
+        r#"sqlrep init --dir "$D" --address {http} --raft-addr {raft} --backup b --mount no/db
+           mkdir sqlrep; cp "$D/ca.pem" "$D/admin-password" sqlrep
+           cp "$D/profile.toml" sqlrep/default.toml"#
+    ));
+    assert!(init.out.starts_with("Create no,"), "{init:?}");
+    std::fs::create_dir(home.path().join("no")).unwrap();
+    let by_flags =
+        format!(r#"--addr https://{http} --user admin --password-file "$D/admin-password" "#);
+    let mut server = program();
+    server
+        .args(["node", "--config"])
+        .arg(directory.join("sqlrep.toml"));
+    node.spawn_as(server);
+    until("the table is created and backed up", || {
+        let script = "sqlrep shell -c 'CREATE TABLE IF NOT EXISTS t (x)' && sqlrep status";
+        shell(script).out.contains("up to date").then_some(())
+    });
+    let with_ca = by_flags + r#"--ca-cert "$D/ca.pem""#;
+    for flags in ["", r#"--profile "$D""#, &with_ca] {
+        let run = shell(&format!(
+            "sqlrep rewind {flags} --yes --to 2200-01-01T00:00:00Z"
+        ));
+        let (_, undo) = run.out.split_once("To undo this: ").expect(&run.err);
+        let run = shell(&format!("{} --yes", undo.trim_end()));
+        assert_eq!(run.code, Some(0), "{undo}{run:?}");
+    }
 }

@@ -1,5 +1,6 @@
 //! The command line that starts a cluster from this node's rqlite database.
 
+use crate::terminal::quote_word;
 use std::path::Path;
 
 /// The flags that make a node look for other nodes or for another initial database.
@@ -29,17 +30,9 @@ pub(super) fn command(words: impl IntoIterator<Item = String>, database: &Path) 
         }
     }
     line.iter()
-        .map(|word| quote(word))
+        .map(|word| quote_word(word))
         .collect::<Vec<_>>()
         .join(" ")
-}
-
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@+".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]

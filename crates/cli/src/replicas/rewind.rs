@@ -68,10 +68,12 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
     }
     // The transaction selects exactly the confirmed state, even if files were compacted since.
     let done = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
-    let replaced = field(&done, "replaced_txid")?;
+    let mut undo = arguments.node.flags();
+    undo.push(format!("--txid {}", field(&done, "replaced_txid")?));
     Ok(format!(
         "The cluster was returned to {state}.\n\
-         To undo this: sqlrep rewind --addr {target} --txid {replaced}\n"
+         To undo this: sqlrep rewind {}\n",
+        undo.join(" ")
     ))
 }
 

@@ -130,14 +130,23 @@ impl NodeService {
                 "failed to rewind, because the current state isn't in the backup: {cause}"
             ))
         };
-        let applied = *self.peers.member.applied().borrow();
-        let index = applied.map_or(LogIndex(0), |entry| entry.index);
+        let applied = self.database.storage.store().committed();
+        let index = LogIndex(applied.position.map_or(0, |position| position.index));
         let stored = self.database.backups.wait_until_stored(index, wait_max);
         stored.await.map_err(|error| not_stored(&error))?;
         let newest = Provenance::read(store).await;
         let newest = newest.map_err(|error| not_stored(&error))?.stamp;
         let (txid, stamp) =
             newest.ok_or_else(|| not_stored(&"no cluster wrote the newest file"))?;
+        // The leader has reported on its own destination, which may not be this node's.
+        let cluster = self.peers.member.membership().borrow().id;
+        let is_newer = stamp.cluster == cluster.0 && stamp.index >= index.0;
+        if !is_newer && stamp.checksum != applied.checksum.0 {
+            return Err(not_stored(&format_args!(
+                "{} lacks the leader's last upload; all nodes need the same --backup destination",
+                store.name()
+            )));
+        }
         let plan = Plan::find(store, Goal::Txid(txid)).await;
         Ok((plan.map_err(|error| not_stored(&error))?, stamp.checksum))
     }

@@ -9,9 +9,24 @@ use sqlrep_node::{ContinuousBackup, Mode, Node};
 use sqlrep_service::{FileError, RewindOptions, RewindTarget, Rewound, Role};
 use sqlrep_sql::Request;
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
+
+fn open(path: &Path) -> Arc<dyn Store> {
+    let destination = Destination::parse(path.to_str().unwrap(), &|_| None);
+    destination.unwrap().open().unwrap()
+}
+
+fn on_request(store: &Arc<dyn Store>) -> ContinuousBackup {
+    ContinuousBackup {
+        store: store.clone(),
+        interval: Duration::from_secs(3600),
+        levels: Levels::default(),
+        prove: None,
+    }
+}
 
 /// A cluster that uploads only on request, and whose backup has the row 1.
 struct Fixture {
@@ -25,15 +40,8 @@ struct Fixture {
 impl Fixture {
     async fn start(mode: Mode) -> Self {
         let directory = TempDir::new().unwrap();
-        let path = directory.path().join("backup");
-        let destination = Destination::parse(path.to_str().unwrap(), &|_| None).unwrap();
-        let store = destination.open().unwrap();
-        let backup = ContinuousBackup {
-            store: store.clone(),
-            interval: Duration::from_secs(3600),
-            levels: Levels::default(),
-            prove: None,
-        };
+        let store = open(&directory.path().join("backup"));
+        let backup = on_request(&store);
         let cluster = Cluster::start(mode, Box::new(move |_| backup.clone())).await;
         let (index, admin) = (cluster.write(1).await, cluster.node(0).admin());
         admin.backed_up(index, LIMIT).await.unwrap();
@@ -160,6 +168,54 @@ async fn a_state_whose_backup_is_damaged_is_not_replaced() {
         Err(error) => assert!(error.to_string().contains("wasn't rewound"), "{error}"),
     }
     fixture.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_destination_is_outdated_does_not_rewind() {
+    let directory = TempDir::new().unwrap();
+    let paths = [1, 2, 3].map(|start| directory.path().join(start.to_string()));
+    let stores = paths.each_ref().map(|path| open(path));
+    let own = stores.clone();
+    let cluster = Cluster::start(
+        Mode::Page,
+        Box::new(move |start| on_request(&own[start - 1])),
+    );
+    let cluster = cluster.await;
+    let is_leader = |at: &usize| cluster.node(*at).admin().role() == Role::Leader;
+    let leader = (0..3).find(is_leader).unwrap();
+    let (follower, write) = ((leader + 1) % 3, async |id| {
+        let index = cluster.write(id).await;
+        cluster
+            .node(0)
+            .admin()
+            .backed_up(index, LIMIT)
+            .await
+            .unwrap();
+    });
+    write(1).await;
+    for file in Plan::find(&stores[leader], Goal::Newest)
+        .await
+        .unwrap()
+        .files
+    {
+        let name = format!("ltx/{}/{}", file.id.level.0, file.id.name());
+        let copy = paths[follower].join(&name);
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(paths[leader].join(&name), copy).unwrap();
+    }
+    write(2).await;
+    for force in [true, false] {
+        let options = RewindOptions {
+            target: RewindTarget::Before(i64::MAX),
+            dry_run: false,
+            force,
+            wait_max: LIMIT,
+        };
+        let rewound = cluster.node(follower).admin().rewind(options).await;
+        let error = rewound.unwrap_err().to_string();
+        assert!(error.contains("the same --backup"), "{error}");
+    }
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
