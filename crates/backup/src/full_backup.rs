@@ -95,6 +95,45 @@ impl FullBackup {
         }
     }
 
+    /// Like [`put`](Self::put), for a series of files whose prefixes are timestamps. Fails if the
+    /// last encrypted file of the series doesn't fit this key setting, so that a node with a wrong
+    /// or missing key can't continue the series unnoticed.
+    #[doc(hidden)]
+    pub async fn put_with_timestamp(
+        &self,
+        prefix: &str,
+        content: Content,
+    ) -> Result<(), BackupError> {
+        let (store, record) = self.metadata()?;
+        let record = record + "encrypted.json";
+        let check = async {
+            let last = store.note(&record).await?;
+            match last.and_then(|text| self.recorded_upload(&text)) {
+                Some(last) => last.check_key().await,
+                None => Ok(()),
+            }
+        };
+        match check.await {
+            Ok(()) => {}
+            Err(error @ BackupError::Key { .. }) => return Err(error),
+            // Such a series needs only the permission to write, and old files may be archived.
+            Err(error) => tracing::info!(%error, "failed to check the key of the last upload"),
+        }
+        self.put(prefix, content).await?;
+        if self.destination.key().is_some() {
+            let text = json!({ "prefix": prefix }).to_string();
+            store.set_note(&record, Some(text.into())).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a malformed record, which the next encrypted upload replaces.
+    fn recorded_upload(&self, text: &[u8]) -> Option<Self> {
+        let record: Value = serde_json::from_slice(text).ok()?;
+        let name = format!("{}{}", record.get("prefix")?.as_str()?, self.name);
+        Self::new(self.destination.clone(), &name).ok()
+    }
+
     /// Downloads the file to a local temporary file, which is deleted when the result is dropped.
     ///
     /// # Errors

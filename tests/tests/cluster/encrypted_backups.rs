@@ -2,7 +2,7 @@
 
 use crate::backups::{restore, write_durably};
 use crate::cluster::Cluster;
-use crate::command::sqlrep;
+use crate::command::{program, sqlrep};
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::json;
@@ -122,6 +122,32 @@ fn scheduled_backups_and_exports_are_encrypted() {
     assert!(site.is_encrypted("app.db.age") && site.is_encrypted("full/app.db.gz"));
     assert_has_row(&site.start("key", &[("auto-restore", "download.json")]));
     assert_has_row(&site.start("key", &[("init-from", "app.db.age")]));
+}
+
+#[test]
+fn a_node_without_the_key_adds_no_timestamped_upload() {
+    let site = Site::new();
+    let sub = json!({"dir": site.path("full"), "name": "app.db.gz"});
+    let upload = json!({"type": "file", "interval": "1s", "timestamp": true, "sub": sub});
+    fs::write(site.path("upload.json"), upload.to_string()).unwrap();
+    let mut first = site.start("key", &[("auto-backup", "upload.json")]);
+    first.nodes[0].client.execute_ok(ROW);
+    assert!(first.nodes[0].stop().success());
+    let count = || fs::read_dir(site.path("full")).unwrap().count();
+    let (before, node) = (count(), &mut first.nodes[0]);
+    let mut keyless = program();
+    keyless.args([
+        "node",
+        "--node-id=1",
+        &site.flag("auto-backup", "upload.json"),
+    ]);
+    keyless.args(["--http-addr", &node.http, "--raft-addr", &node.raft]);
+    keyless.arg("--data-dir").arg(&node.directory);
+    node.spawn_as(keyless);
+    until("the node reports the missing key", || {
+        assert_eq!(count(), before);
+        node.stderr().contains("it is encrypted").then_some(())
+    });
 }
 
 #[test]

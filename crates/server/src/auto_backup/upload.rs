@@ -257,7 +257,13 @@ impl AutoBackup {
             writer.end().await;
             Ok::<_, UploadError>(())
         };
-        let (sent, stored) = tokio::join!(send, self.destination.put(&prefix, content));
+        let put = async {
+            match self.timestamp {
+                true => self.destination.put_with_timestamp(&prefix, content).await,
+                false => self.destination.put(&prefix, content).await,
+            }
+        };
+        let (sent, stored) = tokio::join!(send, Box::pin(put));
         sent?;
         stored?;
         Ok(index)

@@ -241,9 +241,6 @@ pub(super) fn read_recovery(
 /// Reads the section `age` of a replica or of the top level.
 pub(super) fn read_key(parent: &mut Section) -> Result<Option<BackupKey>, BackupError> {
     let (name, mut age) = (parent.name("age"), parent.section("age")?);
-    if age.keys().is_empty() {
-        return Ok(None);
-    }
     let mut lines = |list: &str| {
         let nodes = age.list(list)?.unwrap_or_default();
         let lines = nodes.into_iter().map(|node| match node {
@@ -255,6 +252,9 @@ pub(super) fn read_key(parent: &mut Section) -> Result<Option<BackupKey>, Backup
     };
     let (identities, recipients) = (lines("identities")?, lines("recipients")?);
     age.end()?;
+    if identities.is_empty() && recipients.is_empty() {
+        return Ok(None);
+    }
     let key = BackupKey::parse(&identities, &recipients);
     key.map(Some)
         .map_err(|error| settings(format!("{name}: {error}")))

@@ -164,8 +164,7 @@ fn mistakes_are_reported_by_name() {
             "",
             "none of which is empty",
         ),
-        ("age:\n  identities: $UNSET", "", "", "there is no identity"),
-        ("age: {identities: []}", "", "", "there is no identity"),
+        ("age: {identities: hush}", "", "", "must be a list"),
         ("age: {identity: hush}", "", "", "age.identity"),
         ("webdav-url: hush", "", "", "webdav-url"),
         ("exec: a\nexec: b", "", "", "line 2: duplicate key exec"),
@@ -268,5 +267,15 @@ fn subdirectories_are_searched_only_on_request() {
         let directory = config.entries[0].directory.as_ref().unwrap();
         let expected = Vec::from_iter(expected.iter().map(PathBuf::from));
         assert_eq!(directory.files(root.path()).unwrap(), expected);
+    }
+}
+
+#[test]
+fn empty_age_settings_mean_no_encryption_as_in_earlier_releases() {
+    for age in ["{}", "{identities: [], recipients: []}", "{identities: }"] {
+        let text = format!("dbs: [{{path: /a.db, replica: {{path: /b, age: {age}}}}}]");
+        let config = Config::parse(&text, &|_| None).unwrap();
+        let database = config.find(Path::new("/a.db"), &|_| None).unwrap().unwrap();
+        assert!(database.place.key().is_none());
     }
 }

@@ -263,6 +263,27 @@ async fn a_single_file_backup_needs_the_same_key_setting() {
 }
 
 #[tokio::test]
+async fn a_timestamped_upload_needs_the_key_setting_of_the_previous_one() {
+    let directory = TempDir::new().unwrap();
+    let place = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let plain = FullBackup::new(place, "app.db").unwrap();
+    let [ours, other] = [(); 2].map(|()| plain.clone().with_key(Some(&key(&generate_age_key()))));
+    let put = async |backup: &FullBackup, prefix| {
+        (backup.put_with_timestamp(prefix, content(b"data").await)).await
+    };
+    for (backup, prefix) in [(&plain, "1_"), (&ours, "2_"), (&ours, "3_")] {
+        put(backup, prefix).await.unwrap();
+    }
+    let record = fs::read(directory.path().join(".app.db.encrypted.json"));
+    assert_eq!(record.unwrap(), br#"{"prefix":"3_"}"#);
+    assert_key_error(put(&plain, "4_").await, "it is encrypted");
+    assert_key_error(put(&other, "4_").await, "another key");
+    assert!(!directory.path().join("4_app.db").exists());
+    fs::remove_file(directory.path().join("3_app.db")).unwrap();
+    put(&other, "4_").await.unwrap();
+}
+
+#[tokio::test]
 async fn the_age_settings_of_a_configuration_file_apply_to_each_database() {
     let directory = TempDir::new().unwrap();
     let [own, offline, default] = [(); 3].map(|()| generate_age_key());
@@ -289,6 +310,15 @@ dbs:
         writer.put(pages, 0, Origin::default()).await.unwrap();
         let store = key(reader).wrap(open_store(&directory.path().join(name)));
         assert_eq!(Writer::open(store).await.unwrap().newest(), Txid(1));
+    }
+}
+
+#[test]
+fn an_armored_file_is_not_taken_for_plain_text() {
+    let armored = &b"-----BEGIN AGE ENCRYPTED FILE-----\nYWdl"[..];
+    for key in [None, Some(&key(&generate_age_key()))] {
+        let opened = decrypt_if_encrypted(Path::new("a.age"), armored, key);
+        assert_key_error(opened.map(drop), "ASCII armor");
     }
 }
 
