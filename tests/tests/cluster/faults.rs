@@ -86,6 +86,21 @@ fn cluster_survives_kills_of_a_majority_and_of_all_nodes() {
     cluster.check_ledger(&done, &rejected);
 }
 
+#[test]
+fn hangup_ends_neither_a_starting_nor_a_running_node() {
+    let mut cluster = Cluster::start(1);
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    Trap::Opened.catch(node, &[]);
+    node.hang_up();
+    node.resume();
+    until("the running node logs the signal", || {
+        node.hang_up();
+        node.stderr().contains("ignoring SIGHUP").then_some(())
+    });
+    assert!(node.stop().success());
+}
+
 fn paused_leader_is_replaced_and_resumes_as_a_follower() {
     let mut cluster = cluster();
     let load = Load::start(&cluster);

@@ -155,6 +155,10 @@ impl NodeProcess {
         self.signal(Signal::STOP);
     }
 
+    pub(crate) fn hang_up(&self) {
+        self.signal(Signal::HUP);
+    }
+
     pub(crate) fn resume(&self) {
         self.signal(Signal::CONT);
     }

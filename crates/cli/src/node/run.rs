@@ -14,6 +14,7 @@ use sqlrep_server::{Server, ServerError};
 use std::io;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The reason why a node stopped without being asked to.
@@ -157,6 +158,7 @@ fn run_with(
 }
 
 fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
+    survive_hangups().map_err(ServerError::Runtime)?;
     let mut options = settings.server;
     settings.security.load_into(&mut options)?;
     let node_options = options.node.clone();
@@ -171,7 +173,7 @@ fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
         };
         tokio::select! {
             result = report_ready => result,
-            error = ignore_hangups() => Err(ServerError::Runtime(error).into()),
+            error = log_hangups() => Err(ServerError::Runtime(error).into()),
             () = wait_for_end_of_input(), if settings.stop_with_stdin => Ok(()),
         }
     };
@@ -185,9 +187,15 @@ fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
     }
 }
 
-/// Operators and log rotation send SIGHUP to reload a server, and don't expect it to stop. Returns
-/// only if the handler can't be installed.
-async fn ignore_hangups() -> io::Error {
+/// Operators and log rotation send SIGHUP to reload a server, and don't expect it to stop, also not
+/// during a long start. tokio never uninstalls a handler, so this one outlasts its runtime.
+fn survive_hangups() -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_io().build()?;
+    runtime.block_on(async { signal(SignalKind::hangup()).map(drop) })
+}
+
+/// Returns only if the handler can't be installed.
+async fn log_hangups() -> io::Error {
     let mut hangups = match signal(SignalKind::hangup()) {
         Ok(hangups) => hangups,
         Err(error) => return error,
