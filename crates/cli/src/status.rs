@@ -165,6 +165,8 @@ fn node_lines(status: &Value) -> String {
     ];
     let problems = problems.map(|(name, pointer)| (name, one(pointer)));
     let problems = problems.iter().filter(|(_, why)| why != "-");
+    // The list of problems has all of these, but earlier releases lack it.
+    let lacks_list = status.pointer("/sqlrep/problems").is_none();
     let backup = backup_state(&status["sqlrep"]["backup"]).map(|state| ("backup", state));
     let names = texts_at(status, "/extensions/names").join(", ");
     let extensions = (!names.is_empty()).then_some(("extensions", names));
@@ -174,8 +176,7 @@ fn node_lines(status: &Value) -> String {
         .iter()
         .chain(&backup)
         .chain(&extensions)
-        .chain(problems)
-        .chain(&warnings)
+        .chain(problems.chain(&warnings).filter(|_| lacks_list))
         .fold(String::new(), |mut text, (name, value)| {
             writeln!(text, "{name:<10} {value}").expect("writing to a String can't fail");
             text
@@ -251,6 +252,8 @@ mod tests {
         let unhealthy = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
         let text = node_lines(&unhealthy);
         assert!(text.ends_with("out of service page 7\n"), "{text}");
+        let listed = json!({"sqlrep": {"out_of_service": "page 7", "problems": []}});
+        assert!(!node_lines(&listed).contains("page 7"));
     }
 
     #[test]

@@ -135,6 +135,15 @@ fn an_import_beyond_the_limits_succeeds_beside_writers() {
 }
 
 #[test]
+fn tables_and_indexes_include_temporary_ones() {
+    let cluster = Cluster::start(1);
+    let script = "CREATE TABLE u (x); CREATE INDEX j ON u (x);
+                  CREATE TEMP TABLE t (x); CREATE INDEX i ON t (x);\n.tables\n.indexes\n";
+    let run = shell(&cluster.nodes[0].http, script);
+    assert_eq!(run.out, "temp.t\nu\nj\ntemp.i\n", "{run:?}");
+}
+
+#[test]
 fn read_restores_what_dump_prints() {
     let cluster = Cluster::start(1);
     let address = &cluster.nodes[0].http;

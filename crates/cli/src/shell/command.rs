@@ -208,6 +208,7 @@ mod tests {
             ),
             (".schema t", DotCommand::Schema(Some("t".to_owned()))),
             (".timer on", DotCommand::Timer(true)),
+            (".output off", DotCommand::Output(Some("/dev/null".into()))),
         ] {
             assert_eq!(DotCommand::parse(line), Ok(command));
         }

@@ -355,11 +355,17 @@ fn output<'a>(file: &'a mut Option<File>, standard: &'a mut dyn Write) -> &'a mu
     }
 }
 
-const INDEXES: &str =
-    "SELECT name FROM sqlite_schema WHERE type = 'index' AND tbl_name LIKE ? ORDER BY name";
+const INDEXES: &str = "
+    SELECT prefix || name FROM (
+        SELECT '' AS prefix, * FROM sqlite_schema
+        UNION ALL SELECT 'temp.', * FROM temp.sqlite_schema
+    ) WHERE type = 'index' AND tbl_name LIKE ? ORDER BY 1";
 
-const TABLES: &str = "SELECT name FROM sqlite_schema WHERE type IN ('table', 'view') \
-                      AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY name";
+const TABLES: &str = r"
+    SELECT prefix || name FROM (
+        SELECT '' AS prefix, * FROM sqlite_schema
+        UNION ALL SELECT 'temp.', * FROM temp.sqlite_schema
+    ) WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY 1";
 
 const SCHEMA: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL \
                       AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY tbl_name, type DESC, name";
