@@ -22,6 +22,10 @@ use tokio::time::{sleep, timeout};
 /// Extra time that a follower allows for the response to a status request.
 const GRACE: Duration = Duration::from_secs(1);
 
+/// Number of failed status requests that a follower doesn't report. They are normal during a
+/// failover, and say nothing about the backup.
+const FAILED_POLLS_MAX: u32 = 3;
+
 /// A handle to the backup thread. Dropping it stops the thread shortly afterwards.
 pub(crate) struct BackupThread {
     stop: oneshot::Sender<Option<LastNode>>,
@@ -108,6 +112,7 @@ impl BackupManager {
     }
 
     async fn run(&self) -> Infallible {
+        let mut failed_polls = 0;
         loop {
             // The maintenance is listed on every node, and a former leader's errors are outdated.
             for task in [
@@ -124,7 +129,7 @@ impl BackupManager {
                     never = self.lead() => match never {},
                 },
                 Err(_) => tokio::select! {
-                    () = self.poll_leader() => {}
+                    () = self.poll_leader(&mut failed_polls) => {}
                     () = self.wait_until_elected() => {}
                 },
             }
@@ -141,8 +146,8 @@ impl BackupManager {
         }
     }
 
-    /// Polls the leader once for the backup status.
-    async fn poll_leader(&self) {
+    /// Polls the leader once for the backup status. `failures` counts consecutive failed calls.
+    async fn poll_leader(&self, failures: &mut u32) {
         let Ok(leader) = self.member.leader(LONG_POLL_MAX).await else {
             return;
         };
@@ -163,6 +168,7 @@ impl BackupManager {
             response = peer::call(&self.member, leader, &request, LONG_POLL_MAX + GRACE) => response,
             () = self.member.other_leader_elected(leader) => return,
         };
+        *failures = response.as_ref().map_or(failures.saturating_add(1), |_| 0);
         let failing = match response {
             Ok(PeerResponse::BackedUp(status)) => {
                 let has_progressed = status.index >= Some(LogIndex(next));
@@ -176,6 +182,7 @@ impl BackupManager {
                 "the leader, node {}, was started without --backup",
                 leader.name()
             ),
+            Err(_) if *failures <= FAILED_POLLS_MAX => return sleep(GRACE).await,
             Err(error) => error.to_string(),
         };
         self.shared.change(|status| status.failing = Some(failing));

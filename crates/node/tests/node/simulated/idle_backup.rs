@@ -1,6 +1,7 @@
-//! The requests that the continuous backup of an idle cluster sends.
+//! The requests that the continuous backup of an idle cluster sends, and its status.
 
 use super::mode::select;
+use super::sessions::leader;
 use super::world::{LIMIT, World, simulated, write};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -97,17 +98,40 @@ impl Store for MemoryStore {
     }
 }
 
+fn default_backup(store: Arc<MemoryStore>) -> ContinuousBackup {
+    ContinuousBackup {
+        store,
+        interval: Duration::from_secs(1),
+        levels: Levels::default(),
+        prove: Some(Duration::from_secs(24 * 3600)),
+    }
+}
+
+#[test]
+fn a_failover_is_not_reported_as_a_failing_backup() {
+    select(Mode::Page);
+    simulated(async || {
+        let mut world = World::new(2);
+        world.backup = Some(default_backup(Arc::default()));
+        let mut nodes = world.ready().await;
+        write(&nodes[0], "CREATE TABLE t (x)".to_owned()).await;
+        sleep(Duration::from_secs(5)).await;
+        drop(nodes.remove(leader(&nodes)));
+        for _ in 0..200 {
+            sleep(Duration::from_millis(50)).await;
+            for node in &nodes {
+                assert_eq!(node.status().backup.unwrap().failing, None);
+            }
+        }
+    });
+}
+
 #[test]
 fn an_idle_cluster_sends_at_most_ten_billable_requests_a_minute_and_still_repairs() {
     select(Mode::Page);
     simulated(async || {
         let (mut world, store) = (World::with_size(1, 1), Arc::new(MemoryStore::default()));
-        world.backup = Some(ContinuousBackup {
-            store: store.clone(),
-            interval: Duration::from_secs(1),
-            levels: Levels::default(),
-            prove: Some(Duration::from_secs(24 * 3600)),
-        });
+        world.backup = Some(default_backup(store.clone()));
         let node = world.ready().await.remove(0);
         for sql in ["CREATE TABLE t (x)", "INSERT INTO t VALUES (1)"] {
             write(&node, sql.to_owned()).await;
