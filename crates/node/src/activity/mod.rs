@@ -10,7 +10,7 @@ mod slow_log;
 mod statistics;
 mod texts;
 
-pub(crate) use running::{Running, Tracker};
+pub(crate) use running::{Running, Tracked, Tracker};
 pub(crate) use texts::Texts;
 
 use sqlrep_service::SessionId;

@@ -3,7 +3,7 @@
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use super::texts::Texts;
-use sqlrep_core::{Cancellation, NodeId, WriteError};
+use sqlrep_core::{Cancellation, IdempotencyKey, NodeId, WriteError};
 use sqlrep_env::{Clock, Moment};
 use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, StatementTotals};
 use sqlrep_service::{Response, SessionId};
@@ -26,6 +26,8 @@ pub(crate) struct Running {
     pub(crate) texts: Texts,
     pub(crate) since: Moment,
     pub(crate) cancellation: Cancellation,
+    /// Whether this is one of several writes that return together, and that aren't retried before.
+    pub(crate) is_in_batch: bool,
     /// Set when the request ends, to whether it was canceled.
     pub(crate) ended: OnceLock<bool>,
 }
@@ -77,22 +79,30 @@ impl Tracker {
 
     /// Lists a request outside a transaction.
     pub(crate) fn track(&self, kind: ActivityKind, request: &Request) -> Tracked<'_> {
-        self.insert(kind, None, Texts::of(request))
+        self.insert(self.describe(kind, None, Texts::of(request)))
+    }
+
+    /// Lists one write of a batch.
+    pub(crate) fn track_in_batch(&self, request: &Request, key: &IdempotencyKey) -> Tracked<'_> {
+        let mut write = self.describe(ActivityKind::Write, None, Texts::of(request));
+        write.cancellation.name_after(key);
+        write.is_in_batch = true;
+        self.insert(write)
     }
 
     /// Lists a call in a session.
     pub(crate) fn track_call(&self, session: SessionId, request: &Request) -> Tracked<'_> {
-        self.insert(ActivityKind::Transaction, Some(session), Texts::of(request))
+        self.insert(self.describe(ActivityKind::Transaction, Some(session), Texts::of(request)))
     }
 
     /// Lists a BEGIN, which has no session yet, or the COMMIT of `session`.
     pub(crate) fn track_control(&self, session: Option<SessionId>, sql: &str) -> Tracked<'_> {
-        self.insert(ActivityKind::Transaction, session, Texts::fixed(sql))
+        self.insert(self.describe(ActivityKind::Transaction, session, Texts::fixed(sql)))
     }
 
-    fn insert(&self, kind: ActivityKind, session: Option<SessionId>, texts: Texts) -> Tracked<'_> {
+    fn describe(&self, kind: ActivityKind, session: Option<SessionId>, texts: Texts) -> Running {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let running = Arc::new(Running {
+        Running {
             id: ActivityId::new(number),
             kind,
             caller: Caller::current(),
@@ -100,8 +110,13 @@ impl Tracker {
             texts,
             since: self.clock.now(),
             cancellation: Cancellation::new(number),
+            is_in_batch: false,
             ended: OnceLock::new(),
-        });
+        }
+    }
+
+    fn insert(&self, running: Running) -> Tracked<'_> {
+        let running = Arc::new(running);
         self.state().running.insert(running.id, running.clone());
         Tracked {
             tracker: self,
@@ -114,9 +129,12 @@ impl Tracker {
         self.state().sessions.remove(&session);
     }
 
-    /// Stops listing a request that has been withdrawn.
-    pub(crate) fn unlist(&self, id: ActivityId) {
-        self.state().running.remove(&id);
+    /// Ends a write that the leader has withdrawn, ahead of its batch. Has no effect if the batch
+    /// has returned first.
+    pub(crate) fn end_withdrawn(&self, write: &Running) {
+        if write.ended.set(true).is_ok() {
+            self.state().running.remove(&write.id);
+        }
     }
 
     pub(crate) fn running(&self) -> Vec<Arc<Running>> {
@@ -200,12 +218,13 @@ impl Tracked<'_> {
             Err(WriteError::Unsupported { what }) => what == Cancellation::WITHDRAWN,
             Err(_) => false,
         };
+        let running = self.running.clone();
         match result {
             Ok(response) if response.replayed && !is_canceled => self.passed(),
             Ok(response) => self.replied(&response.reply),
             Err(_) => self.failed(is_canceled),
         }
-        is_canceled
+        running.ended.get() == Some(&true)
     }
 
     /// Records the end of a request that has no reply.

@@ -134,16 +134,17 @@ impl LocalActivity<'_> {
             if call.kind != ActivityKind::Write {
                 return std::future::pending().await;
             }
-            while !self.withdraw(call.cancellation.name()).await {
+            loop {
+                // Any other write ends by itself, and may still be retried until then.
+                if self.withdraw(call.cancellation.name()).await && call.is_in_batch {
+                    self.database.tracker.end_withdrawn(call);
+                }
                 sleep(POLL_INTERVAL).await;
             }
-            // A write in a batch would end only with the other writes of its batch.
-            self.database.tracker.unlist(call.id);
-            CancelOutcome::Canceled
         };
         tokio::select! {
             biased;
-            outcome = repeat => outcome,
+            never = repeat => never,
             outcome = wait_for_end(|| call.ended.get().copied()) => outcome,
         }
     }

@@ -1,6 +1,6 @@
 //! The components of the database, and its implementation of [`Database`] and [`Sessions`].
 
-use crate::activity::Tracker;
+use crate::activity::{Tracked, Tracker};
 use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
@@ -12,7 +12,7 @@ use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
 use async_trait::async_trait;
-use sqlrep_core::{IdempotencyKey, ReadError, WriteError};
+use sqlrep_core::{Cancellation, IdempotencyKey, ReadError, WriteError};
 use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{
     CallNumber, CommitName, Committed, ConnectionDefaults, Database, Executed, FoundCommit,
@@ -95,22 +95,19 @@ impl DatabaseService {
             Some(index) => writes.truncate(index),
             None => {}
         }
-        let track = |(request, key): &(Request, _)| {
-            let tracked = self.tracker.track(ActivityKind::Write, request);
-            tracked.cancellation().name_after(key);
-            tracked
-        };
+        let track = |(request, key): &(Request, _)| self.tracker.track_in_batch(request, key);
         let tracked: Vec<_> = writes.iter().map(track).collect();
-        let results = self.writes.write_batch(writes).await;
-        let mut executed = results.iter();
-        for tracked in tracked {
-            match executed.next() {
-                Some(result) => {
-                    tracked.written(result.as_ref().map(|executed| &executed.answer));
-                }
-                None => tracked.passed(),
+        let mut results = self.writes.write_batch(writes).await;
+        let mut tracked = tracked.into_iter();
+        for (result, tracked) in results.iter_mut().zip(&mut tracked) {
+            let is_canceled = tracked.written(result.as_ref().map(|executed| &executed.answer));
+            // If the leader's response was lost, the caller would send a canceled write again.
+            if is_canceled && let Err(error) = result {
+                let what = Cancellation::WITHDRAWN.to_owned();
+                *error = WriteError::Unsupported { what };
             }
         }
+        tracked.for_each(Tracked::passed);
         results
     }
 }

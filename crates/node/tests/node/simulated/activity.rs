@@ -8,7 +8,7 @@ use sqlrep_core::{IdempotencyKey, Retry};
 use sqlrep_node::Node;
 use sqlrep_service::monitor::{Activity, ActivityKind, CancelOutcome};
 use sqlrep_service::{SessionId, SessionOptions, WriteOptions};
-use sqlrep_sql::Begin;
+use sqlrep_sql::{Begin, Request};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -98,6 +98,38 @@ async fn hold_writer(node: &Node) -> SessionId {
     node.database().open(options).await.unwrap()
 }
 
+/// Returns three writes, whose texts end in `c0`, `c1` and `c2`.
+fn batch(number: usize) -> Vec<(Request, IdempotencyKey)> {
+    let write = |at| {
+        let insert = format!("INSERT INTO t (x) SELECT 1 AS c{at}");
+        let key = IdempotencyKey::new(&format!("{number}-{at}"));
+        (request_of(&[&insert]), key.unwrap())
+    };
+    (0..3).map(write).collect()
+}
+
+fn canceled_write_of_a_batch_is_not_retried_after_the_leader_dies() {
+    simulated(async || {
+        let mut world = World::new(6);
+        let mut nodes = start_with_rows(&mut world).await;
+        let dying = nodes.remove(leader(&nodes));
+        let (node, database) = (&nodes[0], nodes[0].database());
+        hold_writer(node).await;
+        let (results, ()) = tokio::join!(database.execute_batch(batch(0)), async {
+            let all = activity(node).await;
+            let write = all.iter().find(|it| it.sql.ends_with("c1")).unwrap();
+            assert_eq!(cancel(node, write).await, CancelOutcome::Canceled);
+            world.network.isolate(dying.id());
+            drop(dying);
+        });
+        let retries = Vec::from_iter(results.into_iter().map(|it| it.unwrap_err().retry()));
+        assert_eq!(
+            retries,
+            [Retry::Ambiguous, Retry::Useless, Retry::Ambiguous]
+        );
+    });
+}
+
 fn waiting_write_of_a_batch_is_canceled_and_the_others_run() {
     simulated(async || {
         let mut world = World::new(4);
@@ -105,13 +137,8 @@ fn waiting_write_of_a_batch_is_canceled_and_the_others_run() {
         let before = query_integer(&nodes[0], COUNT).await;
         for (canceled, node) in nodes.iter().enumerate() {
             let session = hold_writer(node).await;
-            let writes = (0..3).map(|at| {
-                let insert = format!("INSERT INTO t (x) SELECT 1 AS c{at}");
-                let key = IdempotencyKey::new(&format!("{canceled}-{at}"));
-                (request_of(&[&insert]), key.unwrap())
-            });
             let database = node.database();
-            let (results, ()) = tokio::join!(database.execute_batch(writes.collect()), async {
+            let (results, ()) = tokio::join!(database.execute_batch(batch(canceled)), async {
                 let (all, name) = (activity(&nodes[0]).await, format!("c{canceled}"));
                 let write = all.iter().find(|it| it.sql.ends_with(&name)).unwrap();
                 assert_eq!(cancel(&nodes[0], write).await, CancelOutcome::Canceled);
@@ -198,6 +225,7 @@ fn statistics_of_all_nodes_are_summed_by_statement() {
 test_in_both_modes!(
     transaction_and_the_writes_behind_it_are_listed_and_canceled_from_any_node,
     waiting_write_of_a_batch_is_canceled_and_the_others_run,
+    canceled_write_of_a_batch_is_not_retried_after_the_leader_dies,
     scheduled_vacuum_is_listed_and_canceled,
     proposed_write_is_too_late_to_cancel_and_a_silent_member_is_named,
     statistics_of_all_nodes_are_summed_by_statement,
