@@ -73,10 +73,16 @@ impl Identity {
         match self {
             Self::Files { certificate, key } => AccessError::Content {
                 path: certificate.clone(),
-                what: format!(
-                    "the certificate doesn't match the key in {}: {error}",
-                    key.display()
-                ),
+                what: match error {
+                    rustls::Error::InvalidCertificate(why) => format!(
+                        "the certificate is not a valid X.509 version 3 certificate ({why}); \
+                         issue it again, with a subjectAltName"
+                    ),
+                    _ => format!(
+                        "the certificate doesn't match the key in {}: {error}",
+                        key.display()
+                    ),
+                },
             },
             Self::Secret(_) => tls_error(error),
         }

@@ -1,5 +1,6 @@
 //! TLS handshakes with CA-signed certificates, self-signed certificates and shared secrets.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair,
@@ -250,4 +251,16 @@ async fn shared_secret_replaces_certificates() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn version_1_certificate_is_not_blamed_on_its_key() {
+    let (files, key) = (Files::new(), KeyPair::generate().unwrap());
+    let mut der = params("a").self_signed(&key).unwrap().der().to_vec();
+    let version_3 = der.windows(5).position(|it| it == [0xa0, 3, 2, 1, 2]);
+    der[version_3.unwrap() + 4] = 0;
+    let text = BASE64_STANDARD.encode(der);
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+    let error = Acceptor::new(files.identity("a", &pem, &key), None).unwrap_err();
+    assert!(error.to_string().contains("version 3"), "{error}");
 }
