@@ -53,7 +53,7 @@ pub(crate) fn call(client: &Client, method: &str, path: &str) -> Result<Value, C
         return Ok(body);
     }
     let why = match response.status {
-        StatusCode::NOT_FOUND => "it runs a release that can't list or cancel statements",
+        StatusCode::NOT_FOUND => "it runs a release that can't list, count or cancel statements",
         StatusCode::UNAUTHORIZED => "401 Unauthorized; this needs the permission activity",
         status => return check_status(status, &response.text).and(Err(malformed())),
     };
@@ -74,11 +74,20 @@ fn run(
         Ok(body) => body.map_err(|error| error.to_string()),
         Err(exit) => return exit,
     };
-    for missing in body.iter().flat_map(|body| items(&body["missing"])) {
+    terminal::print_result(
+        body.inspect(|body| warn_about_missing(body, "this list"))
+            .and_then(format),
+    )
+}
+
+/// Warns about the members that `list`, which covers the whole cluster, lacks.
+pub(crate) fn warn_about_missing(body: &Value, list: &str) {
+    for missing in items(&body["missing"]) {
         let (node, why) = (text_at(missing, "/node"), text_at(missing, "/error"));
-        terminal::note(&format!("warning: node {node} is not included: {why}\n"));
+        terminal::note(&format!(
+            "warning: node {node} is not included in {list}: {why}\n"
+        ));
     }
-    terminal::print_result(body.and_then(format))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

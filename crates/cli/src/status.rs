@@ -1,5 +1,6 @@
 //! `sqlrep status`: a summary of `/status` and `/nodes`.
 
+use crate::activity::warn_about_missing;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
@@ -75,7 +76,9 @@ fn problems(client: &Client, status: &Value) -> Result<Value, ClientError> {
     if status.pointer("/sqlrep/problems").is_none() {
         return Ok(Value::Null);
     }
-    Ok(client.json("/v1/problems")?["problems"].take())
+    let mut all = client.json("/v1/problems")?;
+    warn_about_missing(&all, "the problems");
+    Ok(all["problems"].take())
 }
 
 /// Formats the node's status, followed by the members that the node knows of.

@@ -118,6 +118,11 @@ fn failures_appear_everywhere() {
         "MemberUnreachable",
         "doesn't respond",
     );
+    let shown = sqlrep(&["status", "--addr", &cluster.nodes[next].http], "");
+    assert!(
+        shown.err.contains("not included in the problems"),
+        "{shown:?}"
+    );
     cluster.nodes[next].kill();
     let alone = &cluster.nodes[at];
     expect(alone, alone, "NoLeader", "has no leader");

@@ -111,7 +111,8 @@ fn cancel_response(
             StatusCode::CONFLICT,
             "too_late",
             "it can't be canceled any more, and may take effect: a write runs to its end once it \
-             is being replicated, which in statement mode is before it is executed",
+             is being replicated, which in statement mode is before it is executed, or if the \
+             leader runs an earlier release",
         ),
         CancelOutcome::NotFound => (
             StatusCode::NOT_FOUND,
