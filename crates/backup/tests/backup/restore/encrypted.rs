@@ -227,13 +227,17 @@ async fn a_newest_file_for_another_key_is_reported_to_the_observer() {
     let (report, reports) = std::sync::mpsc::sync_channel(1);
     let mut compactor = Compactor::new(store, Levels::default())
         .with_observer(move |_, error| report.send(error.map(ToString::to_string)).unwrap());
-    let reported = loop {
-        assert!(compactor.poll_damage(backup.writer.newest(), 0).is_none());
-        match reports.try_recv() {
-            Ok(error) => break error.unwrap(),
-            Err(_) => tokio::task::yield_now().await,
+    let reported = async {
+        loop {
+            assert!(compactor.poll_damage(backup.writer.newest(), 0).is_none());
+            match reports.try_recv() {
+                Ok(error) => break error.unwrap(),
+                Err(_) => tokio::task::yield_now().await,
+            }
         }
     };
+    let limit = Duration::from_secs(60);
+    let reported = tokio::time::timeout(limit, reported).await.unwrap();
     assert!(reported.contains("another key"), "{reported}");
 }
 
