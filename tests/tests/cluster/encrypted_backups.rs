@@ -125,6 +125,22 @@ fn scheduled_backups_and_exports_are_encrypted() {
 }
 
 #[test]
+fn armored_initial_data_is_rejected_by_name() {
+    let site = Site::new();
+    fs::write(
+        site.path("a.age"),
+        "-----BEGIN AGE ENCRYPTED FILE-----\nYWdl",
+    )
+    .unwrap();
+    let flags = [
+        site.flag("init-from", "a.age"),
+        site.flag("backup-key", "key"),
+    ];
+    let run = Cluster::new(1).nodes[0].run_to_exit(&[&flags[0], &flags[1]]);
+    assert!(run.err.contains("ASCII armor"), "{run:?}");
+}
+
+#[test]
 fn a_node_without_the_key_adds_no_timestamped_upload() {
     let site = Site::new();
     let sub = json!({"dir": site.path("full"), "name": "app.db.gz"});

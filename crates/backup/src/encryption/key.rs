@@ -136,8 +136,10 @@ impl BackupKey {
     pub(super) fn decrypt<R: BufRead>(
         &self,
         file: &dyn Display,
-        from: R,
+        mut from: R,
     ) -> Result<StreamReader<R>, BackupError> {
+        let start = from.fill_buf().map_err(|error| damage_error(file, error))?;
+        super::reject_armor(file, start)?;
         let identities = self.identities.iter().map(|it| &**it as _);
         let decrypted = Decryptor::new_buffered(from).and_then(|it| it.decrypt(identities));
         decrypted.map_err(|error| match error {

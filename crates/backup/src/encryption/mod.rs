@@ -27,6 +27,9 @@ use std::fmt::Display;
 /// The start of every encrypted file.
 const MAGIC: &[u8] = b"age-encryption.org/";
 
+/// The start of a file from `age --armor`, cut to the length of [`MAGIC`].
+const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCR";
+
 /// Maximum size of the header of an encrypted file, which grows with the number of recipients.
 #[cfg(feature = "places")]
 pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -34,11 +37,20 @@ pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
 /// Returns whether a file that begins with `start` is encrypted.
 #[must_use]
 pub fn is_encrypted(start: &[u8]) -> bool {
-    start.starts_with(MAGIC)
+    start.starts_with(MAGIC) || start.starts_with(ARMOR_MAGIC)
+}
+
+fn reject_armor(file: &dyn Display, start: &[u8]) -> Result<(), BackupError> {
+    let what = "it has age's ASCII armor, which isn't supported; decrypt it with age -d";
+    match start.starts_with(ARMOR_MAGIC) {
+        true => Err(key_error(file, what)),
+        false => Ok(()),
+    }
 }
 
 /// Fails if `file`, which begins with `start` and is read without a key, is encrypted.
 pub(crate) fn reject_ciphertext(file: &dyn Display, start: &[u8]) -> Result<(), BackupError> {
+    reject_armor(file, start)?;
     match is_encrypted(start) {
         true => Err(key_error(
             file,

@@ -1,8 +1,6 @@
 //! Encrypts and decrypts whole files as streams.
 
-use super::{
-    BackupKey, MAGIC, damage_error, is_encrypted, key_error, plaintext_error, reject_ciphertext,
-};
+use super::{BackupKey, MAGIC, damage_error, is_encrypted, plaintext_error, reject_ciphertext};
 use crate::error::{BackupError, local};
 use crate::store::{Content, ContentWriter, create_temp_file};
 use bytes::Bytes;
@@ -12,8 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tempfile::NamedTempFile;
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
-
-const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 
 /// The output of age's writer, which gives no access to its destination until it is finished.
 #[derive(Clone, Default)]
@@ -93,10 +89,6 @@ pub fn decrypt_if_encrypted<'a>(
         .take(MAGIC.len() as u64)
         .read_to_end(&mut start);
     read.map_err(local(name))?;
-    if start == ARMOR_MAGIC[..MAGIC.len()] {
-        let what = "it has age's ASCII armor, which isn't supported; decrypt it with age -d";
-        return Err(key_error(&name.display(), what));
-    }
     let key = key.filter(|_| is_encrypted(&start));
     if key.is_none() {
         reject_ciphertext(&name.display(), &start)?;

@@ -317,10 +317,17 @@ dbs:
     }
 }
 
-#[test]
-fn an_armored_file_is_not_taken_for_plain_text() {
+#[tokio::test]
+async fn an_armored_file_is_not_taken_for_plain_text() {
     let armored = &b"-----BEGIN AGE ENCRYPTED FILE-----\nYWdl"[..];
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("a.age"), armored).unwrap();
+    let place = Destination::parse(directory.path().to_str().unwrap(), &|_| None).unwrap();
+    let backup = FullBackup::new(place, "a.age").unwrap();
     for key in [None, Some(&key(&generate_age_key()))] {
+        let backup = backup.clone().with_key(key);
+        assert_key_error(backup.fetch().await, "ASCII armor");
+        assert_key_error(backup.check_key().await, "ASCII armor");
         let opened = decrypt_if_encrypted(Path::new("a.age"), armored, key);
         assert_key_error(opened.map(drop), "ASCII armor");
     }
