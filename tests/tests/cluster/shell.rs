@@ -135,12 +135,20 @@ fn an_import_beyond_the_limits_succeeds_beside_writers() {
 }
 
 #[test]
-fn tables_and_indexes_include_temporary_ones() {
+fn listings_include_temporary_objects() {
     let cluster = Cluster::start(1);
     let script = "CREATE TABLE u (x); CREATE INDEX j ON u (x);
                   CREATE TEMP TABLE t (x); CREATE INDEX i ON t (x);\n.tables\n.indexes\n";
     let run = shell(&cluster.nodes[0].http, script);
     assert_eq!(run.out, "temp.t\nu\nj\ntemp.i\n", "{run:?}");
+    let script = "CREATE TEMP TABLE t (x);\n.schema\n.schema T\n.dump t\n";
+    let run = shell(&cluster.nodes[0].http, script);
+    let (main, temp) = (
+        "CREATE TABLE u (x);\nCREATE INDEX j ON u (x);\n",
+        "CREATE TABLE temp.t (x);\n",
+    );
+    assert_eq!(run.out, [main, temp, temp].concat(), "{run:?}");
+    assert_eq!(run.err, "error: no such table: t\n");
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl Node for Connection<Client> {
             }
             // The node ignores unknown names. The lookup fails for a user who may only make
             // backups, and the download reports any other failure.
-            let found = Self::execute(self, SCHEMA_OF, &[table], Level::Weak);
+            let found = Self::execute(self, STORED_TABLE, &[table], Level::Weak);
             if found.is_ok_and(|rows| rows.values.is_empty()) {
                 return Err(ShellError::Command(format!("no such table: {table}")));
             }
@@ -316,8 +316,10 @@ impl<N: Node> Session<'_, N> {
     }
 
     /// Prints the first column of each row as plain text, regardless of the output format.
+    /// Runs a query on [`OBJECTS`].
     fn print_first_column(&mut self, sql: &str, parameters: &[&str]) -> Result<(), ShellError> {
-        for row in self.node.execute(sql, parameters, self.level)?.values {
+        let sql = format!("{OBJECTS} {sql}");
+        for row in self.node.execute(&sql, parameters, self.level)?.values {
             if let Some(Value::Text(text)) = row.first() {
                 self.print(&format!("{}\n", crate::terminal::escape_control(text)))?;
             }
@@ -355,23 +357,33 @@ fn output<'a>(file: &'a mut Option<File>, standard: &'a mut dyn Write) -> &'a mu
     }
 }
 
-const INDEXES: &str = "
-    SELECT prefix || name FROM (
-        SELECT '' AS prefix, * FROM sqlite_schema
-        UNION ALL SELECT 'temp.', * FROM temp.sqlite_schema
-    ) WHERE type = 'index' AND tbl_name LIKE ? ORDER BY 1";
+/// The objects of the database and the connection's temporary ones. As in SQLite's shell, `temp.`
+/// precedes the name of a temporary object, also in its stored definition.
+const OBJECTS: &str = r"
+    WITH objects AS (
+        SELECT 0 AS is_temp, type, name, tbl_name, sql FROM main.sqlite_schema
+        UNION ALL SELECT 1, type, 'temp.' || name, tbl_name,
+            substr(sql, 1, start) || 'temp.' || substr(sql, start + 1)
+        FROM (SELECT *, instr(sql, upper(type)) + length(type) AS start FROM temp.sqlite_schema)
+    )";
+
+const INDEXES: &str =
+    "SELECT name FROM objects WHERE type = 'index' AND tbl_name LIKE ? ORDER BY 1";
 
 const TABLES: &str = r"
-    SELECT prefix || name FROM (
-        SELECT '' AS prefix, * FROM sqlite_schema
-        UNION ALL SELECT 'temp.', * FROM temp.sqlite_schema
-    ) WHERE type IN ('table', 'view') AND name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY 1";
+    SELECT name FROM objects
+    WHERE type IN ('table', 'view') AND tbl_name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY 1";
 
-const SCHEMA: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL \
-                      AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY tbl_name, type DESC, name";
+const SCHEMA: &str = r"
+    SELECT sql || ';' FROM objects WHERE sql IS NOT NULL AND tbl_name NOT LIKE 'sqlite\_%' ESCAPE '\'
+    ORDER BY is_temp, tbl_name, type DESC, name";
 
-const SCHEMA_OF: &str = "SELECT sql || ';' FROM sqlite_schema WHERE sql IS NOT NULL \
-                         AND lower(tbl_name) = lower(?) ORDER BY type DESC, name";
+const SCHEMA_OF: &str = "
+    SELECT sql || ';' FROM objects WHERE sql IS NOT NULL AND lower(tbl_name) = lower(?)
+    ORDER BY is_temp, type DESC, name";
+
+/// Finds a table or view that a dump can contain.
+const STORED_TABLE: &str = "SELECT 1 FROM main.sqlite_schema WHERE lower(tbl_name) = lower(?)";
 
 #[cfg(test)]
 mod tests;
