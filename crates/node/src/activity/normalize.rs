@@ -103,8 +103,10 @@ impl<'a> Normalizer<'a> {
                 _ => self.push_word(token),
             }
         }
-        self.in_pragma = match self.before[0] {
+        let last = self.before[0];
+        self.in_pragma = match last {
             "" | ";" => is(token, "PRAGMA"),
+            _ if is(token, "PRAGMA") => self.in_pragma || is(last, "EXPLAIN") || is(last, "PLAN"),
             _ => self.in_pragma,
         };
         self.before = [token, self.before[0]];
@@ -223,6 +225,10 @@ mod tests {
                 r#"SELECT "t"."a", ? FROM "t" WHERE "b" >= ? AND ? = c"#,
             ),
             (r#"a IS DISTINCT FROM "hush""#, "a IS DISTINCT FROM ?"),
+            (
+                "EXPLAIN PRAGMA key=hush; explain query plan pragma key(hush)",
+                "EXPLAIN PRAGMA key=?; explain query plan pragma key(?)",
+            ),
             (
                 "PRAGMA key=hush; pragma main.key([hush]); SELECT (a) = b",
                 "PRAGMA key=?; pragma main.key(?); SELECT (a) = b",
