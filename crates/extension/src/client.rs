@@ -71,6 +71,8 @@ pub(crate) struct Client {
     /// Whether the client accepts a new cluster ID in the marker. That ends with its first welcome,
     /// after which it may have seen data.
     pub follows_marker: bool,
+    /// The ID and program name of the process that this one acts for.
+    pub application: Option<(u32, String)>,
     sqlite_version: u32,
     link: Option<Link>,
     is_in_transaction: bool,
@@ -86,6 +88,7 @@ impl Client {
             database,
             welcome: None,
             follows_marker: true,
+            application: None,
             sqlite_version,
             link: None,
             is_in_transaction: false,
@@ -125,10 +128,12 @@ impl Client {
     fn greet(&mut self, wants_slot: bool, limit: Instant) -> Result<bool> {
         let link = Link::connect(&self.marker.socket, self.marker.wait + RESPONSE_MARGIN);
         self.link = Some(link.map_err(|error| self.disconnect(&error))?);
+        let own = || (std::process::id(), PROGRAM.clone());
+        let (process, program) = self.application.clone().unwrap_or_else(own);
         let hello = Request::Hello(Hello {
             cluster: self.marker.cluster.clone(),
-            process: std::process::id(),
-            program: PROGRAM.clone(),
+            process,
+            program,
             sqlite_version: self.sqlite_version,
             wait_ms: u32::try_from(self.marker.wait.as_millis()).unwrap_or(u32::MAX),
             wants_slot,

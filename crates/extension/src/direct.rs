@@ -64,6 +64,13 @@ impl Connection {
         }
     }
 
+    /// Makes the node show this process ID and program name instead of the caller's own.
+    #[must_use]
+    pub fn on_behalf_of(mut self, application: Option<(u32, String)>) -> Self {
+        self.client.application = application;
+        self
+    }
+
     /// Pins a state at `level`, or else at the mount's, in place of the previous one. A failure
     /// also releases the writer.
     pub fn begin(&mut self, level: Option<Level>) -> Result<State> {

@@ -126,6 +126,7 @@ impl ViewFilesystem {
             shape: self.sizes.known(),
             is_read_only,
             told: self.sizes.take_told(view, thread),
+            application: process_of(thread),
         };
         let mut names = lock(&self.names);
         if !names.claim(view) {
@@ -144,6 +145,18 @@ impl ViewFilesystem {
         };
         (FileHandle(self.handles.fetch_add(1, Relaxed)), flags)
     }
+}
+
+/// Returns the ID and name of a thread's process. A thread outside the daemon's PID namespace has
+/// the ID 0, which `/proc` doesn't list.
+fn process_of(thread: u32) -> Option<(u32, String)> {
+    let read =
+        |path: String| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned());
+    let status = read(format!("/proc/{thread}/status"))?;
+    let process = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
+    let process: u32 = process.trim().parse().ok()?;
+    let name = read(format!("/proc/{process}/comm"))?;
+    Some((process, name.trim_end().to_owned()))
 }
 
 impl Filesystem for ViewFilesystem {

@@ -73,6 +73,8 @@ pub(crate) struct Opening {
     pub is_read_only: bool,
     /// The size that the program has learned from `stat`.
     pub told: Option<u64>,
+    /// The ID and name of the program's process, if the daemon can see it.
+    pub application: Option<(u32, String)>,
 }
 
 pub(crate) struct View<I> {
@@ -117,7 +119,7 @@ impl<I: Index> View<I> {
     pub(crate) fn new(shared: Arc<Shared>, index: I, opening: Opening) -> Self {
         let shape = opening.shape;
         let mut view = Self {
-            pages: Connection::new(shared.marker.clone()),
+            pages: Connection::new(shared.marker.clone()).on_behalf_of(opening.application),
             shared,
             index,
             wal: Wal::new(shape.page_size),

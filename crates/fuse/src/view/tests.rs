@@ -59,6 +59,7 @@ impl Sqlite {
             shape,
             is_read_only: true,
             told,
+            application: None,
         };
         Self {
             view: View::new(shared.clone(), header.clone(), opening),

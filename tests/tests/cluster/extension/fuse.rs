@@ -252,6 +252,20 @@ fn failures_are_errors_after_which_the_connection_works() {
 
 #[test]
 #[ignore = "needs FUSE"]
+fn the_activity_names_the_application() {
+    let cluster = Mounted::start(&[]);
+    let daemon = Daemon::start(&cluster, 0);
+    // A test doesn't run on the main thread, so the kernel reports another ID than the process's.
+    let connection = daemon.open();
+    connection.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let address = format!("--addr={}", cluster.nodes[0].http);
+    let listed = sqlrep(&["activity", "--json", &address], "");
+    let expected = format!("process {} (cluster-", std::process::id());
+    assert!(listed.out.contains(&expected), "{listed:?}");
+}
+
+#[test]
+#[ignore = "needs FUSE"]
 fn a_read_only_mount_rejects_writes() {
     let mut cluster = crate::cluster::Cluster::new(1);
     let node = &mut cluster.nodes[0];
