@@ -1,5 +1,6 @@
 //! The handle with which an operator or a client cancels one write.
 
+use crate::WriteError;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,10 +21,13 @@ struct Inner {
 }
 
 impl Cancellation {
-    /// The text of the [`WriteError::Unsupported`](crate::WriteError::Unsupported) with which a
-    /// canceled write leaves the queue. Every release can decode that variant, and no client
-    /// retries it.
-    pub const WITHDRAWN: &str = "not executed: the request was canceled";
+    /// Returns the error with which a canceled write leaves the queue. Every release can decode its
+    /// variant, and no client retries it.
+    #[must_use]
+    pub fn withdrawn() -> WriteError {
+        let what = "not executed: the request was canceled".to_owned();
+        WriteError::Unsupported { what }
+    }
 
     /// Creates the handle of a write that is known as `name` until it has an idempotency key.
     #[must_use]

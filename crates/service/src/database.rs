@@ -1,5 +1,6 @@
 //! The [`Database`] trait for queries and writes, with its options and responses.
 
+use crate::monitor::Listing;
 use crate::{Session, SessionError, SessionOptions, Sessions};
 use async_trait::async_trait;
 use sqlrep_core::{EntryId, IdempotencyKey, ReadBound, ReadError, ReadLevel, WriteError};
@@ -131,6 +132,23 @@ pub trait Database: Sessions {
             key: Some(key),
         };
         vec![self.execute_with_effect(request, options).await]
+    }
+
+    /// Lists a write that the caller has queued, so that an operator can see and cancel it. Returns
+    /// `None` if the database has no such list.
+    #[doc(hidden)]
+    fn list_queued(&self, _request: &Request) -> Option<Listing> {
+        None
+    }
+
+    /// Like [`execute_batch`](Self::execute_batch), for writes with their listings.
+    #[doc(hidden)]
+    async fn execute_listed(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+        _listed: Vec<Option<Listing>>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        self.execute_batch(writes).await
     }
 
     /// Checks a request against the limits that can be verified without executing it.

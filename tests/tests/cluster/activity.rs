@@ -104,6 +104,60 @@ fn endless_statements_are_canceled_wherever_they_run() {
 }
 
 #[test]
+fn queued_writes_are_listed_and_canceled_behind_a_batch_and_without_a_leader() {
+    let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
+    cluster.start_all();
+    cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
+    let at = cluster.leader();
+    let queue_and_cancel = |node: &NodeProcess, value: u32| {
+        let body = json!([format!("INSERT INTO t SELECT {value} AS canceled")]);
+        node.post("/db/execute?queue&noleader", &body).unwrap();
+        let all = activity(node);
+        let mut all = all.as_array().unwrap().iter();
+        let write = all.find(|it| it["sql"] == "INSERT INTO t SELECT ? AS canceled");
+        let write = write.expect("an acknowledged write is listed");
+        assert!(write["client"].as_str().unwrap().starts_with("HTTP from "));
+        let canceled = command(node, &["cancel", write["id"].as_str().unwrap()]);
+        assert_eq!(canceled.out, "canceled\n", "{canceled:?}");
+    };
+
+    let node = &cluster.nodes[(at + 1) % 3];
+    let endless = json!([format!("INSERT INTO t SELECT {ENDLESS}")]);
+    node.post("/db/execute?queue", &endless).unwrap();
+    let first = only_activity(node, |it| it["holds_writer"] == true);
+    queue_and_cancel(node, 10);
+    assert_eq!(command(node, &["cancel", &first]).out, "canceled\n");
+    node.post(
+        "/db/execute?queue&wait",
+        &json!(["INSERT INTO t VALUES (1)"]),
+    )
+    .unwrap();
+
+    let stopped = [at, (at + 2) % 3];
+    for index in stopped {
+        cluster.nodes[index].kill();
+    }
+    let node = &cluster.nodes[(at + 1) % 3];
+    until("the node has no leader", || {
+        (!node.is_ready()).then_some(())
+    });
+    queue_and_cancel(node, 20);
+    let flags = cluster.bootstrap_flags();
+    for index in stopped {
+        cluster.nodes[index].spawn(&flags);
+    }
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[(at + 1) % 3];
+    node.post(
+        "/db/execute?queue&wait",
+        &json!(["INSERT INTO t VALUES (2)"]),
+    )
+    .unwrap();
+    assert_eq!(cluster.query_all("SELECT sum(x) FROM t"), json!([[3]]));
+    assert_eq!(activity(node), json!([]));
+}
+
+#[test]
 fn slow_request_is_logged_with_its_slowest_statement() {
     let mut cluster = Cluster::with_flags(1, &["--slow-query-time=1ms"]);
     cluster.start_all();

@@ -78,8 +78,11 @@ impl<M: StateMachine> Writes<M> {
             // A retry keeps waiting for the outcome of the attempt that is already running.
             let is_retry = (key.as_ref()).is_some_and(|key| self.state.in_flight.is_claimed(key));
             if !is_retry && let Some(client) = self.queue.withdraw(number) {
-                let outcome = self.outcome_without_proposal(key.as_ref(), withdrawn());
-                is_canceled |= outcome.as_ref().is_err_and(|error| *error == withdrawn());
+                let outcome =
+                    self.outcome_without_proposal(key.as_ref(), Cancellation::withdrawn());
+                is_canceled |= outcome
+                    .as_ref()
+                    .is_err_and(|error| *error == Cancellation::withdrawn());
                 reply_to(client, outcome);
             }
         }
@@ -127,7 +130,7 @@ impl<M: StateMachine> Writes<M> {
                 && attempts.cancellation.is_canceled()
                 && matches!(error, WriteError::NotLeader { .. })
             {
-                return Err(attempts.outcome(withdrawn()));
+                return Err(attempts.outcome(Cancellation::withdrawn()));
             }
             if !again || !self.raft.poll_leader(deadline).await {
                 return Err(self.unproposed(attempts.outcome(error)));
@@ -322,11 +325,6 @@ impl<M: StateMachine> Writes<M> {
             replayed,
         })
     }
-}
-
-fn withdrawn() -> WriteError {
-    let what = Cancellation::WITHDRAWN.to_owned();
-    WriteError::Unsupported { what }
 }
 
 /// Returns the leader's timeout for a forwarded write, in milliseconds.

@@ -12,6 +12,7 @@
 use sqlrep_core::{IdempotencyKey, LogIndex, Retry, WriteError};
 use sqlrep_env::Reservation;
 use sqlrep_service::Executed;
+use sqlrep_service::monitor::Listing;
 use sqlrep_sql::{Outcome, Request};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -30,6 +31,7 @@ pub(crate) struct Queued {
     pub(crate) bytes: usize,
     /// Memory reserved for the request body, released on drop.
     pub(crate) _reservation: Reservation,
+    pub(crate) listing: Option<Listing>,
     /// Channel for sending the result to the client, if the client is waiting for it.
     pub(crate) done: Option<oneshot::Sender<Result<Completion, WriteError>>>,
 }
@@ -105,21 +107,23 @@ impl Batch {
         Some((self.0.pop_front()?.queued, result))
     }
 
-    /// Returns the writes for the next attempt, or an empty list if all requests have a result.
-    pub(super) fn next_attempt(&self) -> Vec<(Request, IdempotencyKey)> {
-        let mut writes = Vec::new();
+    /// Returns the writes for the next attempt, and their listings. The lists are empty
+    /// if all requests have a result.
+    pub(super) fn next_attempt(&self) -> (Vec<(Request, IdempotencyKey)>, Vec<Option<Listing>>) {
+        let (mut writes, mut listed) = (Vec::new(), Vec::new());
         for pending in self.0.iter().filter(|pending| pending.result.is_none()) {
             // If the leader fails on one request, the whole log entry fails, so a request that has
             // failed before is sent alone.
             let goes_alone = pending.leader_failures > 0;
             if writes.is_empty() || !goes_alone {
                 writes.push((pending.queued.request.clone(), pending.key.clone()));
+                listed.push(pending.queued.listing.clone());
             }
             if goes_alone {
                 break;
             }
         }
-        writes
+        (writes, listed)
     }
 
     /// Records the results of an attempt. `known` returns a log index for new keys.

@@ -216,11 +216,11 @@ impl Writer {
             while let Some((queued, result)) = batch.pop_finished() {
                 self.report(queued, result);
             }
-            let writes = batch.next_attempt();
+            let (writes, listed) = batch.next_attempt();
             if writes.is_empty() {
                 return;
             }
-            let results = self.database.execute_batch(writes).await;
+            let results = self.database.execute_listed(writes, listed).await;
             let entries = results
                 .iter()
                 .flatten()
@@ -263,6 +263,7 @@ impl Writer {
         };
         self.counts.failed.fetch_add(failures, Ordering::Relaxed);
         self.counts.waiting.fetch_sub(1, Ordering::Relaxed);
+        drop(queued.listing);
         if let Some(done) = queued.done {
             // The client may have timed out.
             done.send(result).ok();

@@ -45,6 +45,9 @@ pub(crate) async fn accept(
     let (done, written) = oneshot::channel();
     let queued = Queued {
         number: 0,
+        listing: (!request.statements.is_empty())
+            .then(|| router.api.database.list_queued(&request))
+            .flatten(),
         request,
         key,
         bytes: body.len(),

@@ -4,13 +4,15 @@
 //! Invariant: only normalized SQL leaves this module, so it shows and logs no literal or parameter.
 
 mod normalize;
+mod queued;
 mod recent;
 mod running;
 mod slow_log;
 mod statistics;
 mod texts;
 
-pub(crate) use running::{Running, Tracked, Tracker};
+pub(crate) use queued::{Progress, QueuedWrite};
+pub(crate) use running::{Running, Tracker};
 pub(crate) use texts::Texts;
 
 use sqlrep_service::SessionId;

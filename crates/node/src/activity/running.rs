@@ -1,9 +1,10 @@
 //! The requests that this node's clients are waiting for.
 
+use super::queued::Progress;
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use super::texts::Texts;
-use sqlrep_core::{Cancellation, IdempotencyKey, NodeId, WriteError};
+use sqlrep_core::{Cancellation, NodeId, WriteError};
 use sqlrep_env::{Clock, Moment};
 use sqlrep_service::monitor::{ActivityId, ActivityKind, Caller, StatementTotals};
 use sqlrep_service::{Response, SessionId};
@@ -26,8 +27,8 @@ pub(crate) struct Running {
     pub(crate) texts: Texts,
     pub(crate) since: Moment,
     pub(crate) cancellation: Cancellation,
-    /// Whether this is one of several writes that return together, and that aren't retried before.
-    pub(crate) is_in_batch: bool,
+    /// Present for a write in a protocol's queue.
+    pub(crate) queued: Option<Mutex<Progress>>,
     /// Set when the request ends, to whether it was canceled.
     pub(crate) ended: OnceLock<bool>,
 }
@@ -47,7 +48,8 @@ struct State {
     statistics: Statistics,
 }
 
-/// Tracks the requests of one node. Their number is bounded by the limits on connections.
+/// Tracks the requests of one node. Their number is bounded by the limits on connections and
+/// queued writes.
 pub(crate) struct Tracker {
     pub(crate) clock: Arc<dyn Clock>,
     next: AtomicU64,
@@ -79,28 +81,45 @@ impl Tracker {
 
     /// Lists a request outside a transaction.
     pub(crate) fn track(&self, kind: ActivityKind, request: &Request) -> Tracked<'_> {
-        self.insert(self.describe(kind, None, Texts::of(request)))
+        self.resume(self.insert(self.describe(kind, None, Texts::of(request))))
     }
 
-    /// Lists one write of a batch.
-    pub(crate) fn track_in_batch(&self, request: &Request, key: &IdempotencyKey) -> Tracked<'_> {
-        let mut write = self.describe(ActivityKind::Write, None, Texts::of(request));
-        write.cancellation.name_after(key);
-        write.is_in_batch = true;
-        self.insert(write)
+    /// Lists a write while `run` executes it. Also returns whether the write was canceled.
+    pub(crate) async fn track_write<F: Future<Output = Result<Response, WriteError>>>(
+        &self,
+        request: Request,
+        run: impl FnOnce(Request, Cancellation) -> F,
+    ) -> (Result<Response, WriteError>, bool) {
+        let tracked = self.track(ActivityKind::Write, &request);
+        let result = run(request, tracked.running.cancellation.clone()).await;
+        let is_canceled = tracked.written(result.as_ref());
+        (result, is_canceled)
     }
 
     /// Lists a call in a session.
     pub(crate) fn track_call(&self, session: SessionId, request: &Request) -> Tracked<'_> {
-        self.insert(self.describe(ActivityKind::Transaction, Some(session), Texts::of(request)))
+        self.resume(self.insert(self.describe(
+            ActivityKind::Transaction,
+            Some(session),
+            Texts::of(request),
+        )))
     }
 
     /// Lists a BEGIN, which has no session yet, or the COMMIT of `session`.
     pub(crate) fn track_control(&self, session: Option<SessionId>, sql: &str) -> Tracked<'_> {
-        self.insert(self.describe(ActivityKind::Transaction, session, Texts::fixed(sql)))
+        self.resume(self.insert(self.describe(
+            ActivityKind::Transaction,
+            session,
+            Texts::fixed(sql),
+        )))
     }
 
-    fn describe(&self, kind: ActivityKind, session: Option<SessionId>, texts: Texts) -> Running {
+    pub(super) fn describe(
+        &self,
+        kind: ActivityKind,
+        session: Option<SessionId>,
+        texts: Texts,
+    ) -> Running {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         Running {
             id: ActivityId::new(number),
@@ -110,14 +129,19 @@ impl Tracker {
             texts,
             since: self.clock.now(),
             cancellation: Cancellation::new(number),
-            is_in_batch: false,
+            queued: None,
             ended: OnceLock::new(),
         }
     }
 
-    fn insert(&self, running: Running) -> Tracked<'_> {
+    pub(super) fn insert(&self, running: Running) -> Arc<Running> {
         let running = Arc::new(running);
         self.state().running.insert(running.id, running.clone());
+        running
+    }
+
+    /// Returns the handle that ends a listed request.
+    pub(super) fn resume(&self, running: Arc<Running>) -> Tracked<'_> {
         Tracked {
             tracker: self,
             running,
@@ -127,14 +151,6 @@ impl Tracker {
     /// Records that a session has ended.
     pub(crate) fn forget(&self, session: SessionId) {
         self.state().sessions.remove(&session);
-    }
-
-    /// Ends a write that the leader has withdrawn, ahead of its batch. Has no effect if the batch
-    /// has returned first.
-    pub(crate) fn end_withdrawn(&self, write: &Running) {
-        if write.ended.set(true).is_ok() {
-            self.state().running.remove(&write.id);
-        }
     }
 
     pub(crate) fn running(&self) -> Vec<Arc<Running>> {
@@ -186,10 +202,6 @@ impl State {
 }
 
 impl Tracked<'_> {
-    pub(crate) fn cancellation(&self) -> &Cancellation {
-        &self.running.cancellation
-    }
-
     /// Runs `work`, which must have no effect if it is dropped. Returns `None` if it is canceled.
     pub(crate) async fn unless_canceled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -212,19 +224,17 @@ impl Tracked<'_> {
     }
 
     /// Records the end of a write, and returns whether it was canceled.
-    pub(crate) fn written(self, result: Result<&Response, &WriteError>) -> bool {
+    pub(super) fn written(self, result: Result<&Response, &WriteError>) -> bool {
         let is_canceled = match result {
             Ok(response) => response.reply.is_interrupted(),
-            Err(WriteError::Unsupported { what }) => what == Cancellation::WITHDRAWN,
-            Err(_) => false,
+            Err(error) => *error == Cancellation::withdrawn(),
         };
-        let running = self.running.clone();
         match result {
             Ok(response) if response.replayed && !is_canceled => self.passed(),
             Ok(response) => self.replied(&response.reply),
             Err(_) => self.failed(is_canceled),
         }
-        running.ended.get() == Some(&true)
+        is_canceled
     }
 
     /// Records the end of a request that has no reply.

@@ -31,7 +31,6 @@ use sqlrep_core::{EntryId, ReadBound, ReadLevel, WriteError};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
-use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome, SqlSettings};
 use sqlrep_vfs::Meter;
@@ -237,11 +236,10 @@ impl Loads {
         };
         let result = match self.gate.admit_write(WriteOptions::default()).await {
             Ok(options) => {
-                let tracked = self.tracker.track(ActivityKind::Write, &request);
-                let cancellation = tracked.cancellation().clone();
-                let result = Box::pin(self.writes.write(request, options, cancellation)).await;
+                let run = |request, cancellation| self.writes.write(request, options, cancellation);
+                let (result, is_canceled) = Box::pin(self.tracker.track_write(request, run)).await;
                 // Any other failure makes the script run again on a copy.
-                if tracked.written(result.as_ref()) {
+                if is_canceled {
                     return Err(failed("the load was canceled, and has changed nothing"));
                 }
                 result

@@ -27,7 +27,6 @@ use crate::storage::Storage;
 use crate::{Mode, WRITE_WAIT_MAX};
 use sqlrep_core::{Cancellation, ReserveOptions, WriteError};
 use sqlrep_lexer::{StatementKind, classify, unquote};
-use sqlrep_service::monitor::ActivityKind;
 use sqlrep_service::{FileError, QueryOptions, Response, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Shape, Written};
 use sqlrep_vfs::rusqlite::ffi;
@@ -137,11 +136,9 @@ impl Vacuum {
                 match self.gate.admit_write(options).await {
                     Ok(options) => {
                         let request = Request::execute("VACUUM");
-                        let tracked = self.tracker.track(ActivityKind::Write, &request);
-                        let cancellation = tracked.cancellation().clone();
-                        let result = Box::pin(self.write(request, options, cancellation)).await;
-                        tracked.written(result.as_ref());
-                        result
+                        let run =
+                            |request, cancellation| self.write(request, options, cancellation);
+                        Box::pin(self.tracker.track_write(request, run)).await.0
                     }
                     Err(closed) => Err(closed.into()),
                 }

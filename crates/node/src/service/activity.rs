@@ -2,12 +2,13 @@
 
 use super::database::DatabaseService;
 use crate::Mode;
-use crate::activity::{Running, Texts, transaction_id};
+use crate::activity::{Progress, Running, Texts, transaction_id};
 use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers, Reported};
 use crate::session::canceled;
 use sqlrep_core::NodeId;
 use sqlrep_service::monitor::{Activity, ActivityId, ActivityKind, CancelOutcome};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -18,6 +19,9 @@ pub(super) const CANCEL_WAIT: Duration = Duration::from_secs(2);
 /// Interval at which a cancellation checks its statement. A write may reach the leader after its
 /// cancellation, so the cancellation is repeated too.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Maximum number of queued writes that a node lists, so that its report fits in a message.
+const QUEUED_MAX: usize = 1024;
 
 /// The client of a write or a transaction that no member claims.
 const UNKNOWN_CLIENT: &str = "unknown or disconnected";
@@ -60,6 +64,10 @@ impl LocalActivity<'_> {
             part
         };
         let (running, last_calls) = (database.tracker.running(), database.tracker.last_calls());
+        let (mut queued, mut running): (Vec<_>, Vec<_>) =
+            running.into_iter().partition(|call| call.queued.is_some());
+        queued.sort_by_key(|write| write.since);
+        running.extend(queued.into_iter().take(QUEUED_MAX));
         let mut all: Vec<_> = (running.iter().map(|call| of_client(call, call.session)))
             .chain((last_calls.iter()).map(|(session, call)| of_client(call, Some(*session))))
             .collect();
@@ -114,7 +122,7 @@ impl LocalActivity<'_> {
     }
 
     /// Cancels a request of this node's clients, wherever it is running.
-    pub(super) async fn cancel_call(&self, call: &Running) -> CancelOutcome {
+    pub(super) async fn cancel_call(&self, call: &Arc<Running>) -> CancelOutcome {
         let Some(session) = call.session else {
             return self.cancel_request(call).await;
         };
@@ -128,16 +136,18 @@ impl LocalActivity<'_> {
         }
     }
 
-    async fn cancel_request(&self, call: &Running) -> CancelOutcome {
+    async fn cancel_request(&self, call: &Arc<Running>) -> CancelOutcome {
         call.cancellation.cancel();
         let repeat = async {
             if call.kind != ActivityKind::Write {
                 return std::future::pending().await;
             }
             loop {
-                // Any other write ends by itself, and may still be retried until then.
-                if self.withdraw(call.cancellation.name()).await && call.is_in_batch {
-                    self.database.tracker.end_withdrawn(call);
+                let tracker = &self.database.tracker;
+                tracker.cancel_queued(call, Progress::Waiting);
+                // Any other write ends by itself, but a queued one would wait for its whole batch.
+                if call.ended.get().is_none() && self.withdraw(call.cancellation.name()).await {
+                    tracker.cancel_queued(call, Progress::Submitted);
                 }
                 sleep(POLL_INTERVAL).await;
             }

@@ -1,6 +1,6 @@
 //! The components of the database, and its implementation of [`Database`] and [`Sessions`].
 
-use crate::activity::{Tracked, Tracker};
+use crate::activity::{QueuedWrite, Tracker};
 use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
@@ -13,7 +13,7 @@ use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
 use async_trait::async_trait;
 use sqlrep_core::{Cancellation, IdempotencyKey, ReadError, WriteError};
-use sqlrep_service::monitor::ActivityKind;
+use sqlrep_service::monitor::{ActivityKind, Listing};
 use sqlrep_service::{
     CallNumber, CommitName, Committed, ConnectionDefaults, Database, Executed, FoundCommit,
     QueryOptions, Response, Session, SessionError, SessionId, SessionOptions, Sessions,
@@ -47,14 +47,11 @@ impl DatabaseService {
     /// Executes one request. The reply may still be marked as partly applied.
     async fn write(&self, request: Request, options: WriteOptions) -> Result<Response, WriteError> {
         let options = self.gate.admit_write(options).await?;
-        let tracked = self.tracker.track(ActivityKind::Write, &request);
-        let cancellation = tracked.cancellation().clone();
-        let result = match is_vacuum(&request) {
+        let run = async |request, cancellation| match is_vacuum(&request) {
             true => Box::pin(self.vacuum.write(request, options, cancellation)).await,
             false => self.writes.write(request, options, cancellation).await,
         };
-        tracked.written(result.as_ref());
-        result
+        self.tracker.track_write(request, run).await.0
     }
 
     /// Lists a BEGIN while `open` runs, which may wait for the writer.
@@ -75,6 +72,7 @@ impl DatabaseService {
     async fn write_batch(
         &self,
         mut writes: Vec<(Request, IdempotencyKey)>,
+        listed: Vec<Option<Listing>>,
     ) -> Vec<Result<Executed, WriteError>> {
         let too_large = |(index, (request, _)): (usize, &(Request, _))| {
             Some((index, self.writes.check_size(request).err()?))
@@ -85,29 +83,33 @@ impl DatabaseService {
             None => {}
         }
         // A VACUUM is sent alone, because it may take many log entries.
-        match writes.iter().position(|(request, _)| is_vacuum(request)) {
-            Some(0) => {
+        let vacuum = writes.iter().position(|(request, _)| is_vacuum(request));
+        writes.truncate(vacuum.map_or(usize::MAX, |index| index.max(1)));
+        let mut listed = listed.into_iter();
+        let begin = |(request, key): &(Request, _)| {
+            let write = listed.next().flatten().and_then(|it| it.downcast().ok());
+            let write = write.unwrap_or_else(|| QueuedWrite::new(&self.tracker, request));
+            write.begin_attempt(key).then_some(write)
+        };
+        let attempted: Vec<_> = writes.iter().map_while(begin).collect();
+        writes.truncate(attempted.len());
+        let mut results = match (attempted.first(), vacuum) {
+            (None, _) => return vec![Err(Cancellation::withdrawn())],
+            (Some(write), Some(0)) => {
                 let (request, key) = writes.swap_remove(0);
                 let (wait_max, key) = (None, Some(key));
-                let executed = self.execute_with_effect(request, WriteOptions { wait_max, key });
-                return vec![executed.await];
+                let (options, cancellation) =
+                    (WriteOptions { wait_max, key }, write.cancellation());
+                let transaction = request.is_transaction();
+                let response = Box::pin(self.vacuum.write(request, options, cancellation)).await;
+                vec![response.map(|response| Executed::new(response, transaction))]
             }
-            Some(index) => writes.truncate(index),
-            None => {}
+            _ => self.writes.write_batch(writes).await,
+        };
+        let mut each = results.iter_mut();
+        for write in &attempted {
+            write.end_attempt(each.next());
         }
-        let track = |(request, key): &(Request, _)| self.tracker.track_in_batch(request, key);
-        let tracked: Vec<_> = writes.iter().map(track).collect();
-        let mut results = self.writes.write_batch(writes).await;
-        let mut tracked = tracked.into_iter();
-        for (result, tracked) in results.iter_mut().zip(&mut tracked) {
-            let is_canceled = tracked.written(result.as_ref().map(|executed| &executed.answer));
-            // If the leader's response was lost, the caller would send a canceled write again.
-            if is_canceled && let Err(error) = result {
-                let what = Cancellation::WITHDRAWN.to_owned();
-                *error = WriteError::Unsupported { what };
-            }
-        }
-        tracked.for_each(Tracked::passed);
         results
     }
 }
@@ -138,8 +140,21 @@ impl Database for DatabaseService {
         &self,
         writes: Vec<(Request, IdempotencyKey)>,
     ) -> Vec<Result<Executed, WriteError>> {
+        self.execute_listed(writes, Vec::new()).await
+    }
+
+    fn list_queued(&self, request: &Request) -> Option<Listing> {
+        Some(QueuedWrite::new(&self.tracker, request))
+    }
+
+    async fn execute_listed(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+        listed: Vec<Option<Listing>>,
+    ) -> Vec<Result<Executed, WriteError>> {
         match self.gate.admit_batch().await {
-            Ok(()) => self.write_batch(writes).await,
+            Ok(()) if writes.is_empty() => Vec::new(),
+            Ok(()) => self.write_batch(writes, listed).await,
             Err(error) => vec![Err(error)],
         }
     }

@@ -44,6 +44,10 @@ impl FromStr for ActivityId {
     }
 }
 
+/// Keeps a write in the list of activities while it waits in a protocol's own queue. Only the node
+/// knows its type.
+pub type Listing = std::sync::Arc<dyn std::any::Any + Send + Sync>;
+
 /// The type of an [`Activity`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,0 +1,110 @@
+//! Writes that wait in a protocol's queue, which submits them in batches until they have a result.
+//!
+//! Invariant: a write becomes [`Progress::Canceled`] only if no attempt can execute it, and only
+//! that state keeps it from being submitted again.
+
+use super::running::{Running, Tracker};
+use super::texts::Texts;
+use sqlrep_core::{Cancellation, IdempotencyKey, WriteError};
+use sqlrep_service::Executed;
+use sqlrep_service::monitor::ActivityKind;
+use sqlrep_sql::Request;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// What may have happened to a queued write so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// No attempt is in progress, and none can execute the write.
+    Waiting,
+    /// Only the current attempt can execute the write.
+    Submitted,
+    /// An earlier attempt may have executed the write.
+    InDoubt,
+    /// The write was not executed, and never will be.
+    Canceled,
+}
+
+/// Lists a queued write until it has a result, or until it is dropped.
+pub(crate) struct QueuedWrite {
+    tracker: Arc<Tracker>,
+    running: Arc<Running>,
+}
+
+fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
+    progress.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl QueuedWrite {
+    pub(crate) fn new(tracker: &Arc<Tracker>, request: &Request) -> Arc<Self> {
+        let mut write = tracker.describe(ActivityKind::Write, None, Texts::of(request));
+        write.queued = Some(Mutex::new(Progress::Waiting));
+        Arc::new(Self {
+            running: tracker.insert(write),
+            tracker: tracker.clone(),
+        })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        let progress = self.running.queued.as_ref();
+        lock(progress.expect("a queued write has a progress"))
+    }
+
+    pub(crate) fn cancellation(&self) -> Cancellation {
+        self.running.cancellation.clone()
+    }
+
+    /// Records that the write is being submitted. Returns false if it was canceled instead.
+    pub(crate) fn begin_attempt(&self, key: &IdempotencyKey) -> bool {
+        self.running.cancellation.name_after(key);
+        let mut progress = self.progress();
+        if *progress == Progress::Waiting {
+            *progress = Progress::Submitted;
+        }
+        *progress != Progress::Canceled
+    }
+
+    /// Records the result of an attempt, or `None` if the attempt didn't get as far as this write.
+    pub(crate) fn end_attempt(&self, result: Option<&mut Result<Executed, WriteError>>) {
+        let mut progress = self.progress();
+        if *progress == Progress::Submitted {
+            *progress = Progress::Waiting;
+        }
+        let tracked = || self.tracker.resume(self.running.clone());
+        match result {
+            None => {}
+            // If the leader's response was lost, the queue would report an unknown outcome.
+            Some(Err(error)) if *progress == Progress::Canceled => {
+                *error = Cancellation::withdrawn();
+            }
+            Some(Err(error)) if *error == Cancellation::withdrawn() => {
+                tracked().failed(*progress == Progress::Waiting);
+            }
+            Some(Err(error)) if error.is_rejection() => {}
+            Some(Err(_)) => *progress = Progress::InDoubt,
+            // The request matters only before rules version 5, whose retries are then not listed.
+            Some(Ok(done)) if done.answer.reply.is_not_started(&Request::default()) => {}
+            Some(Ok(done)) => {
+                tracked().written(Ok(&done.answer));
+            }
+        }
+    }
+}
+
+impl Drop for QueuedWrite {
+    fn drop(&mut self) {
+        self.tracker.resume(self.running.clone()).failed(false);
+    }
+}
+
+impl Tracker {
+    /// Cancels `write` if it is a queued write whose progress is `expected`.
+    pub(crate) fn cancel_queued(&self, write: &Arc<Running>, expected: Progress) {
+        let Some(mut progress) = write.queued.as_ref().map(lock) else {
+            return;
+        };
+        if *progress == expected && write.ended.get().is_none() {
+            *progress = Progress::Canceled;
+            self.resume(write.clone()).failed(true);
+        }
+    }
+}
