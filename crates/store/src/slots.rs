@@ -1,8 +1,8 @@
 //! Two-slot files, which protect a record against torn writes by storing two copies.
 //!
 //! The second slot starts at offset `slot_bytes`. A record is written and synced to each slot in
-//! turn, so the disk always has at least one complete copy. Readers use the newest valid copy
-//! (safety rule 6: two slots).
+//! turn, beginning with one that an earlier crash has left torn or outdated, so the disk always has
+//! at least one complete copy. Readers use the newest valid copy (safety rule 6: two slots).
 //!
 //! | offset in slot | size | field, little-endian |
 //! | ---: | ---: | --- |
@@ -43,6 +43,8 @@ pub(crate) struct Slots {
     file: Arc<dyn File>,
     path: String,
     sequence: u64,
+    /// Whether only the first slot has the newest record, so that it must be overwritten last.
+    is_second_outdated: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -66,6 +68,7 @@ impl Slots {
             file,
             path,
             sequence: 0,
+            is_second_outdated: false,
         })
     }
 
@@ -80,12 +83,13 @@ impl Slots {
         path: String,
     ) -> Result<(Self, Option<Vec<u8>>), StoreError> {
         let mut newest: Option<(u64, Vec<u8>)> = None;
-        let (mut damage, mut second_empty) = (None, false);
+        let (mut damage, mut second_empty, mut second) = (None, false, None);
         for number in 0..2 {
             let offset = number * kind.slot_bytes as u64;
             match read(kind, &*file, offset)? {
                 Slot::Empty => second_empty = number == 1,
                 Slot::Valid { sequence, body } => {
+                    second = Some(sequence).filter(|_| number == 1);
                     if newest.as_ref().is_none_or(|(best, _)| sequence > *best) {
                         newest = Some((sequence, body));
                     }
@@ -113,6 +117,7 @@ impl Slots {
                     file,
                     path,
                     sequence,
+                    is_second_outdated: second != Some(sequence),
                 },
                 Some(body),
             )),
@@ -125,6 +130,7 @@ impl Slots {
                     file,
                     path,
                     sequence: 0,
+                    is_second_outdated: false,
                 },
                 None,
             )),
@@ -149,10 +155,16 @@ impl Slots {
         );
         self.sequence += 1;
         let slot = encode(self.kind, self.sequence, body);
-        for number in 0..2 {
+        let order = if self.is_second_outdated {
+            [1, 0]
+        } else {
+            [0, 1]
+        };
+        for number in order {
             self.file
                 .write_at(number * self.kind.slot_bytes as u64, &slot)?;
             self.file.sync()?;
+            self.is_second_outdated = number == 0;
         }
         Ok(2 * slot.len() as u64)
     }
@@ -277,6 +289,27 @@ mod tests {
             }
         }
         panic!("the update never completed");
+    }
+
+    /// Rule 6: an update must not begin with the only valid copy that an earlier crash has left.
+    #[test]
+    fn crashes_in_two_consecutive_updates_never_lose_a_record_that_was_read() {
+        let interrupted = |disk: &SimulatedDisk, nth, body: &[u8], loss| {
+            let (mut slots, before) = open(disk).unwrap();
+            disk.crash_at(nth);
+            drop(slots.record(body));
+            let after = disk.crash(loss);
+            let found = open(&after).unwrap().1;
+            assert!(found == before || found.as_deref() == Some(body));
+            after
+        };
+        for seed in 0..400 {
+            let disk = SimulatedDisk::new(seed);
+            open(&disk).unwrap().0.record(&[1; 900]).unwrap();
+            let loss = Loss::Random { seed };
+            let disk = interrupted(&disk, 1 + seed % 4, &[2; 900], loss);
+            interrupted(&disk, 1 + seed / 4 % 5, &[3; 900], loss);
+        }
     }
 
     /// Checks the byte layout documented in `docs/formats.md`, "Two-slot files". Releases must be
