@@ -82,6 +82,10 @@ impl Chain {
         self.0.is_empty()
     }
 
+    pub(crate) fn into_links(self) -> Vec<Link> {
+        self.0
+    }
+
     pub(crate) fn links_mut(&mut self) -> impl Iterator<Item = &mut Link> {
         self.0.iter_mut()
     }

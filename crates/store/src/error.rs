@@ -22,7 +22,10 @@ pub enum StoreError {
         what: String,
     },
     /// A page of the base file doesn't match its recorded hash.
-    #[error("page {page} in {file} is damaged: its hash differs from main.sums")]
+    #[error(
+        "page {page} in {file} is damaged: its hash differs from {}",
+        sums_of(file)
+    )]
     DamagedPage {
         /// Path of the file, relative to the data directory.
         file: String,
@@ -71,6 +74,12 @@ pub enum StoreError {
         /// A description of the mismatch.
         what: String,
     },
+}
+
+/// Returns the name of the file that has the hashes of the base file at `path`.
+fn sums_of(path: &str) -> String {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    format!("{}.sums", name.strip_suffix(".db").unwrap_or("main"))
 }
 
 impl StoreError {

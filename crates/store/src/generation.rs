@@ -21,11 +21,12 @@
 use crate::chain::{Chain, Link, Location, Retention};
 use crate::checkpoint::CheckpointStatus;
 use crate::history::History;
+use crate::memory::Memory;
 use crate::pin_registry::Pins;
 use crate::position::Record;
 use crate::slots::Slots;
-use crate::spill::Spill;
 use crate::table::TableFile;
+use crate::tenants::TenantFiles;
 use crate::{
     Checksum, Delta, EntryEnd, Finish, Image, Metadata, PageCount, PageNumber, PageSize,
     StoreError, Table, Version, page_hash,
@@ -33,7 +34,7 @@ use crate::{
 use sqlrep_disk::File;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Number of shards of the page map. Each has its own lock, so readers of different pages rarely
@@ -44,22 +45,31 @@ const SHARDS: u32 = 64;
 /// replaced.
 pub(crate) struct Generation {
     pub(crate) number: u64,
-    /// The generation's directory, relative to the data directory.
-    pub(crate) directory: String,
+    /// Identifies this generation among the users of `memory`.
+    pub(crate) serial: u64,
+    pub(crate) home: Home,
     pub(crate) page_size: PageSize,
     pub(crate) base: Arc<dyn File>,
     pub(crate) sums_file: Arc<dyn File>,
-    pub(crate) slots: Mutex<Slots>,
-    pub(crate) spill: Spill,
+    pub(crate) memory: Arc<Memory>,
     /// Hash of each page of the base file, indexed by page number minus one.
     pub(crate) sums: RwLock<Vec<u64>>,
-    shards: Vec<RwLock<BTreeMap<PageNumber, Chain>>>,
+    pub(crate) shards: Vec<RwLock<BTreeMap<PageNumber, Chain>>>,
     state: Mutex<State>,
     pub(crate) pins: Pins,
-    pub(crate) memory_bytes: AtomicU64,
-    /// Bytes of images published since the durable position, which approximates the size of the
-    /// next checkpoint.
-    pub(crate) dirty_bytes: AtomicU64,
+}
+
+/// Where a generation's durable state is recorded.
+pub(crate) enum Home {
+    Directory(Directory),
+    Tenant(Arc<TenantFiles>),
+}
+
+/// The directory of a generation of the default database, which has the position of all databases.
+pub(crate) struct Directory {
+    /// The path, relative to the data directory.
+    pub(crate) path: String,
+    pub(crate) slots: Mutex<Slots>,
     /// The checkpoint status. Only one checkpoint runs at a time, and an interrupted one is stored
     /// here to be resumed.
     pub(crate) checkpoint: Mutex<CheckpointStatus>,
@@ -83,6 +93,7 @@ pub(crate) struct State {
     pub(crate) anchor: Arc<EntryEnd>,
     pub(crate) durable: Arc<EntryEnd>,
     pub(crate) table: Option<TableFile>,
+    pub(crate) manifest: Option<TableFile>,
     pub(crate) history: History,
     /// Number of applied states since the durable position.
     pub(crate) entries: u64,
@@ -116,14 +127,13 @@ pub(crate) struct Publication {
 pub(crate) struct Files {
     pub(crate) base: Arc<dyn File>,
     pub(crate) sums_file: Arc<dyn File>,
-    pub(crate) slots: Slots,
-    pub(crate) spill: Spill,
+    pub(crate) home: Home,
 }
 
 impl Generation {
     /// Creates a generation whose base file is in the state that `record` describes.
     pub(crate) fn new(
-        directory: String,
+        memory: &Arc<Memory>,
         record: &Record,
         files: Files,
         sums: Vec<u64>,
@@ -136,6 +146,10 @@ impl Generation {
             side: record.side.clone(),
             anchor: true,
         });
+        let mut history = History::starting_at(record.position.map(|at| at.index), record.checksum);
+        if let Home::Tenant(_) = files.home {
+            history.shorten();
+        }
         let state = State {
             newest: Version(0),
             sizes: BTreeMap::from([(Version(0), record.pages)]),
@@ -146,26 +160,40 @@ impl Generation {
             anchor: end.clone(),
             durable: end,
             table: record.table,
-            history: History::starting_at(record.position.map(|at| at.index), record.checksum),
+            manifest: record.manifest,
+            history,
             entries: 0,
             target: None,
         };
-        Arc::new(Self {
+        memory.register(|serial| Self {
             number: record.generation,
-            directory,
+            serial,
+            home: files.home,
             page_size: record.page_size,
             base: files.base,
             sums_file: files.sums_file,
-            slots: Mutex::new(files.slots),
-            spill: files.spill,
+            memory: memory.clone(),
             sums: RwLock::new(sums),
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             state: Mutex::new(state),
             pins: Pins::default(),
-            memory_bytes: AtomicU64::new(0),
-            dirty_bytes: AtomicU64::new(0),
-            checkpoint: Mutex::new(CheckpointStatus::Free),
         })
+    }
+
+    /// Returns the directory of a generation of the default database.
+    pub(crate) fn directory(&self) -> &Directory {
+        match &self.home {
+            Home::Directory(directory) => directory,
+            Home::Tenant(_) => unreachable!("only the default database has a directory"),
+        }
+    }
+
+    /// Returns the files of a generation of a tenant.
+    pub(crate) fn tenant(&self) -> Option<&Arc<TenantFiles>> {
+        match &self.home {
+            Home::Directory(_) => None,
+            Home::Tenant(files) => Some(files),
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -214,7 +242,10 @@ impl Generation {
         }
         image.fill(0);
         Err(StoreError::DamagedPage {
-            file: format!("{}/main.db", self.directory),
+            file: match &self.home {
+                Home::Directory(directory) => format!("{}/main.db", directory.path),
+                Home::Tenant(files) => files.name.path("db"),
+            },
             page,
         })
     }
@@ -245,7 +276,7 @@ impl Generation {
                 into.copy_from_slice(&image[part]);
                 return Ok(());
             }
-            Some(link) => link.image(page, &self.spill)?,
+            Some(link) => link.image(page, &self.memory.spill)?,
             None if part.len() == self.page_size.bytes() as usize => {
                 return self.read_base_into(page, into);
             }
@@ -259,7 +290,7 @@ impl Generation {
     pub(crate) fn image(&self, page: PageNumber, at: Version) -> Result<Image, StoreError> {
         let shard = self.read_shard(page);
         match shard.get(&page).and_then(|chain| chain.at(at)) {
-            Some(link) => link.image(page, &self.spill),
+            Some(link) => link.image(page, &self.memory.spill),
             None => self.read_base(page),
         }
     }
@@ -428,7 +459,7 @@ impl Generation {
     /// version.
     fn insert(&self, page: PageNumber, link: Link, keep: &Retention) -> bool {
         let added = link.memory_bytes();
-        self.memory_bytes.fetch_add(added, Ordering::Relaxed);
+        self.memory.bytes.fetch_add(added, Ordering::Relaxed);
         let mut shard = self.write_shard(page);
         let chain = shard.entry(page).or_default();
         if let Some(replaced) = chain.push(link) {
@@ -438,74 +469,18 @@ impl Generation {
         }
         let removed = chain.prune(page, keep);
         drop(shard);
-        self.dirty_bytes.fetch_add(added, Ordering::Relaxed);
+        self.memory.dirty_bytes.fetch_add(added, Ordering::Relaxed);
         self.drop_links(removed);
         true
     }
 
-    /// Releases the memory and spill space of removed images.
-    fn drop_links(&self, removed: impl IntoIterator<Item = Link>) {
-        for link in removed {
-            self.memory_bytes
-                .fetch_sub(link.memory_bytes(), Ordering::Relaxed);
-            if let Location::Spilled(at) = link.location {
-                self.spill.release(at);
-            }
-        }
-    }
-
-    /// Returns the versions that pruning must currently preserve.
-    pub(crate) fn keep(&self, state: &State) -> Retention {
-        let mut in_use = self.pins.versions();
-        in_use.extend([state.anchor.version, state.committed.version]);
-        in_use.extend(state.target);
-        in_use.sort_unstable();
-        in_use.dedup();
-        Retention {
-            committed: state.committed.version,
-            in_use,
-            base: state.durable.version,
-            base_pages: state.durable.pages,
-        }
-    }
-
-    /// Prunes every chain.
-    pub(crate) fn prune_all(&self) {
-        let keep = {
-            let mut state = self.state();
-            let keep = self.keep(&state);
-            let oldest = keep
-                .in_use
-                .first()
-                .copied()
-                .unwrap_or(keep.committed)
-                .min(keep.base);
-            let from = state
-                .sizes
-                .range(..=oldest)
-                .next_back()
-                .map(|(version, _)| *version);
-            if let Some(from) = from {
-                state.sizes = state.sizes.split_off(&from);
-            }
-            keep
-        };
-        for shard in &self.shards {
-            let mut removed = Vec::new();
-            shard
-                .write()
-                .unwrap_or_else(PoisonError::into_inner)
-                .retain(|page, chain| {
-                    removed.extend(chain.prune(*page, &keep));
-                    !chain.is_empty()
-                });
-            self.drop_links(removed);
-        }
-    }
-
     /// Commits all versions up to `finish.version` as an applied state (safety rule 4: entry
-    /// boundaries).
-    pub(crate) fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
+    /// boundaries). The state becomes the anchor only if it is marked as one and `may_anchor`.
+    pub(crate) fn finish(
+        &self,
+        finish: Finish,
+        may_anchor: bool,
+    ) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
         let limit_bytes = crate::position::METADATA_BYTES_MAX;
         if bytes > limit_bytes {
@@ -544,7 +519,7 @@ impl Generation {
             anchor: finish.anchor,
         });
         state.committed = end.clone();
-        if finish.anchor {
+        if finish.anchor && may_anchor {
             state.anchor = end.clone();
         }
         state.entries += 1;
@@ -620,33 +595,25 @@ impl Generation {
         pages
     }
 
-    /// Moves images from memory to the spill file, shard by shard, until memory use is at most
-    /// `target_bytes`. Returns whether the target was reached.
-    pub(crate) fn spill_down_to(&self, target_bytes: u64) -> Result<bool, StoreError> {
-        for shard in &self.shards {
-            let mut shard = shard.write().unwrap_or_else(PoisonError::into_inner);
-            for (_, chain) in shard.iter_mut() {
-                for link in chain.links_mut() {
-                    if self.memory_bytes.load(Ordering::Relaxed) <= target_bytes {
-                        return Ok(true);
-                    }
-                    let Location::Memory(image) = &link.location else {
-                        continue;
-                    };
-                    let Some(at) = self.spill.keep(image)? else {
-                        return Ok(false);
-                    };
-                    self.memory_bytes
-                        .fetch_sub(image.len() as u64, Ordering::Relaxed);
-                    link.location = Location::Spilled(at);
-                }
+    /// Reads every page as of `end`, which must be pinned, and returns those that are damaged.
+    pub(crate) fn damaged_pages(&self, end: &EntryEnd) -> Result<Vec<PageNumber>, StoreError> {
+        let (mut damaged, lock_page) = (Vec::new(), self.page_size.lock_page());
+        for page in numbers(1, end.pages.0).filter(|page| *page != lock_page) {
+            match self.image(page, end.version) {
+                Ok(_) => {}
+                Err(StoreError::DamagedPage { page, .. }) => damaged.push(page),
+                Err(error) => return Err(error),
             }
         }
-        Ok(self.memory_bytes.load(Ordering::Relaxed) <= target_bytes)
+        Ok(damaged)
     }
 
     /// Builds the `main.position` record for `end`.
-    pub(crate) fn record(&self, end: &EntryEnd, table: Option<TableFile>) -> Record {
+    pub(crate) fn record(
+        &self,
+        end: &EntryEnd,
+        [table, manifest]: [Option<TableFile>; 2],
+    ) -> Record {
         Record {
             generation: self.number,
             position: end.position,
@@ -659,6 +626,7 @@ impl Generation {
                 table: Table::default(),
             },
             table,
+            manifest,
         }
     }
 }

@@ -8,7 +8,10 @@ use crate::{Checksum, PageNumber};
 use std::collections::VecDeque;
 
 /// Number of applied states that are kept.
-const STATES_MAX: usize = 4096;
+pub(crate) const STATES_MAX: usize = 4096;
+
+/// Divides both limits for a tenant, because hundreds of tenants can be open at once.
+const TENANT_SHIFT: u32 = 5;
 
 /// Maximum total length of the lists of changed pages. The oldest lists are dropped first.
 const PAGES_MAX: usize = 1 << 18;
@@ -27,6 +30,8 @@ pub(crate) struct History {
     states: VecDeque<Recorded>,
     dropped: usize,
     pages: usize,
+    /// Number of bits by which the limits are shifted right.
+    shift: u32,
 }
 
 impl History {
@@ -39,6 +44,11 @@ impl History {
         history
     }
 
+    /// Applies the limits of a tenant from now on.
+    pub(crate) fn shorten(&mut self) {
+        self.shift = TENANT_SHIFT;
+    }
+
     pub(crate) fn push(&mut self, index: u64, checksum: Checksum, changed: Vec<PageNumber>) {
         self.pages += changed.len();
         self.states.push_back(Recorded {
@@ -46,13 +56,13 @@ impl History {
             checksum,
             changed,
         });
-        if self.states.len() > STATES_MAX
+        if self.states.len() > STATES_MAX >> self.shift
             && let Some(oldest) = self.states.pop_front()
         {
             self.pages -= oldest.changed.len();
             self.dropped = self.dropped.saturating_sub(1);
         }
-        while self.pages > PAGES_MAX {
+        while self.pages > PAGES_MAX >> self.shift {
             self.pages -= std::mem::take(&mut self.states[self.dropped].changed).len();
             self.dropped += 1;
         }

@@ -10,6 +10,7 @@ use crate::current::{self, Current, generation_dir};
 use crate::open::{check_sums, generations, live_position, read_position, recover};
 use crate::position::{self, Record};
 use crate::slots::{SlotKind, Slots};
+use crate::tenants::manifest;
 use crate::{
     Checksum, Options, PageCount, PageNumber, PageSize, Position, StoreError, page_hash,
     quarantine, table,
@@ -84,7 +85,7 @@ impl Inspection {
                     self.errors.push(error);
                 }
                 self.note(&record);
-                match check_sums(&at, &record, &**base, &**sums) {
+                match check_sums(&format!("{at}/main"), &record, &**base, &**sums) {
                     Ok(hashes) => hashes,
                     Err(error) => {
                         self.errors.push(error);
@@ -94,11 +95,16 @@ impl Inspection {
             }
             _ => Vec::new(),
         };
-        if let Err(error) = table::read(disk, &at, record.table) {
+        if let Err(error) = table::read(disk, &at, table::KEYS, record.table) {
             self.errors.push(error);
         }
         if let Some(base) = base {
             self.compare(&record, &*base, &hashes)?;
+        }
+        for row in manifest::read(disk, &at, record.manifest)? {
+            if let Err(error) = check_tenant(disk, &row, record.page_size) {
+                self.errors.push(error);
+            }
         }
         Ok(())
     }
@@ -190,6 +196,22 @@ impl Inspection {
         }
         Ok(())
     }
+}
+
+/// Verifies all pages of a tenant, and reports the first problem.
+fn check_tenant(disk: &dyn Disk, row: &manifest::Row, size: PageSize) -> Result<(), StoreError> {
+    let record = row.state.record(row.name.generation, size);
+    if record.pages.0 == 0 {
+        return Ok(());
+    }
+    let open = |extension| disk.open(&row.name.path(extension), OpenMode::Existing);
+    let (base, mut found) = (open("db")?, Inspection::default());
+    let hashes = check_sums(&row.name.stem(), &record, &*base, &*open("sums")?)?;
+    found.compare(&record, &*base, &hashes)?;
+    found.damaged.first().map_or(Ok(()), |&page| {
+        let file = row.name.path("db");
+        Err(StoreError::DamagedPage { file, page })
+    })
 }
 
 /// Reads the hashes in `main.sums` without validating them.

@@ -10,10 +10,12 @@ use crate::current::generation_dir;
 use crate::generation::numbers;
 use crate::position::{METADATA_BYTES_MAX, Record, SLOTS};
 use crate::slots::Slots;
-use crate::table;
+use crate::table::{self, KEYS, MANIFEST};
+use crate::tenants::{self, Row, Rows, TenantFiles, TenantState, manifest};
 use crate::{Checksum, Metadata, PageCount, PageNumber, PageSize, Position, StoreError, page_hash};
 use sqlrep_disk::{Disk, File, OpenMode};
-use sqlrep_env::Executor;
+use sqlrep_env::{Executor, InlineExecutor};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Number of bytes that are buffered before they are written.
@@ -36,7 +38,7 @@ pub struct InstallEnd {
 pub struct Installer {
     disk: Arc<dyn Disk>,
     record: Record,
-    directory: String,
+    target: Target,
     base: Arc<dyn File>,
     sums: Vec<u64>,
     /// Number of the next expected page.
@@ -48,6 +50,25 @@ pub struct Installer {
     complete: bool,
     /// Whether the generation may be live, in which case it must not be deleted on drop.
     is_kept: bool,
+}
+
+enum Target {
+    /// A generation of the default database. `tenants` is `None` for a load, which leaves the
+    /// tenants as they are.
+    Directory {
+        path: String,
+        tenants: Option<Rows>,
+    },
+    Tenant(Arc<TenantFiles>),
+}
+
+/// A completely received database.
+pub(crate) enum Received {
+    Default {
+        generation: u64,
+        tenants: Option<Rows>,
+    },
+    Tenant(Row),
 }
 
 fn check_metadata(side: &Metadata) -> Result<(), StoreError> {
@@ -72,6 +93,48 @@ impl Installer {
         disk.create_dir(&directory)?;
         disk.sync_dir("db")?;
         let base = disk.open(&format!("{directory}/main.db"), OpenMode::New)?;
+        let target = Target::Directory {
+            path: directory,
+            tenants: Some(Rows::default()),
+        };
+        Ok(Self::new(
+            disk,
+            (target, generation, base),
+            page_size,
+            end,
+            executor,
+        ))
+    }
+
+    /// Starts receiving a new generation of a tenant, whose directory must exist.
+    pub(crate) fn begin_tenant(
+        disk: Arc<dyn Disk>,
+        files: Arc<TenantFiles>,
+        page_size: PageSize,
+        end: InstallEnd,
+        executor: &dyn Executor,
+    ) -> Result<Self, StoreError> {
+        check_metadata(&end.side)?;
+        let (base, generation) = (files.create("db")?, files.name.generation);
+        // A thread for background syncs would cost more than a small database.
+        let is_small = end.pages.file_bytes(page_size) <= BUFFER_BYTES as u64;
+        let executor = if is_small { &InlineExecutor } else { executor };
+        Ok(Self::new(
+            disk,
+            (Target::Tenant(files), generation, base),
+            page_size,
+            end,
+            executor,
+        ))
+    }
+
+    fn new(
+        disk: Arc<dyn Disk>,
+        (target, generation, base): (Target, u64, Arc<dyn File>),
+        page_size: PageSize,
+        end: InstallEnd,
+        executor: &dyn Executor,
+    ) -> Self {
         let record = Record {
             generation,
             position: Some(end.position),
@@ -80,11 +143,12 @@ impl Installer {
             checksum: end.checksum,
             side: end.side,
             table: None,
+            manifest: None,
         };
-        Ok(Self {
+        Self {
             disk,
             record,
-            directory,
+            target,
             syncs: BackgroundSync::new(base.clone(), executor),
             base,
             sums: Vec::new(),
@@ -93,7 +157,7 @@ impl Installer {
             buffer_at: 0,
             complete: false,
             is_kept: false,
-        })
+        }
     }
 
     /// Writes the next page. The caller must skip the lock page.
@@ -187,7 +251,7 @@ impl Installer {
     }
 
     /// Verifies that all pages were received, and assigns the database a different log position and
-    /// metadata.
+    /// metadata. Installing it then replaces only this database, and no tenant.
     ///
     /// # Errors
     ///
@@ -196,7 +260,42 @@ impl Installer {
         self.check_complete()?;
         check_metadata(&side)?;
         (self.record.position, self.record.side) = (Some(position), side);
+        if let Target::Directory { tenants, .. } = &mut self.target {
+            *tenants = None;
+        }
         Ok(())
+    }
+
+    /// Completes `tenant`, and makes it a part of the snapshot that this installer receives.
+    ///
+    /// # Errors
+    ///
+    /// Fails for the same reasons as [`complete`](Self::complete).
+    #[doc(hidden)]
+    pub fn add_tenant(&mut self, mut tenant: Self) -> Result<(), StoreError> {
+        tenant.write_files()?;
+        tenant.complete = true;
+        match tenant.received()? {
+            Received::Tenant(row) => self.add_row(row),
+            Received::Default { .. } => Err(unexpected("a second default database")),
+        }
+    }
+
+    pub(crate) fn has_tenants(&self) -> bool {
+        matches!(&self.target, Target::Directory { tenants: Some(rows), .. } if !rows.is_empty())
+    }
+
+    pub(crate) fn add_row(&mut self, row: Row) -> Result<(), StoreError> {
+        match &mut self.target {
+            Target::Directory {
+                tenants: Some(rows),
+                ..
+            } if !rows.contains_key(&row.files.name.id) => {
+                rows.insert_mut(row.files.name.id, row);
+                Ok(())
+            }
+            _ => Err(unexpected("an unexpected tenant")),
+        }
     }
 
     /// Verifies that all pages were received, and makes them durable. The database is not live yet.
@@ -206,10 +305,7 @@ impl Installer {
     /// Returns [`StoreError::Received`] if pages are missing or the checksum differs, or a disk
     /// error.
     pub fn complete(&mut self) -> Result<(), StoreError> {
-        self.check_complete()?;
-        self.base
-            .set_len(self.record.pages.file_bytes(self.record.page_size))?;
-        self.syncs.finish()?;
+        self.write_files()?;
         self.write_rest()?;
         self.complete = true;
         Ok(())
@@ -238,31 +334,74 @@ impl Installer {
         Ok(())
     }
 
-    fn write_rest(&mut self) -> Result<(), StoreError> {
-        let sums = self
-            .disk
-            .open(&format!("{}/main.sums", self.directory), OpenMode::New)?;
+    /// Makes the contents of the base file and of the page hashes durable.
+    fn write_files(&mut self) -> Result<(), StoreError> {
+        self.check_complete()?;
+        self.base
+            .set_len(self.record.pages.file_bytes(self.record.page_size))?;
+        self.syncs.finish()?;
+        let sums = match &self.target {
+            Target::Directory { path, .. } => {
+                (self.disk).open(&format!("{path}/main.sums"), OpenMode::New)?
+            }
+            Target::Tenant(files) => files.create("sums")?,
+        };
         let bytes: Vec<u8> = self
             .sums
             .iter()
             .flat_map(|hash| hash.to_le_bytes())
             .collect();
         sums.write_at(0, &bytes)?;
-        sums.sync()?;
-        let index = self.record.position.map_or(0, |position| position.index);
-        let table = &self.record.side.table;
-        self.record.table = table::write(&*self.disk, &self.directory, index, table)?;
-        let path = format!("{}/main.position", self.directory);
-        let file = self.disk.open(&path, OpenMode::New)?;
-        Slots::create(SLOTS, file, path)?.record(&self.record.encode())?;
-        self.disk.sync_dir(&self.directory)?;
-        self.disk.sync_dir("db")?;
+        Ok(sums.sync()?)
+    }
+
+    fn write_rest(&mut self) -> Result<(), StoreError> {
+        let (disk, record) = (&*self.disk, &mut self.record);
+        let Target::Directory {
+            path: directory,
+            tenants,
+        } = &self.target
+        else {
+            return Ok(disk.sync_dir(tenants::DIRECTORY)?);
+        };
+        let index = record.position.map_or(0, |position| position.index);
+        record.table = table::write(disk, directory, KEYS, index, &record.side.table)?;
+        if let Some(rows) = tenants.as_ref().filter(|rows| !rows.is_empty()) {
+            disk.sync_dir(tenants::DIRECTORY)?;
+            let rows = manifest::encode(rows, BTreeMap::new());
+            record.manifest = table::write(disk, directory, MANIFEST, index, &rows)?;
+        }
+        let path = format!("{directory}/main.position");
+        let file = disk.open(&path, OpenMode::New)?;
+        Slots::create(SLOTS, file, path)?.record(&record.encode())?;
+        disk.sync_dir(directory)?;
+        disk.sync_dir("db")?;
         Ok(())
     }
 
-    /// Returns the generation number if the install is complete and durable.
-    pub(crate) fn complete_generation(&self) -> Option<u64> {
-        self.complete.then_some(self.record.generation)
+    /// Returns what was received, if the install is complete and durable.
+    pub(crate) fn received(&self) -> Result<Received, StoreError> {
+        let record = &self.record;
+        match &self.target {
+            _ if !self.complete => Err(StoreError::Received {
+                what: "the install was not completed".to_owned(),
+            }),
+            Target::Directory { tenants, .. } => Ok(Received::Default {
+                generation: record.generation,
+                tenants: tenants.clone(),
+            }),
+            Target::Tenant(files) => {
+                let state = TenantState {
+                    position: record.position,
+                    pages: record.pages,
+                    checksum: record.checksum,
+                    mode: record.side.mode.clone(),
+                };
+                files.set_stored(state.clone());
+                let files = files.clone();
+                Ok(Received::Tenant(Row { files, state }))
+            }
+        }
     }
 
     /// Keeps the generation on disk, because it is or may be live.
@@ -271,11 +410,16 @@ impl Installer {
     }
 }
 
+pub(crate) fn unexpected(what: &str) -> StoreError {
+    let what = format!("it contains {what}");
+    StoreError::Received { what }
+}
+
 impl Drop for Installer {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if let (Target::Directory { path, .. }, false) = (&self.target, self.is_kept) {
             // If the removal fails, the next open removes the directory.
-            drop(self.disk.remove_dir(&self.directory));
+            drop(self.disk.remove_dir(path));
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | offset | size | field |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | magic `SRJOURNL` |
-//! | 8 | 1 | format version, 1 |
+//! | 8 | 1 | format version: 2 if m is not zero, else 1 |
 //! | 9 | 1 | 1 if the old position is an applied entry, else 0 |
 //! | 10 | 6 | zero |
 //! | 16 | 8 | generation |
@@ -15,20 +15,24 @@
 //! | 40 | 4 | page size in bytes |
 //! | 44 | 4 | number of pages in the journal, k |
 //! | 48 | 4 | length of the position record, n |
-//! | 52 | 4 | zero |
+//! | 52 | 4 | how many of the k pages belong to tenants, m |
 //! | 56 | n | the new position record (module `position`) |
 //! | 56+n | k * (4 + page size) | page number and image, k times |
 //! | end | 8 | xxh3 of all preceding bytes |
+//!
+//! The pages of tenants are the last ones. The manifest that the new position record refers to says
+//! how many of them each tenant has.
 
 use crate::hashed::HashedFile;
 use crate::position::Record;
-use crate::{PageNumber, PageSize, Position, StoreError};
+use crate::{PageCount, PageNumber, PageSize, Position, StoreError};
 use sqlrep_disk::File;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 const MAGIC: [u8; 8] = *b"SRJOURNL";
 const FORMAT: u8 = 1;
+const FORMAT_WITH_TENANTS: u8 = 2;
 const HEADER_BYTES: usize = 56;
 const HASH_BYTES: usize = 8;
 
@@ -50,6 +54,8 @@ pub(crate) struct JournalHeader {
     pub(crate) from: Option<Position>,
     pub(crate) record: Record,
     pub(crate) pages: u32,
+    /// How many of `pages` belong to tenants.
+    pub(crate) tenant_pages: u32,
 }
 
 impl JournalWriter {
@@ -58,7 +64,11 @@ impl JournalWriter {
         let from = header.from.unwrap_or_default();
         let mut out = Vec::with_capacity(HEADER_BYTES + record.len());
         out.extend(MAGIC);
-        out.extend([FORMAT, u8::from(header.from.is_some()), 0, 0, 0, 0, 0, 0]);
+        let format = match header.tenant_pages {
+            0 => FORMAT,
+            _ => FORMAT_WITH_TENANTS,
+        };
+        out.extend([format, u8::from(header.from.is_some()), 0, 0, 0, 0, 0, 0]);
         out.extend(header.record.generation.to_le_bytes());
         out.extend(from.term.to_le_bytes());
         out.extend(from.index.to_le_bytes());
@@ -69,7 +79,7 @@ impl JournalWriter {
                 .expect("a position record fits in its slot")
                 .to_le_bytes(),
         );
-        out.extend([0; 4]);
+        out.extend(header.tenant_pages.to_le_bytes());
         out.extend(record);
         let mut file = HashedFile::begin(file);
         file.write(&out)?;
@@ -164,13 +174,14 @@ impl JournalReader {
         if !hash_matches(&*file, expected - 8)? {
             return Ok(JournalStatus::Torn);
         }
-        if header[8] != FORMAT {
-            return Err(StoreError::Format {
-                file: path.to_owned(),
-                found: header[8],
-                known: FORMAT,
-            });
-        }
+        let tenant_pages = match header[8] {
+            FORMAT => 0,
+            FORMAT_WITH_TENANTS => short(52).min(pages),
+            found => {
+                let (file, known) = (path.to_owned(), FORMAT_WITH_TENANTS);
+                return Err(StoreError::Format { file, found, known });
+            }
+        };
         let mut record = vec![
             0;
             usize::try_from(record_bytes)
@@ -189,26 +200,32 @@ impl JournalReader {
                 from,
                 record,
                 pages,
+                tenant_pages,
             },
             first_page_at,
         })))
     }
 
-    /// Returns the number and image of the page at index `at` in the journal.
-    pub(crate) fn page(&self, at: u32) -> Result<(PageNumber, Vec<u8>), StoreError> {
+    /// Returns the number and image of the page at index `at` in the journal, for a database of
+    /// `size` pages.
+    pub(crate) fn page(
+        &self,
+        at: u32,
+        size: PageCount,
+    ) -> Result<(PageNumber, Vec<u8>), StoreError> {
         let page_size = self.header.record.page_size;
         let mut bytes = vec![0; 4 + page_size.bytes() as usize];
         let offset = self.first_page_at + u64::from(at) * bytes.len() as u64;
         self.file.read_exact_at(offset, &mut bytes)?;
         let image = bytes.split_off(4);
         let number = u32::from_le_bytes(bytes[..4].try_into().expect("the slice has 4 bytes"));
-        let page = PageNumber::new(number).filter(|page| self.header.record.pages.contains(*page));
+        let page = PageNumber::new(number).filter(|page| size.contains(*page));
         let page = page.ok_or_else(|| StoreError::Corrupt {
             file: "main.journal".to_owned(),
             offset,
             what: format!(
                 "page {number} is out of range for a database of {} pages",
-                self.header.record.pages.0
+                size.0
             ),
         })?;
         Ok((page, image))
@@ -236,7 +253,7 @@ fn hash_matches(file: &dyn File, bytes: u64) -> Result<bool, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Checksum, Metadata, PageCount};
+    use crate::{Checksum, Metadata};
     use sqlrep_disk::{Disk, OpenMode, SimulatedDisk};
 
     /// Checks the byte layout documented in `docs/formats.md`, "`main.journal`".
@@ -253,11 +270,13 @@ mod tests {
             checksum: Checksum(7),
             side: Metadata::default(),
             table: None,
+            manifest: None,
         };
         let header = JournalHeader {
             from: Some(Position { term: 3, index: 4 }),
             record: record.clone(),
             pages: 1,
+            tenant_pages: 0,
         };
         let mut writer = JournalWriter::begin(file.clone(), &header).unwrap();
         let page = (PageNumber::new(5).unwrap(), vec![0xab; 512].into());
@@ -274,5 +293,14 @@ mod tests {
         assert_eq!(disk.read_file("journal").unwrap(), expected);
         let found = JournalReader::find(file, 2, size, "journal").unwrap();
         assert!(matches!(found, JournalStatus::Complete(reader) if reader.header == header));
+
+        let tenant_pages = 1;
+        let header = JournalHeader {
+            tenant_pages,
+            ..header
+        };
+        JournalWriter::begin(disk.open("second", OpenMode::New).unwrap(), &header).unwrap();
+        (expected[8], expected[52]) = (2, 1);
+        assert_eq!(disk.read_file("second").unwrap(), expected[..56 + 0x31]);
     }
 }

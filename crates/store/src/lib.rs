@@ -7,13 +7,15 @@
 //!
 //! ```text
 //!  memory                        page versions newer than the base file; overflow goes to tmp/
-//!  tmp/                          spill files and transactions' scratch files; emptied at startup
+//!  tmp/                          the spill file and transactions' scratch files; emptied at startup
 //!  db/current                    the number of the live generation (two slots)
 //!  db/<generation>/main.db       the base file: the user's database at the durable position
 //!  db/<generation>/main.position the durable position and the replicated metadata (two slots)
 //!  db/<generation>/main.sums     8 bytes per page: its xxh3, little-endian; 0 for the lock page
 //!  db/<generation>/main.keys.N   the large part of the replicated metadata, if there is any
 //!  db/<generation>/main.journal  exists only during a checkpoint
+//!  db/<generation>/main.tenants.N  the further databases, if there are any (module `tenants`)
+//!  db/tenants/<id>.<generation>.*  their base files and page hashes
 //! ```
 //!
 //! # Invariants
@@ -51,6 +53,7 @@ mod ids;
 mod inspect;
 mod install;
 mod journal;
+mod memory;
 mod open;
 mod pin;
 mod pin_registry;
@@ -62,6 +65,7 @@ mod slots;
 mod spill;
 mod store;
 mod table;
+mod tenants;
 
 pub use checkpoint::{Checkpoint, Progress, Written};
 pub use deprecated::*;
@@ -75,3 +79,12 @@ pub use pin_registry::PinKind;
 pub use scratch::ScratchFile;
 pub use store::{Change, CheckpointBacklog, Delta, Finish, Options, Stats, Store};
 pub use table::{EncodeTable, Table, TableChunks};
+#[doc(hidden)]
+pub use tenants::{TenantPins, TenantState};
+
+/// Locks `mutex` despite poisoning. A panic on a worker aborts the process anyway.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -3,17 +3,19 @@
 //!
 //! Every step is safe to repeat, so a crash during recovery simply restarts it.
 
-use crate::checkpoint::journal_path;
+use crate::checkpoint::{CheckpointStatus, journal_path};
 use crate::current::{Current, generation_dir};
-use crate::generation::{Files, Generation};
+use crate::generation::{Directory, Files, Generation, Home};
 use crate::journal::{JournalReader, JournalStatus};
+use crate::memory::Memory;
 use crate::position::{Record, SLOTS};
 use crate::slots::Slots;
-use crate::spill::{Spill, spill_path};
-use crate::table;
+use crate::table::{self, KEYS, MANIFEST};
+use crate::tenants::{self, manifest};
 use crate::{Checksum, Metadata, Options, PageCount, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
 
 /// Opens `db/current` and the live generation.
 pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), StoreError> {
@@ -31,7 +33,7 @@ pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), Stor
         None => create_first(options, &mut current)?,
     };
     remove_others(disk, number)?;
-    let generation = open_generation(options, number)?;
+    let generation = open_generation(options, number, None)?;
     Ok((current, generation))
 }
 
@@ -42,6 +44,16 @@ pub(crate) fn open(options: &Options) -> Result<(Current, Arc<Generation>), Stor
 fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreError> {
     const FIRST: u64 = 1;
     let disk = &*options.disk;
+    if !tenants::file_names(disk)?.is_empty() {
+        return Err(StoreError::Corrupt {
+            file: "db/current".to_owned(),
+            offset: 0,
+            what: format!(
+                "the file is empty, but {} contains databases",
+                tenants::DIRECTORY
+            ),
+        });
+    }
     for number in generations(disk)? {
         let at = generation_dir(number);
         if read_position(disk, &at)
@@ -64,6 +76,7 @@ fn create_first(options: &Options, current: &mut Current) -> Result<u64, StoreEr
         checksum: Checksum(0),
         side: Metadata::default(),
         table: None,
+        manifest: None,
     };
     create_files(disk, &record)?;
     current.switch(FIRST)?;
@@ -139,9 +152,11 @@ pub(crate) fn live_position(disk: &dyn Disk, number: u64) -> Result<(Slots, Reco
     Ok((slots, record))
 }
 
+/// Opens a generation of the default database. The first one to be opened creates the `memory`.
 pub(crate) fn open_generation(
     options: &Options,
     number: u64,
+    memory: Option<Arc<Memory>>,
 ) -> Result<Arc<Generation>, StoreError> {
     let disk = &*options.disk;
     let at = generation_dir(number);
@@ -158,22 +173,22 @@ pub(crate) fn open_generation(
     let base = disk.open(&format!("{at}/main.db"), OpenMode::Existing)?;
     let sums_file = disk.open(&format!("{at}/main.sums"), OpenMode::Existing)?;
     recover(disk, &at, &mut record, &mut slots, (&*base, &*sums_file))?;
-    record.side.table = table::read(disk, &at, record.table)?;
-    table::remove_others(disk, &at, record.table)?;
-    let sums = check_sums(&at, &record, &*base, &*sums_file)?;
-    let spill = spill_path(number);
-    let spill = Spill::create(disk, spill, record.page_size, options.spill_bytes_max)?;
-    Ok(Generation::new(
-        at,
-        &record,
-        Files {
-            base,
-            sums_file,
-            slots,
-            spill,
-        },
-        sums,
-    ))
+    record.side.table = table::read(disk, &at, KEYS, record.table)?;
+    table::remove_others(disk, &at, KEYS, record.table)?;
+    table::remove_others(disk, &at, MANIFEST, record.manifest)?;
+    let sums = check_sums(&format!("{at}/main"), &record, &*base, &*sums_file)?;
+    let memory = memory.map_or_else(|| Memory::new(options, record.page_size), Ok)?;
+    let home = Home::Directory(Directory {
+        path: at,
+        slots: Mutex::new(slots),
+        checkpoint: Mutex::new(CheckpointStatus::Free),
+    });
+    let files = Files {
+        base,
+        sums_file,
+        home,
+    };
+    Ok(Generation::new(&memory, &record, files, sums))
 }
 
 /// Replays a complete journal and discards any other (safety rules 1 (checkpoint journal) and 2
@@ -194,8 +209,12 @@ pub(crate) fn recover(
         JournalReader::find(file, record.generation, record.page_size, &path)?
     {
         let new = journal.header.record.clone();
-        if journal.header.from == record.position && new.position != record.position {
-            replay(&journal, files)?;
+        let is_next = journal.header.from == record.position && new.position != record.position;
+        // A load records its position before it writes the tenants' pages.
+        if is_next || (new.position == record.position && journal.header.tenant_pages > 0) {
+            let own = journal.header.pages - journal.header.tenant_pages;
+            replay(&journal, 0..own, new.pages, files)?;
+            replay_tenants(disk, at, &journal, own)?;
             slots.record(&new.encode())?;
             *record = new;
         } else if new.position != record.position {
@@ -222,36 +241,71 @@ pub(crate) fn recover(
 
 /// Applies a complete journal to the base file and the sums. The caller then records the new
 /// position.
-fn replay(journal: &JournalReader, (base, sums): (&dyn File, &dyn File)) -> Result<(), StoreError> {
-    let record = &journal.header.record;
-    base.preallocate(record.pages.file_bytes(record.page_size))?;
-    sums.preallocate(u64::from(record.pages.0) * 8)?;
-    for index in 0..journal.header.pages {
-        let (page, image) = journal.page(index)?;
-        base.write_at(page.offset(record.page_size), &image)?;
+fn replay(
+    journal: &JournalReader,
+    indexes: Range<u32>,
+    size: PageCount,
+    (base, sums): (&dyn File, &dyn File),
+) -> Result<(), StoreError> {
+    let page_size = journal.header.record.page_size;
+    base.preallocate(size.file_bytes(page_size))?;
+    sums.preallocate(u64::from(size.0) * 8)?;
+    for index in indexes {
+        let (page, image) = journal.page(index, size)?;
+        base.write_at(page.offset(page_size), &image)?;
         sums.write_at(
             page.index() as u64 * 8,
             &page_hash(page, &image).to_le_bytes(),
         )?;
     }
-    base.set_len(record.pages.file_bytes(record.page_size))?;
+    base.set_len(size.file_bytes(page_size))?;
     base.sync()?;
-    sums.set_len(u64::from(record.pages.0) * 8)?;
+    sums.set_len(u64::from(size.0) * 8)?;
     sums.sync()?;
     Ok(())
 }
 
+/// Applies the journal's pages from index `next` on to the tenants' files, which a crash may have
+/// kept from being created.
+fn replay_tenants(
+    disk: &dyn Disk,
+    at: &str,
+    journal: &JournalReader,
+    mut next: u32,
+) -> Result<(), StoreError> {
+    if journal.header.tenant_pages == 0 {
+        return Ok(());
+    }
+    let rows = manifest::read(disk, at, journal.header.record.manifest)?;
+    let listed: u64 = rows.iter().map(|row| u64::from(row.journaled)).sum();
+    if listed != u64::from(journal.header.tenant_pages) {
+        return Err(StoreError::Corrupt {
+            file: journal_path(at),
+            offset: 0,
+            what: format!("the list of tenants expects {listed} of their pages"),
+        });
+    }
+    for row in rows.iter().filter(|row| row.journaled > 0) {
+        let base = disk.open(&row.name.path("db"), OpenMode::Create)?;
+        let sums = disk.open(&row.name.path("sums"), OpenMode::Create)?;
+        let indexes = next..next + row.journaled;
+        next = indexes.end;
+        replay(journal, indexes, row.state.pages, (&*base, &*sums))?;
+    }
+    Ok(disk.sync_dir(tenants::DIRECTORY)?)
+}
+
 /// Reads the page hashes and compares them with the checksum. This detects a mismatch between the
 /// position record, the base file and the hashes before any data is served (safety rule 6: two
-/// slots).
+/// slots). `stem` is the path of both files without their extensions.
 pub(crate) fn check_sums(
-    at: &str,
+    stem: &str,
     record: &Record,
     base: &dyn File,
     sums_file: &dyn File,
 ) -> Result<Vec<u64>, StoreError> {
-    let corrupt = |name: &str, offset: u64, what: String| StoreError::Corrupt {
-        file: format!("{at}/{name}"),
+    let corrupt = |extension: &str, offset: u64, what: String| StoreError::Corrupt {
+        file: format!("{stem}.{extension}"),
         offset,
         what,
     };
@@ -260,7 +314,7 @@ pub(crate) fn check_sums(
     let found = base.size()?;
     if found < length {
         let what = format!("the file is truncated: expected {length} bytes");
-        return Err(corrupt("main.db", found, what));
+        return Err(corrupt("db", found, what));
     }
     if found > length {
         base.set_len(length)?;
@@ -269,7 +323,7 @@ pub(crate) fn check_sums(
     let found = sums_file.size()?;
     if found < pages as u64 * 8 {
         return Err(corrupt(
-            "main.sums",
+            "sums",
             found,
             format!("the file is truncated: expected hashes for {pages} pages"),
         ));
@@ -294,7 +348,7 @@ pub(crate) fn check_sums(
             "the page hashes yield checksum {checksum}, but the position record has {}",
             record.checksum
         );
-        return Err(corrupt("main.sums", 0, what));
+        return Err(corrupt("sums", 0, what));
     }
     Ok(sums)
 }

@@ -7,7 +7,7 @@
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |
 //! | 0 | 8 | generation |
-//! | 8 | 1 | flags: 1 if an entry was applied, plus 2 if there is a `main.keys.*` file |
+//! | 8 | 1 | flags: 1 if an entry was applied, plus 2 with `main.keys.*`, plus 4 with `main.tenants.*` |
 //! | 9 | 8 | term of the entry |
 //! | 17 | 8 | index of the entry |
 //! | 25 | 4 | page size in bytes |
@@ -16,6 +16,7 @@
 //! | 41 | 4 | length of `core`'s metadata |
 //! | 45 | 4 | length of the mode's metadata |
 //! | 49 | 24 | only with flag 2: the file's index, length and xxh3, 8 bytes each |
+//! | | 24 | only with flag 4: the same fields for `main.tenants.*` |
 //! | | n | both parts of the metadata |
 
 use crate::slots::SlotKind;
@@ -35,9 +36,11 @@ const TABLE_BYTES: usize = 24;
 /// Bits of the flags byte.
 const APPLIED: u8 = 1;
 const TABLE: u8 = 2;
+const MANIFEST: u8 = 4;
 
 /// Maximum combined size of both parts of the metadata.
-pub(crate) const METADATA_BYTES_MAX: usize = SLOTS.body_bytes_max() - HEADER_BYTES - TABLE_BYTES;
+pub(crate) const METADATA_BYTES_MAX: usize =
+    SLOTS.body_bytes_max() - HEADER_BYTES - 2 * TABLE_BYTES;
 
 /// The contents of `main.position`, which describe `main.db`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,8 @@ pub(crate) struct Record {
     pub(crate) side: Metadata,
     /// The file that contains the key table.
     pub(crate) table: Option<TableFile>,
+    /// The file that lists the tenants, if there are any.
+    pub(crate) manifest: Option<TableFile>,
 }
 
 impl Record {
@@ -62,7 +67,8 @@ impl Record {
         };
         out.extend(self.generation.to_le_bytes());
         let applied = if self.position.is_some() { APPLIED } else { 0 };
-        out.push(applied | if self.table.is_some() { TABLE } else { 0 });
+        let (table, manifest) = (self.table.map(|_| TABLE), self.manifest.map(|_| MANIFEST));
+        out.push(applied | table.unwrap_or(0) | manifest.unwrap_or(0));
         out.extend(position.term.to_le_bytes());
         out.extend(position.index.to_le_bytes());
         out.extend(self.page_size.bytes().to_le_bytes());
@@ -70,7 +76,7 @@ impl Record {
         out.extend(self.checksum.0.to_le_bytes());
         out.extend(length(&self.side.core).to_le_bytes());
         out.extend(length(&self.side.mode).to_le_bytes());
-        if let Some(file) = self.table {
+        for file in self.table.iter().chain(&self.manifest) {
             out.extend(file.index.to_le_bytes());
             out.extend(file.bytes.to_le_bytes());
             out.extend(file.hash.to_le_bytes());
@@ -104,15 +110,17 @@ impl Record {
                     .expect("the slice has 4 bytes"),
             )
         };
-        if header[8] & !(APPLIED | TABLE) != 0 {
+        if header[8] & !(APPLIED | TABLE | MANIFEST) != 0 {
             return Err(corrupt(
                 "the record has unknown flags, possibly from another release",
             ));
         }
-        let (table, sides) = match header[8] & TABLE {
-            0 => (None, sides),
-            _ => table_file(sides).ok_or_else(|| corrupt("the record is truncated"))?,
+        let file = |flag: u8, rest| match header[8] & flag {
+            0 => Ok((None, rest)),
+            _ => table_file(rest).ok_or_else(|| corrupt("the record is truncated")),
         };
+        let (table, sides) = file(TABLE, sides)?;
+        let (manifest, sides) = file(MANIFEST, sides)?;
         let (core, mode) = (short(41) as usize, short(45) as usize);
         if core.checked_add(mode) != Some(sides.len()) {
             return Err(corrupt("the metadata doesn't match its recorded length"));
@@ -133,6 +141,7 @@ impl Record {
                 table: Table::default(),
             },
             table,
+            manifest,
         })
     }
 }
@@ -178,6 +187,7 @@ mod tests {
                 table: Table::default(),
             },
             table: None,
+            manifest: None,
         };
         let expected =
             b"\x02\0\0\0\0\0\0\0\x01\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\0\x10\0\0\x05\0\0\0\
@@ -190,6 +200,11 @@ mod tests {
         let file = b"\x04\0\0\0\0\0\0\0\x20\0\0\0\0\0\0\0\x08\x07\x06\x05\x04\x03\x02\x01";
         with_table.splice(49..49, *file);
         assert_eq!(record.encode(), with_table);
+        record.manifest = record.table.map(|table| TableFile { index: 5, ..table });
+        with_table[8] = 7;
+        with_table.splice(73..73, *file);
+        with_table[73] = 5;
+        assert_eq!(record.encode(), with_table);
         assert_eq!((SLOTS.magic, SLOTS.slot_bytes), (*b"SRPO", 131_072));
     }
 
@@ -199,6 +214,7 @@ mod tests {
         fn record_round_trips(
             generation: u64, applied: bool, term: u64, index: u64, power in 9u32..=16, pages: u32, checksum: u64, side in side(),
             file in proptest::option::of(any::<(u64, u64, u64)>()),
+            manifest in proptest::option::of(any::<(u64, u64, u64)>()),
         ) {
             let record = Record {
                 generation,
@@ -208,6 +224,7 @@ mod tests {
                 checksum: Checksum(checksum),
                 side,
                 table: file.map(|(index, bytes, hash)| TableFile { index, bytes, hash }),
+                manifest: manifest.map(|(index, bytes, hash)| TableFile { index, bytes, hash }),
             };
             prop_assert_eq!(Record::decode(&record.encode(), "f").unwrap(), record);
         }

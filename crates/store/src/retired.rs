@@ -10,12 +10,21 @@
 use crate::StoreError;
 use crate::current::generation_dir;
 use crate::generation::Generation;
-use crate::spill::spill_path;
 use sqlrep_disk::{Disk, File};
 use std::sync::{Arc, Weak};
 
 /// Maximum number of bytes freed between two syncs.
 const TRUNCATE_BYTES_MAX: u64 = 16 << 20;
+
+/// Frees the end of a large file. Returns false if the file is small enough to be deleted at once.
+pub(crate) fn shrink(file: &dyn File) -> Result<bool, StoreError> {
+    let left = file.size()?.saturating_sub(TRUNCATE_BYTES_MAX);
+    if left > 0 {
+        file.set_len(left)?;
+        file.sync()?;
+    }
+    Ok(left > 0)
+}
 
 /// A replaced generation that hasn't been deleted yet.
 pub(crate) struct Retired {
@@ -41,14 +50,10 @@ impl Retired {
 
     /// Deletes part of the generation. Returns `None` once all of it is deleted.
     pub(crate) fn shrink(self, disk: &dyn Disk) -> Result<Option<Self>, StoreError> {
-        let left = self.base.size()?.saturating_sub(TRUNCATE_BYTES_MAX);
-        if left > 0 {
-            self.base.set_len(left)?;
-            self.base.sync()?;
+        if shrink(&*self.base)? {
             return Ok(Some(self));
         }
         drop(self.base);
-        disk.remove(&spill_path(self.number))?;
         disk.remove_dir(&generation_dir(self.number))?;
         Ok(None)
     }

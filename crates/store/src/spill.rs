@@ -1,27 +1,26 @@
 //! The spill file, which holds page images that don't fit in memory. It is in `tmp/`, is never
 //! synced, and is emptied at startup.
 //!
-//! An image is read back by offset and verified against its hash, which stays in memory. The space
-//! of individual images is not reused. Once the last image is released, writing restarts at offset
-//! 0, and the next checkpoint truncates the file.
+//! An image is read back by offset and verified against its hash, which stays in memory. All
+//! databases share the file, so it may never be empty, and the space of released images is reused.
+//! A checkpoint truncates the file if it is empty.
 
 use crate::{Image, PageNumber, PageSize, StoreError, page_hash};
 use sqlrep_disk::{Disk, DiskError, File, OpenMode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub(crate) fn spill_path(generation: u64) -> String {
-    format!("tmp/spill-{generation}")
-}
+pub(crate) const SPILL_PATH: &str = "tmp/spill";
 
 /// The byte offset of an image in the spill file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpillOffset(u64);
 
-/// Invariant: all images are below `end`. If `live` is 0, the whole file is unused.
+/// Invariant: every offset below `end` either holds an image or is in `free`.
+#[derive(Default)]
 struct State {
     end: u64,
-    live: u64,
+    free: Vec<SpillOffset>,
 }
 
 pub(crate) struct Spill {
@@ -31,8 +30,8 @@ pub(crate) struct Spill {
     bytes_max: u64,
     /// Locked during writes to the file.
     state: Mutex<State>,
-    /// Number of bytes in use. It is kept outside the lock so that status requests never wait for a
-    /// write.
+    /// Number of bytes in use. It changes under the lock, but is kept outside it so that status
+    /// requests never wait for a write.
     used_bytes: AtomicU64,
 }
 
@@ -45,7 +44,7 @@ impl Spill {
     ) -> Result<Self, StoreError> {
         let file = disk.open(&path, OpenMode::Create)?;
         file.set_len(0)?;
-        let state = Mutex::new(State { end: 0, live: 0 });
+        let state = Mutex::default();
         Ok(Self {
             file,
             path,
@@ -63,8 +62,9 @@ impl Spill {
     /// Writes an image. Returns `None` if the size limit is reached or the disk is full.
     pub(crate) fn keep(&self, image: &[u8]) -> Result<Option<SpillOffset>, StoreError> {
         let mut state = self.state();
-        let offset = if state.live == 0 { 0 } else { state.end };
-        let end = offset + u64::from(self.page_size.bytes());
+        let offset = state.free.last().map_or(state.end, |free| free.0);
+        let page_bytes = u64::from(self.page_size.bytes());
+        let end = offset + page_bytes;
         if end > self.bytes_max {
             return Ok(None);
         }
@@ -73,11 +73,9 @@ impl Spill {
             Err(DiskError::Full { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
-        *state = State {
-            end,
-            live: state.live + 1,
-        };
-        self.used_bytes.store(end, Ordering::Relaxed);
+        state.free.pop();
+        state.end = state.end.max(end);
+        self.used_bytes.fetch_add(page_bytes, Ordering::Relaxed);
         Ok(Some(SpillOffset(offset)))
     }
 
@@ -103,21 +101,20 @@ impl Spill {
     }
 
     /// Releases an image that is no longer needed.
-    pub(crate) fn release(&self, _at: SpillOffset) {
+    pub(crate) fn release(&self, at: SpillOffset) {
         let mut state = self.state();
-        assert!(state.live > 0, "an image was released twice");
-        state.live -= 1;
-        if state.live == 0 {
-            self.used_bytes.store(0, Ordering::Relaxed);
-        }
+        assert!(self.bytes() > 0, "an image was released twice");
+        state.free.push(at);
+        let page_bytes = u64::from(self.page_size.bytes());
+        self.used_bytes.fetch_sub(page_bytes, Ordering::Relaxed);
     }
 
     /// Truncates the file if it contains no live image.
     pub(crate) fn truncate_if_empty(&self) -> Result<(), StoreError> {
         let mut state = self.state();
-        if state.live == 0 && state.end > 0 {
+        if self.bytes() == 0 && state.end > 0 {
             self.file.set_len(0)?;
-            state.end = 0;
+            *state = State::default();
         }
         Ok(())
     }
@@ -159,6 +156,8 @@ mod tests {
         spill.release(first);
         spill.truncate_if_empty().unwrap();
         assert_eq!(spill.file.size().unwrap(), 1024, "one image is still live");
+        assert_eq!(spill.keep(&image(5)).unwrap(), Some(first));
+        spill.release(first);
         spill.release(second);
         assert_eq!(spill.bytes(), 0);
         spill.truncate_if_empty().unwrap();

@@ -28,14 +28,29 @@ use std::fmt;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-const MAGIC: [u8; 8] = *b"SRKEYSTB";
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 16;
 /// Number of bytes after which a step stops collecting chunks. It is half a slice, so that the last
 /// chunk still fits.
 const STEP_BYTES: usize = SLICE_BYTES_MAX / 2;
-/// Name prefix of all table files.
-const PREFIX: &str = "main.keys.";
+
+/// A kind of file that holds a table.
+#[derive(Clone, Copy)]
+pub(crate) struct Kind {
+    prefix: &'static str,
+    magic: [u8; 8],
+}
+
+pub(crate) const KEYS: Kind = Kind {
+    prefix: "main.keys.",
+    magic: *b"SRKEYSTB",
+};
+
+/// The list of tenants (module `tenants::manifest`), which is stored like the keys.
+pub(crate) const MANIFEST: Kind = Kind {
+    prefix: "main.tenants.",
+    magic: *b"SRTENANT",
+};
 
 /// The chunks of an encoded table, in order.
 pub type TableChunks = Box<dyn Iterator<Item = Bytes> + Send>;
@@ -123,8 +138,8 @@ pub(crate) struct TableFile {
     pub(crate) hash: u64,
 }
 
-fn path(directory: &str, index: u64) -> String {
-    format!("{directory}/{PREFIX}{index}")
+fn path(directory: &str, kind: Kind, index: u64) -> String {
+    format!("{directory}/{}{index}", kind.prefix)
 }
 
 /// Writes a table file sequentially.
@@ -139,17 +154,18 @@ impl TableWriter {
     pub(crate) fn begin(
         disk: &dyn Disk,
         directory: &str,
+        kind: Kind,
         index: u64,
         table: &Table,
     ) -> Result<Self, StoreError> {
-        let file = disk.open(&path(directory, index), OpenMode::New)?;
+        let file = disk.open(&path(directory, kind, index), OpenMode::New)?;
         let mut writer = Self {
             file: HashedFile::begin(file),
             chunks: table.chunks(),
             index,
         };
         let mut header = [0; HEADER_BYTES];
-        header[..8].copy_from_slice(&MAGIC);
+        header[..8].copy_from_slice(&kind.magic);
         header[8] = FORMAT;
         writer.file.write(&header)?;
         Ok(writer)
@@ -179,13 +195,14 @@ impl TableWriter {
 pub(crate) fn write(
     disk: &dyn Disk,
     directory: &str,
+    kind: Kind,
     index: u64,
     table: &Table,
 ) -> Result<Option<TableFile>, StoreError> {
     if table.encoder().is_none() {
         return Ok(None);
     }
-    let mut writer = TableWriter::begin(disk, directory, index, table)?;
+    let mut writer = TableWriter::begin(disk, directory, kind, index, table)?;
     loop {
         if let Some(file) = writer.step()? {
             return Ok(Some(file));
@@ -197,12 +214,13 @@ pub(crate) fn write(
 pub(crate) fn read(
     disk: &dyn Disk,
     directory: &str,
+    kind: Kind,
     named: Option<TableFile>,
 ) -> Result<Table, StoreError> {
     let Some(named) = named else {
         return Ok(Table::default());
     };
-    let path = path(directory, named.index);
+    let path = path(directory, kind, named.index);
     let corrupt = |offset: u64, what: String| StoreError::Corrupt {
         file: path.clone(),
         offset,
@@ -226,7 +244,7 @@ pub(crate) fn read(
     }
     let (header, _) = bytes
         .split_first_chunk::<HEADER_BYTES>()
-        .filter(|(header, _)| header[..8] == MAGIC)
+        .filter(|(header, _)| header[..8] == kind.magic)
         .ok_or_else(|| corrupt(0, "the file has an invalid magic number".to_owned()))?;
     if header[8] != FORMAT {
         return Err(StoreError::Format {
@@ -242,11 +260,12 @@ pub(crate) fn read(
 pub(crate) fn remove_others(
     disk: &dyn Disk,
     directory: &str,
+    kind: Kind,
     named: Option<TableFile>,
 ) -> Result<(), StoreError> {
     let named = named.map(|file| file.index.to_string());
     for name in disk.list(directory)? {
-        if let Some(index) = name.strip_prefix(PREFIX)
+        if let Some(index) = name.strip_prefix(kind.prefix)
             && named.as_deref() != Some(index)
         {
             disk.remove(&format!("{directory}/{name}"))?;
@@ -284,12 +303,12 @@ mod tests {
     fn only_the_referenced_table_file_is_kept() {
         let disk = disk();
         let one = Table::of(Bytes::from_static(b"one"));
-        let first = write(&disk, "db", 7, &one).unwrap();
-        write(&disk, "db", 77, &one).unwrap();
-        remove_others(&disk, "db", first).unwrap();
+        let first = write(&disk, "db", KEYS, 7, &one).unwrap();
+        write(&disk, "db", KEYS, 77, &one).unwrap();
+        remove_others(&disk, "db", KEYS, first).unwrap();
         assert_eq!(disk.list("db").unwrap(), ["main.keys.7"]);
-        assert_eq!(read(&disk, "db", first).unwrap(), one);
-        remove_others(&disk, "db", None).unwrap();
+        assert_eq!(read(&disk, "db", KEYS, first).unwrap(), one);
+        remove_others(&disk, "db", KEYS, None).unwrap();
         assert!(disk.list("db").unwrap().is_empty());
     }
 
@@ -304,11 +323,11 @@ mod tests {
         ) {
             let chunks = sizes.iter().map(|size| vec![7; *size].into()).collect();
             let (disk, table) = (disk(), table(chunks));
-            let named = write(&disk, "db", 9, &table).unwrap();
-            prop_assert_eq!(read(&disk, "db", named).unwrap(), table);
+            let named = write(&disk, "db", KEYS, 9, &table).unwrap();
+            prop_assert_eq!(read(&disk, "db", KEYS, named).unwrap(), table);
             let size = named.unwrap().bytes;
             disk.flip("db/main.keys.9", at % size, bits);
-            let error = read(&disk, "db", named).unwrap_err().to_string();
+            let error = read(&disk, "db", KEYS, named).unwrap_err().to_string();
             prop_assert!(error.contains("main.keys.9"), "{}", error);
         }
     }

@@ -263,7 +263,7 @@ fn replaced_database_is_deleted_in_steps_once_it_has_no_readers() {
     }
     assert!(!store.reclaim_step().unwrap());
     assert_eq!(disk.list("db").unwrap(), ["3", "current"]);
-    assert_eq!(disk.list("tmp").unwrap(), ["spill-3"]);
+    assert_eq!(disk.list("tmp").unwrap(), ["spill"]);
     // The removal isn't synced, so the directory reappears with a truncated base file.
     let after = Store::open(options(&disk.crash(Loss::Everything), 1 << 20, 1 << 20)).unwrap();
     check_reopened(&after, &model.ends, 20);

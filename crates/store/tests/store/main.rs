@@ -9,3 +9,4 @@ mod model;
 mod open_version;
 mod pins;
 mod slices;
+mod tenants;

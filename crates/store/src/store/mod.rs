@@ -1,23 +1,26 @@
 //! The [`Store`], which manages the live generation and its replacement.
 
-use crate::checkpoint::{SLICE_BYTES_MAX, base_pages};
+mod durability;
+mod tenancy;
+
+use crate::checkpoint::SLICE_BYTES_MAX;
 use crate::current::Current;
 use crate::generation::{Generation, size_at};
-use crate::open::{generations, open, open_generation};
+use crate::memory::Memory;
+use crate::open::open;
 use crate::pin_registry::PinKind;
-use crate::quarantine;
 use crate::retired::Retired;
 use crate::scratch::OpenFiles;
+use crate::tenants::Tenants;
 use crate::{
-    Checkpoint, Checksum, EntryEnd, Image, InstallEnd, Installer, Metadata, PageCount, PageNumber,
-    PageSize, Pin, Position, ScratchFile, StoreError, Version,
+    Checksum, EntryEnd, Image, Metadata, PageCount, PageNumber, PageSize, Pin, Position,
+    ScratchFile, StoreError, Version,
 };
 use sqlrep_disk::Disk;
-use sqlrep_env::{Executor, InlineExecutor};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 /// While a transaction is being published, memory is reclaimed each time it has added 1/16 of
 /// `version_bytes_max`. Reclaiming scans all pages, so doing it per page would be too slow.
@@ -135,14 +138,24 @@ pub struct Stats {
 
 /// A versioned page store. See the crate documentation for an overview.
 pub struct Store {
+    shared: Arc<Shared>,
+    /// The ID of a tenant, or `None` for the default database.
+    tenant: Option<u64>,
+    live: RwLock<Arc<Generation>>,
+}
+
+/// What the stores of one data directory have in common.
+struct Shared {
     options: Options,
-    /// The page size of every generation. It is stored outside the lock because the VFS needs it
+    /// The page size of every generation. It is stored outside any lock because the VFS needs it
     /// for each read and write.
     page_size: PageSize,
-    live: RwLock<Arc<Generation>>,
+    memory: Arc<Memory>,
+    tenants: Arc<Tenants>,
     current: Mutex<Current>,
+    /// The number of the default database's live generation.
+    generation: AtomicU64,
     retired: Mutex<Vec<Retired>>,
-    hold: AtomicBool,
     /// Counter for the names of scratch files.
     scratch_files: AtomicU64,
     open_scratch_files: OpenFiles,
@@ -157,17 +170,21 @@ impl Store {
     /// one.
     pub fn open(options: Options) -> Result<Arc<Self>, StoreError> {
         let (current, generation) = open(&options)?;
-        let page_size = generation.page_size;
-        let (live, current) = (RwLock::new(generation), Mutex::new(current));
-        Ok(Arc::new(Self {
+        let shared = Arc::new(Shared {
+            page_size: generation.page_size,
+            memory: generation.memory.clone(),
+            tenants: Tenants::open(&options.disk, &generation)?,
             options,
-            page_size,
-            live,
-            current,
+            current: Mutex::new(current),
+            generation: AtomicU64::new(generation.number),
             retired: Mutex::default(),
-            hold: AtomicBool::new(false),
             scratch_files: AtomicU64::new(0),
             open_scratch_files: OpenFiles::default(),
+        });
+        Ok(Arc::new(Self {
+            shared,
+            tenant: None,
+            live: RwLock::new(generation),
         }))
     }
 
@@ -178,18 +195,10 @@ impl Store {
             .clone()
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn retired(&self) -> MutexGuard<'_, Vec<Retired>> {
-        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the page size.
     #[must_use]
     pub fn page_size(&self) -> PageSize {
-        self.page_size
+        self.shared.page_size
     }
 
     /// Returns the number of the live generation. A reader connection that was opened on another
@@ -269,7 +278,7 @@ impl Store {
         if many {
             return self.publish_new_version(live, count, few.map(Ok).chain(pages));
         }
-        self.reclaim_memory(live)?;
+        live.memory.reclaim()?;
         let mut publication = live.begin_publication(count, true);
         let few = few.map(Ok::<_, Infallible>);
         let Ok(()) = live.put_all(&mut publication, few, || Ok(()));
@@ -283,7 +292,7 @@ impl Store {
         pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
     ) -> Result<Version, StoreError> {
         let page_bytes = u64::from(live.page_size.bytes());
-        let step_bytes = self.options.version_bytes_max / RECLAIM_STEPS;
+        let step_bytes = self.shared.options.version_bytes_max / RECLAIM_STEPS;
         let mut put_bytes = 0;
         let reclaim_memory = || {
             put_bytes += page_bytes;
@@ -291,37 +300,17 @@ impl Store {
                 return Ok(());
             }
             put_bytes = 0;
-            self.reclaim_memory(live)
+            live.memory.reclaim()
         };
         let mut publication = live.begin_publication(count, false);
         let put = live.put_all(&mut publication, pages, reclaim_memory);
-        match put.and_then(|()| self.reclaim_memory(live)) {
+        match put.and_then(|()| live.memory.reclaim()) {
             Ok(()) => Ok(live.end_publication(publication)),
             Err(error) => {
                 live.roll_back(&publication);
                 Err(error)
             }
         }
-    }
-
-    /// Brings memory use below the limit (safety rule 11: pins and spilling). It first spills
-    /// images, then revokes SQL readers, and as a last resort pauses proposals.
-    fn reclaim_memory(&self, live: &Generation) -> Result<(), StoreError> {
-        let limit = self.options.version_bytes_max;
-        if live.memory_bytes.load(Ordering::Relaxed) <= limit {
-            self.hold.store(false, Ordering::Relaxed);
-            return Ok(());
-        }
-        let target = limit / 4 * 3;
-        while !live.spill_down_to(target)? {
-            if !live.pins.revoke_one(PinKind::Sql) {
-                self.hold.store(true, Ordering::Relaxed);
-                return Ok(());
-            }
-            live.prune_all();
-        }
-        self.hold.store(false, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Commits all versions up to `finish.version` as an applied state, which makes them visible to
@@ -336,7 +325,14 @@ impl Store {
     /// Panics if the entry isn't after the last finished entry, or if the version was never
     /// published.
     pub fn finish(&self, finish: Finish) -> Result<Arc<EntryEnd>, StoreError> {
-        self.live().finish(finish)
+        let (mut tenants, live) = (self.shared.tenants.state(), self.live());
+        let Some(id) = self.tenant else {
+            return tenants.finish(&live, finish);
+        };
+        self.assert_current(&tenants, id);
+        let end = live.finish(finish, false)?;
+        tenants.record(id, Some(live));
+        Ok(end)
     }
 
     /// Discards every uncommitted version. The writer's connection must be closed first.
@@ -425,166 +421,24 @@ impl Store {
         Pin::new(self.live(), kind, |state| state.anchor.clone())
     }
 
-    /// Returns the work that has accumulated since the last checkpoint.
-    #[must_use]
-    pub fn checkpoint_due(&self) -> CheckpointBacklog {
-        let live = self.live();
-        let entries = live.state().entries;
-        CheckpointBacklog {
-            image_bytes: live.dirty_bytes.load(Ordering::Relaxed),
-            entries,
-        }
-    }
-
-    /// Starts a checkpoint of the [anchor](Self::anchor) state, provided that this state is at or
-    /// before `log_durable`. `None` means no limit.
-    ///
-    /// Returns `None` if there is nothing to checkpoint or a checkpoint is already in progress.
-    #[must_use]
-    pub fn begin_checkpoint(&self, log_durable: Option<Position>) -> Option<Checkpoint> {
-        let live = self.live();
-        let end = {
-            let state = live.state();
-            let newer = state.anchor.position > state.durable.position;
-            let logged = log_durable.is_none_or(|limit| state.anchor.position <= Some(limit));
-            (newer && logged).then(|| state.anchor.clone())
-        };
-        let slice_bytes = self.options.checkpoint_slice_bytes;
-        Checkpoint::begin(live, self.options.disk.clone(), end, slice_bytes)
-    }
-
-    /// Starts receiving a complete database.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error.
-    pub fn begin_install(&self, end: InstallEnd) -> Result<Installer, StoreError> {
-        self.begin_install_on(&InlineExecutor, end)
-    }
-
-    /// Like [`begin_install`](Self::begin_install), but a worker of `executor` syncs the received
-    /// pages in the background.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error.
-    pub fn begin_install_on(
-        &self,
-        executor: &dyn Executor,
-        end: InstallEnd,
-    ) -> Result<Installer, StoreError> {
-        let newest = generations(&*self.options.disk)?
-            .last()
-            .copied()
-            .unwrap_or(0);
-        let number = newest.max(self.live().number) + 1;
-        let disk = self.options.disk.clone();
-        Installer::begin(disk, number, self.page_size(), end, executor)
-    }
-
-    /// Atomically and durably makes a completely received database the live one. Existing pins
-    /// continue to read the old database. No checkpoint may be in progress, and no writer may be
-    /// open.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StoreError::Received`] if the install is incomplete, or a disk error. The old
-    /// database then stays live, unless the error requires the process to stop.
-    pub fn install(&self, installer: Installer) -> Result<(), StoreError> {
-        let number = installer
-            .complete_generation()
-            .ok_or_else(|| StoreError::Received {
-                what: "the install was not completed".to_owned(),
-            })?;
-        let generation = open_generation(&self.options, number)?;
-        // From this point `db/current` may refer to the new generation, even if the switch reports
-        // an error. Keep its directory; the next open removes whichever generation isn't live.
-        installer.keep_on_disk();
-        self.current().switch(number)?;
-        self.retired().push(Retired::of(&self.live()));
-        *self.live.write().unwrap_or_else(PoisonError::into_inner) = generation;
-        self.hold.store(false, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Performs one step of deleting a replaced database that no longer has readers. Returns
-    /// `false` if there is no such database.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error. The rest of that database then remains until the next open.
-    pub fn reclaim_step(&self) -> Result<bool, StoreError> {
-        let unread = self
-            .retired()
-            .extract_if(.., |one| one.has_no_readers())
-            .next();
-        let Some(unread) = unread else {
-            return Ok(false);
-        };
-        let left = unread.shrink(&*self.options.disk)?;
-        self.retired().extend(left);
-        Ok(true)
-    }
-
-    /// Reads every page of the base file and returns the pages that don't match their hash.
-    /// Divergence checks and offline checks use this (safety rules 7 (page hashes) and 31
-    /// (divergence)).
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error.
-    pub fn verify_pages(&self) -> Result<Vec<PageNumber>, StoreError> {
-        let pin = self.pin_anchor(PinKind::Backup);
-        let mut damaged = Vec::new();
-        for page in base_pages(&pin.generation, pin.end.pages.0) {
-            match pin.generation.image(page, pin.end.version) {
-                Ok(_) => {}
-                Err(StoreError::DamagedPage { page, .. }) => damaged.push(page),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(damaged)
-    }
-
-    /// Durably quarantines this database until another one is installed (safety rule 31:
-    /// divergence).
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error.
-    pub fn distrust(&self, why: &str) -> Result<(), StoreError> {
-        quarantine::mark(&*self.options.disk, &self.live().directory, why)
-    }
-
-    /// Returns the reason why this database is quarantined, or `None` if it isn't.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a disk error.
-    pub fn distrusted(&self) -> Result<Option<String>, StoreError> {
-        quarantine::reason(&*self.options.disk, &self.live().directory)
-    }
-
     /// Returns whether memory is full and nothing more can be spilled. A checkpoint is then due,
     /// and a leader must not propose until it completes (safety rule 11: pins and spilling).
     #[must_use]
     pub fn is_memory_full(&self) -> bool {
-        let bytes = self.live().memory_bytes.load(Ordering::Relaxed);
-        // A checkpoint may have freed memory since the flag was set.
-        self.hold.load(Ordering::Relaxed) && bytes > self.options.version_bytes_max
+        self.shared.memory.is_full()
     }
 
     /// Returns the size of the page images in memory.
     #[must_use]
     pub fn version_bytes(&self) -> u64 {
-        self.live().memory_bytes.load(Ordering::Relaxed)
+        self.shared.memory.used()
     }
 
     /// Returns the memory limit above which images are spilled and readers are revoked (safety rule
     /// 11: pins and spilling).
     #[must_use]
     pub fn version_bytes_max(&self) -> u64 {
-        self.options.version_bytes_max
+        self.shared.options.version_bytes_max
     }
 
     /// Creates an empty scratch file in `tmp/` for the caller's exclusive use.
@@ -593,15 +447,19 @@ impl Store {
     ///
     /// Fails on a disk error.
     pub fn scratch_file(&self) -> Result<ScratchFile, StoreError> {
-        let number = self.scratch_files.fetch_add(1, Ordering::Relaxed);
+        let number = self.shared.scratch_files.fetch_add(1, Ordering::Relaxed);
         let path = format!("tmp/scratch-{number}");
-        ScratchFile::create(self.options.disk.clone(), path, &self.open_scratch_files)
+        ScratchFile::create(
+            self.shared.options.disk.clone(),
+            path,
+            &self.shared.open_scratch_files,
+        )
     }
 
     /// Returns the maximum memory that a writing connection may use for one transaction.
     #[must_use]
     pub fn transaction_bytes_max(&self) -> u64 {
-        self.options.transaction_bytes_max
+        self.shared.options.transaction_bytes_max
     }
 
     /// Returns statistics for monitoring.
@@ -609,8 +467,8 @@ impl Store {
     pub fn stats(&self) -> Stats {
         let live = self.live();
         Stats {
-            version_bytes: live.memory_bytes.load(Ordering::Relaxed),
-            spill_bytes: live.spill.bytes(),
+            version_bytes: live.memory.used(),
+            spill_bytes: live.memory.spill.bytes(),
             pins: live.pins.count(),
             pages: live.state().committed.pages.0,
             generation: live.number,

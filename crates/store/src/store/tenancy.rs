@@ -1,0 +1,154 @@
+//! The methods of the default database's [`Store`] that manage its tenants.
+
+use super::Store;
+use crate::install::unexpected;
+use crate::tenants::{self, State, TenantPins, TenantState};
+use crate::{InstallEnd, Installer, Pin, PinKind, StoreError};
+use sqlrep_env::Executor;
+use std::sync::{Arc, RwLock, Weak};
+
+impl Store {
+    /// Returns the store of the tenant `id`, which is empty until it has finished an entry. The
+    /// store becomes stale, and must not be changed, once the tenant is removed or a snapshot is
+    /// installed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tenant's files are damaged, missing or unreadable.
+    #[doc(hidden)]
+    pub fn tenant(&self, id: u64) -> Result<Arc<Self>, StoreError> {
+        let tenants = &self.shared.tenants;
+        let mut opened = None;
+        loop {
+            let mut state = tenants.state();
+            if let Some(store) = state.stores.get(&id).and_then(Weak::upgrade) {
+                return Ok(store);
+            }
+            let files = state.files_of(id);
+            let name = files.as_ref().map(|files| files.name);
+            if let Some((_, generation)) = opened.take().filter(|(of, _)| *of == name) {
+                let store = Arc::new(Self {
+                    shared: self.shared.clone(),
+                    tenant: Some(id),
+                    live: RwLock::new(generation),
+                });
+                state.stores.insert(id, Arc::downgrade(&store));
+                return Ok(store);
+            }
+            // Opening reads files, so other databases must not wait for it.
+            drop(state);
+            let files = files.unwrap_or_else(|| tenants.files.allocate(id));
+            opened = Some((name, files.open()?));
+        }
+    }
+
+    /// Returns the ID of this store's tenant, or `None` for the default database.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn tenant_id(&self) -> Option<u64> {
+        self.tenant
+    }
+
+    pub(super) fn assert_current(&self, state: &State, id: u64) {
+        let current = state.stores.get(&id).map(Weak::as_ptr);
+        assert!(current == Some(self), "the store of tenant {id:x} is stale");
+    }
+
+    /// Removes the tenant `id` with the entry that is finished next. Its files are deleted once
+    /// that entry is durable and they have no readers.
+    #[doc(hidden)]
+    pub fn remove_tenant(&self, id: u64) {
+        let mut state = self.shared.tenants.state();
+        state.stores.remove(&id);
+        state.record(id, None);
+    }
+
+    /// Returns the committed state of the tenant `id`, without opening the tenant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tenant_state(&self, id: u64) -> TenantState {
+        self.shared.tenants.state().state_of(id)
+    }
+
+    /// Like [`checksum_at`](Self::checksum_at), for all databases together. Without tenants, both
+    /// are equal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn total_checksum_at(&self, index: u64) -> Option<u64> {
+        let state = self.shared.tenants.state();
+        Some(self.checksum_at(index)?.0 ^ state.digest_at(index)?)
+    }
+
+    /// Pins the anchor of the default database and of all tenants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pin_all(&self, kind: PinKind) -> (Pin, TenantPins) {
+        let mut state = self.shared.tenants.state();
+        (self.pin_anchor(kind), state.pin(&self.shared.tenants, kind))
+    }
+
+    /// Returns whether the files of the tenant `id` contain its committed state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_tenant_clean(&self, id: u64) -> bool {
+        self.shared.tenants.state().clean(id).is_some()
+    }
+
+    /// Starts receiving a tenant of the snapshot that `snapshot` receives. Pass the result to
+    /// [`Installer::add_tenant`].
+    ///
+    /// # Errors
+    ///
+    /// Fails on a disk error.
+    #[doc(hidden)]
+    pub fn receive_tenant(
+        &self,
+        executor: &dyn Executor,
+        snapshot: &Installer,
+        id: u64,
+        end: InstallEnd,
+    ) -> Result<Installer, StoreError> {
+        if !snapshot.has_tenants() {
+            tenants::create_directory(&*self.shared.options.disk)?;
+        }
+        self.begin_tenant_install(executor, id, end)
+    }
+
+    pub(super) fn begin_tenant_install(
+        &self,
+        executor: &dyn Executor,
+        id: u64,
+        end: InstallEnd,
+    ) -> Result<Installer, StoreError> {
+        let (disk, files) = (self.shared.options.disk.clone(), &self.shared.tenants.files);
+        Installer::begin_tenant(disk, files.allocate(id), self.page_size(), end, executor)
+    }
+
+    /// Makes the existing files of the tenant `id` a part of the snapshot that `snapshot` receives.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::Received`] unless those files contain `state`.
+    #[doc(hidden)]
+    pub fn keep_tenant(
+        &self,
+        snapshot: &mut Installer,
+        id: u64,
+        state: &TenantState,
+    ) -> Result<(), StoreError> {
+        let own = self.shared.tenants.state().clean(id).cloned();
+        let own = own.filter(|own| own.state == *state);
+        snapshot.add_row(own.ok_or_else(|| unexpected("a tenant that this node doesn't have"))?)
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        if let Some(id) = self.tenant {
+            let stores = &mut self.shared.tenants.state().stores;
+            if stores.get(&id).is_some_and(|it| it.strong_count() == 0) {
+                stores.remove(&id);
+            }
+        }
+    }
+}
