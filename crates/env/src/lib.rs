@@ -34,6 +34,7 @@ mod inline;
 mod latency;
 pub mod memory;
 mod pool;
+mod pooled;
 mod real;
 mod retry;
 mod simulated;
@@ -47,6 +48,8 @@ pub use deprecated::{Room, Share};
 pub use inline::InlineExecutor;
 pub use latency::{Latency, LatencyCounts};
 pub use pool::Pool;
+#[doc(hidden)]
+pub use pooled::PooledExecutor;
 pub use real::{OsEntropy, SystemClock, ThreadExecutor};
 pub use retry::Retry;
 pub use simulated::{SimulatedClock, SimulatedEntropy, SimulatedExecutor, Timer};
