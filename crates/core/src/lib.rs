@@ -33,6 +33,7 @@ mod cancellation;
 mod cluster;
 mod codec;
 pub mod conformance;
+mod databases;
 mod deadline;
 mod deprecated;
 mod divergence;
@@ -62,6 +63,11 @@ pub use cluster::{
     BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, members_in_metadata,
     members_in_payload, peer_in_metadata, peer_in_payload,
 };
+#[doc(hidden)]
+pub use databases::{
+    Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, DatabaseSummary, Databases,
+    FORK_BYTES_MAX,
+};
 #[allow(deprecated, reason = "the former names remain available")]
 pub use deprecated::{
     AskError, Closing, Committing, Entered, EntryEnd, Stepped, Which, alone, is_name, place_at,
@@ -82,6 +88,8 @@ pub use raft::Role;
 pub use read::ReadPermit;
 pub use settings::Settings;
 pub use sqlrep_env::Retry;
+#[doc(hidden)]
+pub use state::Catalog;
 pub use state::{Cluster, ClusterMember, IdempotencyKey, InvalidKey, KeyLimits};
 pub use state_machine::{
     Applied, AppliedState, CheckpointStep, Committed, Epoch, EpochEnd, EpochId, Interrupt,

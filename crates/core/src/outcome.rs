@@ -84,6 +84,10 @@ pub enum WriteError {
         /// The message for the client.
         what: String,
     },
+    /// Not proposed: the name of a further database must be looked up again.
+    #[doc(hidden)]
+    #[error("not executed: the database was renamed or deleted")]
+    Unbound,
 }
 
 impl WriteError {
@@ -106,6 +110,7 @@ impl WriteError {
             | Self::DiskFull
             | Self::Conflict
             | Self::Stopped
+            | Self::Unbound
             | Self::Failed { .. } => Retry::Safe,
             Self::KeyExpired | Self::Unknown { .. } => Retry::Ambiguous,
             Self::TooLarge { .. }
@@ -191,6 +196,10 @@ pub enum ReadError {
     /// This node is stopping.
     #[error("the node is stopping")]
     Stopped,
+    /// The name of a further database must be looked up again.
+    #[doc(hidden)]
+    #[error("the database was renamed or deleted")]
+    Unbound,
 }
 
 impl ReadError {

@@ -520,6 +520,26 @@ pub trait StateMachine: Send + Sync + 'static {
     fn distrusted(&self) -> Option<String> {
         None
     }
+
+    /// Returns the storage of further databases, or `None` if this is the only one.
+    #[doc(hidden)]
+    fn databases(&self) -> Option<&dyn crate::Databases<Self>>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    /// Returns whether a restart from the applied state would apply later entries in the same way.
+    #[doc(hidden)]
+    fn is_settled(&self) -> bool {
+        true
+    }
+
+    /// Makes the entry that is finished next, which has no command, leave this machine settled. It
+    /// discards the parts of an incomplete set.
+    #[doc(hidden)]
+    fn cut(&self) {}
 }
 
 /// A snapshot being sent: pages and idempotency keys at one index, in chunks.

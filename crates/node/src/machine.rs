@@ -1,18 +1,24 @@
 //! A state machine that dispatches to the cluster's replication mode, which is selected when the
 //! data directory is opened. Higher layers use only this type.
 
-use crate::settings::{SharedSettings, StoredSettings};
+use crate::settings::{SharedSettings, StoredSettings, TENANT_RULES};
 use crate::{Mode, NodeError};
 use sqlrep_core::{
-    Applied, AppliedState, Committed, Epoch, EpochEnd, EpochId, Interactive, Interrupt,
-    MachineError, Mismatch, Retry, Sealed, StateMachine, Step,
+    Applied, AppliedState, Committed, DatabaseId, DatabaseSummary, Databases, EntryId, Epoch,
+    EpochEnd, EpochId, Interactive, Interrupt, MachineError, Mismatch, Retry, Sealed, StateMachine,
+    Step,
 };
 use sqlrep_env::UnixMillis;
-use sqlrep_replica::{Replica, Sink};
+use sqlrep_replica::{Replica, ReplicaError, Sink};
 use sqlrep_sql::{Reply, Request, Rules};
 use sqlrep_statement_sm::{StatementEpoch, StatementMachine};
 use sqlrep_wal_sm::{PageEpoch, PageMachine};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+/// Number of tenants' machines from which the closed ones are forgotten.
+const SWEEP_MIN: usize = 256;
 
 /// A cluster member in either mode.
 pub(crate) type Member = sqlrep_core::Member<Machine>;
@@ -21,6 +27,9 @@ pub(crate) type Member = sqlrep_core::Member<Machine>;
 pub(crate) struct Machine {
     pub(crate) kind: Kind,
     shared_settings: SharedSettings,
+    /// The machines of the tenants that are in use. It is locked while the settings change, so that
+    /// no machine is opened with the old settings and then missed.
+    tenants: Mutex<BTreeMap<DatabaseId, Weak<Self>>>,
 }
 
 /// The state machine of one mode.
@@ -73,7 +82,91 @@ impl Machine {
         Ok(Self {
             kind,
             shared_settings,
+            tenants: Mutex::default(),
         })
+    }
+
+    fn tenants(&self) -> MutexGuard<'_, BTreeMap<DatabaseId, Weak<Self>>> {
+        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn replica(&self) -> &Arc<Replica> {
+        either!(kind of self, it => it.replica())
+    }
+
+    /// Returns the replicas of this database and of the tenants that are in use.
+    pub(crate) fn open_replicas(&self) -> Vec<Arc<Replica>> {
+        let tenants: Vec<_> = self.tenants().values().filter_map(Weak::upgrade).collect();
+        let all = [self].into_iter().chain(tenants.iter().map(Deref::deref));
+        all.map(|machine| machine.replica().clone()).collect()
+    }
+}
+
+impl Databases<Self> for Machine {
+    fn open(&self, id: DatabaseId) -> Result<Arc<Self>, MachineError> {
+        let store = self
+            .replica()
+            .store()
+            .tenant(id.0)
+            .map_err(ReplicaError::from)?;
+        let mut tenants = self.tenants();
+        let open = tenants.get(&id).and_then(Weak::upgrade);
+        // A snapshot replaces the stores. One that was fetched just before must not displace the
+        // machine of its successor.
+        let is_current = store.is_current();
+        if let Some(open) =
+            open.filter(|it| !is_current || Arc::ptr_eq(it.replica().store(), &store))
+        {
+            return Ok(open);
+        }
+        let replica = Arc::new(self.replica().for_tenant(store));
+        let kind = match &self.kind {
+            Kind::Statement(it) => Kind::Statement(it.for_tenant(replica, TENANT_RULES)?),
+            Kind::Page(it) => Kind::Page(it.for_tenant(replica)?),
+        };
+        let machine = Arc::new(Self {
+            kind,
+            shared_settings: self.shared_settings.clone(),
+            tenants: Mutex::default(),
+        });
+        // Sweeping at each power of two takes constant time per call.
+        if tenants.len() >= SWEEP_MIN && tenants.len().is_power_of_two() {
+            tenants.retain(|_, machine| machine.strong_count() > 0);
+        }
+        tenants.insert(id, Arc::downgrade(&machine));
+        Ok(machine)
+    }
+
+    fn fork(
+        &self,
+        source: DatabaseId,
+        target: DatabaseId,
+        at: EntryId,
+    ) -> Result<(), MachineError> {
+        let source = (source != DatabaseId::DEFAULT).then_some(source.0);
+        Ok(self.replica().fork(source, target.0, at)?)
+    }
+
+    fn remove(&self, id: DatabaseId) {
+        self.replica().store().remove_tenant(id.0);
+    }
+
+    fn summary(&self, id: DatabaseId) -> DatabaseSummary {
+        let store = self.replica().store();
+        let (pages, checksum) = match id {
+            DatabaseId::DEFAULT => {
+                let end = store.committed();
+                (end.pages, end.checksum)
+            }
+            _ => {
+                let state = store.tenant_state(id.0);
+                (state.pages, state.checksum)
+            }
+        };
+        DatabaseSummary {
+            bytes: u64::from(pages.0) * u64::from(store.page_size().bytes()),
+            checksum: checksum.0,
+        }
     }
 }
 
@@ -149,7 +242,15 @@ impl sqlrep_replica::Mode for Machine {
     type Error = MachineError;
 
     fn replica(&self) -> &Arc<Replica> {
-        either!(kind of self, it => it.replica())
+        self.replica()
+    }
+
+    fn databases(&self) -> Option<&dyn Databases<Self>> {
+        Some(self)
+    }
+
+    fn cut(&self) {
+        either!(kind of self, it => StateMachine::cut(&**it));
     }
 
     fn executes_ahead(&self) -> bool {
@@ -177,8 +278,13 @@ impl sqlrep_replica::Mode for Machine {
     fn configure(&self, settings: &[u8]) -> Result<(), MachineError> {
         let settings = StoredSettings::decode(settings)
             .map_err(|error: NodeError| MachineError::new(error, Retry::Useless))?;
+        let tenants = self.tenants();
         either!(kind of self, it => it.set_settings(&settings.sql));
-        let replica = sqlrep_replica::Mode::replica(self);
+        for tenant in tenants.values().filter_map(Weak::upgrade) {
+            either!(kind of tenant, it => it.set_settings(&settings.sql));
+        }
+        drop(tenants);
+        let replica = self.replica();
         replica
             .sql_memory()
             .configure(settings.write_memory_bytes_max);

@@ -75,6 +75,8 @@ const HEADER_WITH_TABLE: u8 = 2;
 const TABLE: u8 = 3;
 const RUNS: u8 = 4;
 const COMPRESSED: u8 = 5;
+/// See [`crate::tenant_transfer`].
+const TENANT: u8 = 6;
 const HEADER_BYTES: usize = 20;
 const HASH_BYTES: usize = 8;
 
@@ -108,6 +110,8 @@ pub(crate) enum Chunk<'a> {
     Runs(&'a [u8]),
     /// The body of `Pages` in compressed form. See [`decompress`].
     Compressed(&'a [u8]),
+    /// The description of a tenant, which precedes its pages.
+    Tenant(&'a [u8]),
 }
 
 /// A run of consecutive pages: first the pages that the receiver already has, then the pages whose
@@ -259,6 +263,10 @@ pub(crate) fn put_run(out: &mut BytesMut, run: &Run) {
     out.put_u16_le(run.sent);
 }
 
+pub(crate) fn begin_tenant() -> BytesMut {
+    BytesMut::from(&[FORMAT, TENANT][..])
+}
+
 /// Completes a chunk by appending its hash.
 pub(crate) fn seal(mut chunk: BytesMut) -> Bytes {
     let hash = xxh3_64(&chunk);
@@ -292,6 +300,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Chunk<'_>, String> {
         [FORMAT, RUNS, body @ ..] => Ok(Chunk::Runs(body)),
         [FORMAT, PAGES, rest @ ..] => Ok(Chunk::Pages(rest)),
         [FORMAT, COMPRESSED, rest @ ..] => Ok(Chunk::Compressed(rest)),
+        [FORMAT, TENANT, rest @ ..] => Ok(Chunk::Tenant(rest)),
         [FORMAT, kind, ..] => Err(format!("unknown chunk kind {kind}")),
         [format, ..] => Err(format!(
             "unsupported snapshot format {format}; this release reads {FORMAT}"

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   DatabaseImage   pinned version ─► byte stream of an ordinary SQLite file
-//!   DatabaseChunks  SQLite file    ─► compressed snapshot chunks
+//!   DatabaseChunks  SQLite file, or pinned version ─► compressed snapshot chunks
 //! ```
 //!
 //! `core` replicates the chunks through the log and replaces the cluster's database with them.
@@ -82,11 +82,30 @@ impl DatabaseImage {
         }
         Ok(Some(bytes.into()))
     }
+
+    /// Returns the chunks that give another database exactly these contents.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_chunks(self) -> DatabaseChunks {
+        DatabaseChunks {
+            page_size: self.store.page_size(),
+            pages: self.pin.end().pages,
+            checksum: self.pin.end().checksum,
+            input: Input::Pinned(self.pin),
+            time: Bytes::new(),
+            next: None,
+        }
+    }
+}
+
+enum Input {
+    File(ScratchFile),
+    Pinned(Pin),
 }
 
 /// Converts a SQLite file into snapshot chunks.
 pub struct DatabaseChunks {
-    file: ScratchFile,
+    input: Input,
     page_size: PageSize,
     pages: PageCount,
     checksum: Checksum,
@@ -110,7 +129,7 @@ impl DatabaseChunks {
             what: format!("invalid database size of {bytes} bytes for a page size of {page_bytes}"),
         })?;
         let mut chunks = Self {
-            file,
+            input: Input::File(file),
             page_size,
             pages: PageCount(pages),
             checksum: Checksum(0),
@@ -149,7 +168,10 @@ impl DatabaseChunks {
 
     fn read(&self, page: PageNumber, image: &mut [u8]) -> Result<(), ReplicaError> {
         let offset = u64::from(page.get() - 1) * u64::from(self.page_size.bytes());
-        Ok(self.file.read(offset, image)?)
+        match &self.input {
+            Input::File(file) => Ok(file.read(offset, image)?),
+            Input::Pinned(pin) => Ok(pin.read(page, 0, image).map(drop)?),
+        }
     }
 
     /// Returns the checksum of the database.

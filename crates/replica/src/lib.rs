@@ -50,6 +50,8 @@ mod seed;
 mod snapshot;
 mod sql_memory;
 mod stamp;
+mod tenant_readers;
+mod tenant_transfer;
 
 pub use capture::{
     CaptureCache, Captured, ChangeCapture, ENTRY_EVENT_BYTES_MAX, LocalFailure,

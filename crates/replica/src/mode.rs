@@ -85,6 +85,19 @@ pub trait Mode: Send + Sync + 'static {
     fn engine(&self) -> u64 {
         0
     }
+
+    /// Makes the entry that is finished next, which has no command, an anchor.
+    #[doc(hidden)]
+    fn cut(&self) {}
+
+    /// Returns the storage of further databases.
+    #[doc(hidden)]
+    fn databases(&self) -> Option<&dyn sqlrep_core::Databases<Self>>
+    where
+        Self: Sized,
+    {
+        None
+    }
 }
 
 /// Implements [`StateMachine`](sqlrep_core::StateMachine) for a type that implements
@@ -192,6 +205,15 @@ macro_rules! state_machine {
                 }
                 fn distrusted(&self) -> Option<String> {
                     Mode::replica(self).distrusted()
+                }
+                fn databases(&self) -> Option<&dyn ::sqlrep_core::Databases<Self>> {
+                    Mode::databases(self)
+                }
+                fn is_settled(&self) -> bool {
+                    Mode::replica(self).store().committed().anchor
+                }
+                fn cut(&self) {
+                    Mode::cut(self);
                 }
             }
         };

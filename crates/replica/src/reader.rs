@@ -76,6 +76,19 @@ impl LocalReader {
         self.stop.clone()
     }
 
+    /// Makes the [`Stop`] of `other` interrupt this reader, until `other` arms it again.
+    pub(crate) fn take_over_stop(&mut self, other: &Self) {
+        self.stop = other.stop();
+        self.arm_stop();
+    }
+
+    pub(crate) fn arm_stop(&self) {
+        *self.stop.handle() = self
+            .open
+            .as_ref()
+            .map(|open| open.reader.interrupt_handle());
+    }
+
     /// Runs a read-only request. All of its statements see the same applied state.
     ///
     /// # Errors

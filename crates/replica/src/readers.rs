@@ -25,6 +25,7 @@
 
 use crate::inline_read::{InlineReaders, ShortQueries};
 use crate::reader::Stop;
+use crate::tenant_readers::{TenantReaders, with_reader};
 use crate::{LocalReader, Replica, ReplicaError};
 use sqlrep_env::Actor;
 use sqlrep_sql::{Cancel, ReadLimits, Reply, Request, SqlSettings};
@@ -137,9 +138,12 @@ impl Job {
     }
 }
 
+/// A job, and the tenant that it reads instead of the default database.
+type Queued = (Job, Option<Arc<TenantReaders>>);
+
 struct State {
     /// Queued jobs, keyed by a sequence number that reflects their arrival order.
-    jobs: BTreeMap<u64, Job>,
+    jobs: BTreeMap<u64, Queued>,
     next: u64,
     /// Workers that have found the queue empty.
     idle: Vec<usize>,
@@ -174,6 +178,8 @@ pub struct Readers {
     workers: Arc<Workers>,
     stops: Vec<Arc<Stop>>,
     inline: Arc<InlineReaders>,
+    /// Present in a handle that reads a tenant, and that doesn't own the pool.
+    tenant: Option<Arc<TenantReaders>>,
 }
 
 /// Capacity of a worker's mailbox: the wake-up message being handled, plus one that is sent while
@@ -188,7 +194,7 @@ impl Queue {
 
     /// Returns the next job for `worker`, and another worker to wake if more jobs remain. If the
     /// queue is empty, marks `worker` as idle.
-    fn next(&self, worker: usize, just_woken: bool) -> Option<(Job, Option<usize>)> {
+    fn next(&self, worker: usize, just_woken: bool) -> Option<(Queued, Option<usize>)> {
         let mut state = self.state();
         if just_woken {
             state.woken = false;
@@ -206,13 +212,15 @@ fn wake(queue: &Arc<Queue>, workers: &Arc<Workers>, worker: usize) {
     let (queue, others) = (queue.clone(), Arc::downgrade(workers));
     let sent = workers[worker].send(move |reader| {
         let mut just_woken = true;
-        while let Some((job, next)) = queue.next(worker, just_woken) {
+        while let Some(((job, tenant), next)) = queue.next(worker, just_woken) {
             just_woken = false;
             // If the pool was dropped, it has already rejected the queued jobs.
             if let (Some(next), Some(workers)) = (next, others.upgrade()) {
                 wake(&queue, &workers, next);
             }
-            job.run(reader, &queue.short);
+            with_reader(reader, tenant.as_deref(), |reader| {
+                job.run(reader, &queue.short)
+            });
         }
     });
     assert_eq!(sent, Ok(()), "the mailbox of an idle worker cannot be full");
@@ -262,7 +270,22 @@ impl Readers {
             workers: workers.into(),
             stops,
             inline,
+            tenant: None,
         })
+    }
+
+    /// Returns a handle that reads `tenant` on this pool's workers. Its connections are opened on
+    /// demand, and closed with the handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_tenant(&self, tenant: Arc<Replica>, settings: SqlSettings) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            workers: self.workers.clone(),
+            stops: Vec::new(),
+            inline: self.inline.clone(),
+            tenant: Some(TenantReaders::new(tenant, settings)),
+        }
     }
 
     /// Returns a new record of short writes, which shares this pool's limit on inline statements.
@@ -293,7 +316,8 @@ impl Readers {
         limits: &ReadLimits,
         concurrency_max: usize,
     ) -> Option<Result<Reply, ReplicaError>> {
-        self.inline.run(request, limits, concurrency_max)
+        self.inline
+            .run(self.tenant.as_deref(), request, limits, concurrency_max)
     }
 
     /// Queues a read-only request.
@@ -338,7 +362,7 @@ impl Readers {
             job.reject();
             return Ok(ticket);
         }
-        state.jobs.insert(ticket.number, job);
+        state.jobs.insert(ticket.number, (job, self.tenant.clone()));
         let woken = state.select_worker();
         drop(state);
         if let Some(worker) = woken {
@@ -391,13 +415,15 @@ impl Readers {
             state.closed = true;
             std::mem::take(&mut state.jobs)
         };
-        jobs.into_values().for_each(Job::reject);
+        jobs.into_values().for_each(|(job, _)| job.reject());
         self.stops.iter().for_each(|stop| stop.interrupt());
     }
 }
 
 impl Drop for Readers {
     fn drop(&mut self) {
-        self.end();
+        if self.tenant.is_none() {
+            self.end();
+        }
     }
 }

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind};
 use sqlrep_env::{Env, LatencyCounts, Moment};
 use sqlrep_sql::{Functions, SqlSettings};
-use sqlrep_store::{Checkpoint, Finish, Metadata, PinKind, Progress, Store, StoreError, Version};
+use sqlrep_store::{
+    Checkpoint, Finish, Metadata, PageNumber, PinKind, Progress, Store, StoreError, Version,
+};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,6 +41,8 @@ pub struct Replica {
     store: Arc<Store>,
     env: Env,
     policy: CheckpointPolicy,
+    /// For a tenant, the replica of the default database, whose checkpoints include the tenant.
+    root: Option<Arc<Self>>,
     accumulated: Mutex<Accumulated>,
     /// The checkpoint in progress. This lock is held while writing the base file, either by a
     /// checkpoint step or by an install, which cancels the checkpoint (invariant 2).
@@ -82,6 +86,7 @@ impl Replica {
             store,
             env,
             policy,
+            root: None,
             accumulated: Mutex::new(accumulated),
             base: Mutex::new(None),
             checkpoint_stats: CheckpointStats::default(),
@@ -95,6 +100,50 @@ impl Replica {
         };
         replica.resume_feed();
         replica
+    }
+
+    /// Creates the replica of a tenant of this one's store. It shares the settings, the functions
+    /// and the memory limits, and has no change feed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_tenant(self: &Arc<Self>, store: Arc<Store>) -> Self {
+        Self {
+            root: Some(self.clone()),
+            functions: self.functions.clone(),
+            sql_memory: self.sql_memory.share(),
+            settings: self.settings.clone(),
+            ..Self::new(store, self.env.clone(), self.policy)
+        }
+    }
+
+    fn root(&self) -> &Self {
+        self.root.as_deref().unwrap_or(self)
+    }
+
+    /// Gives the new tenant `target` the pages of the tenant `source`, or else of this database, as
+    /// the result of the entry `at`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the store's error. `target` is then still empty.
+    #[doc(hidden)]
+    pub fn fork(&self, source: Option<u64>, target: u64, at: EntryId) -> Result<(), ReplicaError> {
+        let source = source.map_or(Ok(self.store.clone()), |id| self.store.tenant(id))?;
+        let (pin, target) = (source.pin(PinKind::Backup), self.store.tenant(target)?);
+        let (count, page_size) = (pin.end().pages, source.page_size());
+        let copy = |page| {
+            let mut image = vec![0; page_size.bytes() as usize];
+            pin.read(page, 0, &mut image).map(|()| (page, image.into()))
+        };
+        let pages = (1..=count.0).filter_map(PageNumber::new);
+        let pages = pages.filter(|page| *page != page_size.lock_page());
+        target.finish(Finish {
+            position: position(at),
+            version: target.publish_pages(count, pages.map(copy))?,
+            side: Metadata::default(),
+            anchor: true,
+        })?;
+        Ok(())
     }
 
     /// Passes the events of the change feed to `sink`, starting with a call of
@@ -154,7 +203,7 @@ impl Replica {
             what,
             "a statement failed with an internal error and had no effect"
         );
-        self.internal_errors.fetch_add(1, Ordering::Relaxed);
+        self.root().internal_errors.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of statements that failed with an internal error.
@@ -252,7 +301,7 @@ impl Replica {
             side,
             anchor,
         })?;
-        self.accumulated().replay += finished.took;
+        self.root().accumulated().replay += finished.took;
         Ok(())
     }
 
@@ -386,7 +435,8 @@ impl Replica {
     /// entries while this is true (safety rule 11: pins and spilling).
     #[must_use]
     pub fn waits_for_checkpoint(&self) -> bool {
-        self.store.is_memory_full() && self.store.anchor().position > self.store.durable().position
+        let store = &self.root().store;
+        store.is_memory_full() && store.anchor().position > store.durable().position
     }
 
     /// Returns the work that has accumulated since the durable position.
@@ -411,17 +461,17 @@ impl Replica {
     /// Opens a snapshot, or returns `None` if there is no anchor yet. A snapshot of the durable
     /// state has readable pages only while that state is also the newest anchor.
     pub fn snapshot(&self, which: SnapshotKind) -> Option<Source> {
-        let pin = self.store.pin_anchor(PinKind::Snapshot);
+        let (pin, tenants) = self.store.pin_all(PinKind::Snapshot);
         match which {
             SnapshotKind::Newest => {
                 pin.end().position?;
-                Some(Source::of(self.store.clone(), pin))
+                Some(Source::of(self.store.clone(), pin, tenants))
             }
             SnapshotKind::Durable => {
                 let durable = self.store.durable();
                 durable.position?;
                 if pin.end().position == durable.position {
-                    Some(Source::of(self.store.clone(), pin))
+                    Some(Source::of(self.store.clone(), pin, tenants))
                 } else {
                     Some(Source::description(entry_end(&durable)))
                 }
@@ -429,10 +479,11 @@ impl Replica {
         }
     }
 
-    /// Returns the database checksum after the entry at `index`, if it is still known.
+    /// Returns the checksum of this database and its tenants after the entry at `index`, if it is
+    /// still known.
     #[must_use]
     pub fn checksum_at(&self, index: LogIndex) -> Option<u64> {
-        self.store.checksum_at(index.0).map(|checksum| checksum.0)
+        self.store.total_checksum_at(index.0)
     }
 
     /// Reads every page of the base file and verifies its hash (safety rule 31: divergence).
@@ -441,6 +492,10 @@ impl Replica {
     ///
     /// Returns [`ReplicaError::Damaged`] if pages are corrupt, or the store's error.
     pub fn verify(&self) -> Result<(), ReplicaError> {
+        let (_, tenants) = self.store.pin_all(PinKind::Backup);
+        tenants
+            .after(None)
+            .try_for_each(|(id, _)| tenants.verify(id))?;
         let pages = self.store.verify_pages()?;
         match pages.first() {
             None => Ok(()),

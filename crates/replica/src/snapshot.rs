@@ -13,12 +13,14 @@
 use crate::chunk::{self, Chunk, Header, Run};
 use crate::local_pages::LocalPages;
 use crate::offer::Offered;
+use crate::tenant_transfer::{TenantReceiver, TenantSender};
 use crate::{ReplicaError, entry_end, position, split_mode_metadata, table};
 use bytes::{BufMut, Bytes, BytesMut};
 use sqlrep_core::{AppliedState, KeyTable, MachineError, SnapshotSink, SnapshotSource};
 use sqlrep_env::{Executor, UnixMillis};
 use sqlrep_store::{
-    InstallEnd, Installer, Metadata, PageNumber, Pin, PinKind, Store, Table, TableChunks,
+    InstallEnd, Installer, Metadata, PageCount, PageNumber, PageSize, Pin, PinKind, Store, Table,
+    TableChunks, TenantPins,
 };
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -44,17 +46,42 @@ struct Pages {
     more: bool,
     /// Number of pages omitted so far.
     omitted: u64,
+    tenants: TenantSender,
+}
+
+/// Returns the pages of the chunk that starts at `first`, in a database of `count` pages.
+pub(crate) fn pages_of_chunk(
+    first: u32,
+    count: PageCount,
+    size: PageSize,
+) -> impl Iterator<Item = PageNumber> {
+    let pages = (first..=count.0).filter_map(PageNumber::new);
+    let sent = pages.filter(move |page| *page != size.lock_page());
+    sent.take(chunk::pages_max(size))
+}
+
+/// Returns the chunk that contains `pages`.
+pub(crate) fn images(pin: &Pin, pages: &[PageNumber]) -> Result<Bytes, ReplicaError> {
+    let mut out = chunk::begin_pages();
+    let mut image = vec![0; pin.page_size().bytes() as usize];
+    for page in pages {
+        pin.read(*page, 0, &mut image)?;
+        out.put_u32_le(page.get());
+        out.put_slice(&image);
+    }
+    Ok(chunk::seal(out))
 }
 
 impl Source {
-    /// Creates a source for the state that `pin` holds.
-    pub(crate) fn of(store: Arc<Store>, pin: Pin) -> Self {
+    /// Creates a source for the state that the pins hold.
+    pub(crate) fn of(store: Arc<Store>, pin: Pin, tenants: TenantPins) -> Self {
         let end = entry_end(pin.end());
         Self {
             end,
             pages: Some(Pages {
                 table: Mutex::new(pin.end().side.table.chunks()),
                 left: Bytes::new(),
+                tenants: TenantSender::new(tenants, store.page_size()),
                 pin,
                 store,
                 next: None,
@@ -120,13 +147,13 @@ impl Pages {
         }
         let pages: Vec<PageNumber> = self.pages_from(first).collect();
         let Some(last) = pages.last() else {
-            return Ok(None);
+            return self.tenants.next_chunk();
         };
         let omitted = self.find_omitted(&pages)?;
         let chunk = if omitted.contains(&true) {
             self.runs(pages.iter().copied().zip(omitted))?
         } else {
-            self.images(&pages)?
+            images(&self.pin, &pages)?
         };
         self.next = Some(last.get() + 1);
         Ok(Some(chunk))
@@ -141,17 +168,6 @@ impl Pages {
             Ok(offered == self.pin.hash(*page)?)
         };
         pages.iter().map(is_omitted).collect()
-    }
-
-    fn images(&self, pages: &[PageNumber]) -> Result<Bytes, ReplicaError> {
-        let mut out = chunk::begin_pages();
-        let mut image = self.blank();
-        for page in pages {
-            self.pin.read(*page, 0, &mut image)?;
-            out.put_u32_le(page.get());
-            out.put_slice(&image);
-        }
-        Ok(chunk::seal(out))
     }
 
     fn runs(
@@ -175,6 +191,7 @@ impl Pages {
     }
 
     fn offered(&mut self, offer: &[u8]) -> Result<(), ReplicaError> {
+        let offer = self.tenants.take_offer(offer)?;
         self.more = !offer.is_empty();
         if self.more {
             let more = Offered::decode(offer);
@@ -195,11 +212,7 @@ impl Pages {
 
     /// Returns the pages of the chunk that starts at `first`. The result does not depend on offers.
     fn pages_from(&self, first: u32) -> impl Iterator<Item = PageNumber> + use<> {
-        let size = self.store.page_size();
-        let numbers = first..=self.pin.end().pages.0;
-        let pages = numbers.map(|number| PageNumber::new(number).expect("page numbers start at 1"));
-        let sent = pages.filter(move |page| *page != size.lock_page());
-        sent.take(chunk::pages_max(size))
+        pages_of_chunk(first, self.pin.end().pages, self.store.page_size())
     }
 
     /// Skips the first `chunks` chunks without reading their pages, and discards earlier offers.
@@ -207,14 +220,17 @@ impl Pages {
         (self.offered, self.more) = (Offered::default(), false);
         self.table = Mutex::new(self.pin.end().side.table.chunks());
         (self.left, self.next) = (Bytes::new(), None);
+        self.tenants.rewind();
         for _ in 0..chunks {
             let Some(first) = self.next else {
                 self.next = Some(1);
                 continue;
             };
             if self.table_part().is_none() {
-                let last = self.pages_from(first).last();
-                self.next = Some(last.map_or(first, |last| last.get() + 1));
+                match self.pages_from(first).last() {
+                    Some(last) => self.next = Some(last.get() + 1),
+                    None => self.tenants.skip(),
+                }
             }
         }
     }
@@ -246,6 +262,7 @@ pub struct Sink {
     store: Arc<Store>,
     executor: Arc<dyn Executor>,
     state: Receiving,
+    tenants: TenantReceiver,
     /// `None` until pages are first offered or inherited, and again after completion. The mutex
     /// exists only to make the sink `Sync`.
     local_pages: Mutex<Option<LocalPages>>,
@@ -269,6 +286,7 @@ impl Sink {
             store,
             executor,
             state: Receiving::Nothing,
+            tenants: TenantReceiver::default(),
             local_pages: Mutex::default(),
         }
     }
@@ -372,6 +390,10 @@ impl Sink {
             Chunk::Table(part) => self.table(part),
             Chunk::Pages(body) => self.take_pages(body),
             Chunk::Compressed(body) => self.take_pages(&chunk::decompress(body).map_err(damaged)?),
+            Chunk::Tenant(body) => {
+                let snapshot = active_installer(&mut self.state)?;
+                (self.tenants).begin(body, (&self.store, &*self.executor), snapshot)
+            }
             Chunk::Runs(body) => {
                 let page_size = self.store.page_size();
                 let runs = chunk::parse_runs(body, page_size).map_err(damaged)?;
@@ -382,7 +404,8 @@ impl Sink {
     }
 
     fn take_pages(&mut self, body: &[u8]) -> Result<(), ReplicaError> {
-        let installer = active_installer(&mut self.state)?;
+        let own = active_installer(&mut self.state)?;
+        let installer = self.tenants.current.as_mut().unwrap_or(own);
         for page in chunk::parse_pages(body, self.store.page_size()).map_err(damaged)? {
             let (number, image) = page.map_err(damaged)?;
             installer.write(number, image)?;
@@ -469,7 +492,7 @@ fn local_pages(local_pages: &mut Mutex<Option<LocalPages>>) -> &mut Option<Local
         .unwrap_or_else(PoisonError::into_inner)
 }
 
-fn damaged(what: impl Into<String>) -> ReplicaError {
+pub(crate) fn damaged(what: impl Into<String>) -> ReplicaError {
     ReplicaError::Snapshot { what: what.into() }
 }
 
@@ -490,6 +513,10 @@ impl SnapshotSink for Sink {
         if let Some(local_pages) = local_pages(&mut self.local_pages) {
             local_pages.restart();
         }
+        self.tenants.has_offered = false;
+        if let Some(tenant) = &mut self.tenants.current {
+            tenant.verify().map_err(ReplicaError::from)?;
+        }
         match &mut self.state {
             Receiving::Pages(installer) => Ok(installer.verify().map_err(ReplicaError::from)?),
             // Nothing has been written to disk yet.
@@ -503,7 +530,8 @@ impl SnapshotSink for Sink {
         if local_pages(&mut self.local_pages).is_none() {
             *local_pages(&mut self.local_pages) = Some(self.open_local_pages(None));
         }
-        local_pages(&mut self.local_pages).as_mut()?.offer(next)
+        let pages = local_pages(&mut self.local_pages).as_mut()?.offer(next)?;
+        Some(self.tenants.offer(&self.store, pages))
     }
 
     fn inherit(&mut self, abandoned: Self) {
@@ -516,6 +544,7 @@ impl SnapshotSink for Sink {
         *local_pages(&mut self.local_pages) = None;
         match std::mem::replace(&mut self.state, Receiving::Nothing) {
             Receiving::Pages(mut installer) => {
+                self.tenants.complete(&mut installer)?;
                 installer.complete().map_err(ReplicaError::from)?;
                 self.state = Receiving::Complete(installer);
                 Ok(())

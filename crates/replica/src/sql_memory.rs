@@ -23,8 +23,8 @@ type SmallestOfMembers = Box<dyn Fn() -> Option<u64> + Send + Sync>;
 pub struct SqlMemory {
     pool: Arc<MemoryPool>,
     /// The cluster setting; 0 selects the smallest limit among the members.
-    configured: AtomicU64,
-    members: OnceLock<SmallestOfMembers>,
+    configured: Arc<AtomicU64>,
+    members: Arc<OnceLock<SmallestOfMembers>>,
 }
 
 impl SqlMemory {
@@ -33,8 +33,17 @@ impl SqlMemory {
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
             pool: MemoryPool::new(bytes),
-            configured: AtomicU64::new(0),
-            members: OnceLock::new(),
+            configured: Arc::default(),
+            members: Arc::default(),
+        }
+    }
+
+    /// Returns another handle to the same limits.
+    pub(crate) fn share(&self) -> Self {
+        Self {
+            pool: self.pool.clone(),
+            configured: self.configured.clone(),
+            members: self.members.clone(),
         }
     }
 

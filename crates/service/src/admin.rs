@@ -253,6 +253,12 @@ pub trait Admin: Send + Sync {
         None
     }
 
+    /// Returns the further databases of the cluster, or `None` if this implementation has none.
+    #[doc(hidden)]
+    fn catalog(&self) -> Option<&dyn crate::catalog::Catalog> {
+        None
+    }
+
     /// Returns the index of the last entry that this node has applied. Cheap enough to call for
     /// every request, unless the default implementation is used.
     fn applied_index(&self) -> Option<LogIndex> {

@@ -18,6 +18,8 @@
 
 mod admin;
 mod backup;
+#[doc(hidden)]
+pub mod catalog;
 mod changes;
 mod database;
 mod deprecated;

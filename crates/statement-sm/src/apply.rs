@@ -127,6 +127,16 @@ impl Apply {
     /// replayed after a restart.
     pub(crate) fn set_settings(&mut self, settings: &SqlSettings) {
         self.settings = settings.clone();
+        self.close();
+    }
+
+    /// Makes the next entry, which has no command, a reset point.
+    pub(crate) fn cut(&mut self) {
+        self.partial = None;
+        self.close();
+    }
+
+    fn close(&mut self) {
         self.writer = None;
         if let History::Complete = self.history {
             self.history = History::None;

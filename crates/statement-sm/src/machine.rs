@@ -27,7 +27,7 @@ pub struct StatementMachine {
     rules_provider: Mutex<RulesProvider>,
     batch_cache: Arc<BatchCache>,
     /// Decides, before each entry, whether to execute the entry.
-    entry_filter: OnceLock<Box<dyn Fn(EntryId) -> bool + Send + Sync>>,
+    entry_filter: OnceLock<Arc<dyn Fn(EntryId) -> bool + Send + Sync>>,
     /// Fingerprint of the SQLite build (safety rule 32: SQLite versions).
     engine: u64,
 }
@@ -67,6 +67,41 @@ impl StatementMachine {
         }))
     }
 
+    /// Opens the state machine of a tenant, with this one's settings and entry filter. `rules` are
+    /// those that every member of a cluster with tenants supports.
+    ///
+    /// # Errors
+    ///
+    /// Fails on metadata from an incompatible release.
+    #[doc(hidden)]
+    pub fn for_tenant(
+        self: &Arc<Self>,
+        replica: Arc<Replica>,
+        rules: Rules,
+    ) -> Result<Arc<Self>, StatementError> {
+        let metadata = ModeMetadata::decode(&replica.mode_metadata())?;
+        let settings = self
+            .settings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
+        let root = self.clone();
+        let common = move || {
+            let provider = root.rules_provider().clone();
+            provider().max(Some(rules))
+        };
+        Ok(Arc::new(Self {
+            apply: Mutex::new(Apply::begin(replica.clone(), (*settings).clone(), metadata)),
+            replica,
+            settings: Mutex::new(settings),
+            mismatches: AtomicU64::new(0),
+            rules_provider: Mutex::new(Arc::new(common)),
+            batch_cache: Arc::default(),
+            entry_filter: self.entry_filter.clone(),
+            engine: self.engine,
+        }))
+    }
+
     /// Sets a callback that returns the latest rules that every member supports. This node proposes
     /// no entry under newer rules, unless the log already contains such an entry. By default, the
     /// latest rules are used.
@@ -84,7 +119,7 @@ impl StatementMachine {
     /// skipped, and this node's state is then compared with that of the other nodes. Only the first
     /// call of this method has an effect.
     pub fn set_entry_filter(&self, entry_filter: impl Fn(EntryId) -> bool + Send + Sync + 'static) {
-        self.entry_filter.get_or_init(|| Box::new(entry_filter));
+        self.entry_filter.get_or_init(|| Arc::new(entry_filter));
     }
 
     /// Applies new settings to later entries. Every node must call this between the same two
@@ -181,6 +216,10 @@ impl Mode for StatementMachine {
 
     fn install(&self, sink: Sink) -> Result<(), StatementError> {
         self.apply().install(sink)
+    }
+
+    fn cut(&self) {
+        self.apply().cut();
     }
 
     fn mismatch(&self) -> Option<Mismatch> {

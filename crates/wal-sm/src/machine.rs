@@ -37,7 +37,6 @@ impl PageMachine {
         settings: SqlSettings,
         part_image_bytes_max: usize,
     ) -> Result<Arc<Self>, PageModeError> {
-        let metadata = Metadata::decode(&replica.mode_metadata())?;
         // Report invalid settings at startup rather than when this node first becomes the leader.
         let opened = Writer::lead(replica.store(), replica.env(), &settings, Stop::default());
         match opened.map(drop).map_err(ReplicaError::from) {
@@ -45,6 +44,26 @@ impl PageMachine {
             Err(error) if error.is_damage() => replica.distrust(&error.to_string())?,
             opened => opened?,
         }
+        Self::unchecked(replica, settings, part_image_bytes_max)
+    }
+
+    /// Opens the state machine of a tenant, with this one's settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this release cannot decode the metadata.
+    #[doc(hidden)]
+    pub fn for_tenant(&self, replica: Arc<Replica>) -> Result<Arc<Self>, PageModeError> {
+        let own = self.lead().clone();
+        Self::unchecked(replica, own.settings, own.part_image_bytes_max)
+    }
+
+    fn unchecked(
+        replica: Arc<Replica>,
+        settings: SqlSettings,
+        part_image_bytes_max: usize,
+    ) -> Result<Arc<Self>, PageModeError> {
+        let metadata = Metadata::decode(&replica.mode_metadata())?;
         let state = Arc::new(Mutex::new(State::begin(replica.clone(), metadata)));
         let lead = EpochConfig {
             capture_cache: CaptureCache::default(),
@@ -119,6 +138,10 @@ impl Mode for PageMachine {
 
     fn install(&self, sink: Sink) -> Result<(), PageModeError> {
         lock(&self.state).install(sink)
+    }
+
+    fn cut(&self) {
+        lock(&self.state).discard();
     }
 
     fn mismatch(&self) -> Option<Mismatch> {

@@ -205,7 +205,7 @@ impl State {
     }
 
     /// Drops the parts of a set that will never be completed.
-    fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         if self.staged.take().is_some() && self.speculation.is_none() {
             self.store().abort();
         }

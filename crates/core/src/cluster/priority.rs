@@ -82,19 +82,27 @@ impl<M: StateMachine> Membership<M> {
     /// long transaction or a load is running.
     async fn hand_over(&self, to: NodeId) -> bool {
         let is_loading = || self.state.loads.borrow().staged.is_some();
-        let holder = self.writes.queue.holder();
-        if is_loading() || holder.is_some_and(|holder| holder.held > INTERVAL) {
+        let mut holders = self
+            .writes
+            .writers
+            .all()
+            .into_iter()
+            .filter_map(|it| it.queue.holder());
+        if is_loading() || holders.any(|holder| holder.held > INTERVAL) {
             return false;
         }
         let _lock = self.lock_changes().await;
         let _grants = self.raft.shared.gate.end_leases().await;
         let mut options = ReserveOptions::new(WRITER_WAIT_MAX);
         (options.interactive, options.client) = (false, "leadership transfer".to_owned());
-        let reserved = self.writes.reserve(options, || {}).await;
+        let reserved = self
+            .writes
+            .reserve(crate::Binding::default(), options, || {})
+            .await;
         let Some(writer) = reserved.ok().filter(|_| !is_loading()) else {
             return true;
         };
-        let _pause = self.writes.queue.pause();
+        let _pause = self.writes.writers.pause();
         drop(writer);
         let node = self.state.node;
         tracing::info!(%node, %to, "transferring leadership to a node with a higher priority");

@@ -1,7 +1,7 @@
 //! Changing the cluster settings. A change is a log entry, so it takes effect at the same log
 //! position on every member.
 //!
-//! Invariant: the write queue is paused until the outcome of the entry is known, and all
+//! Invariant: the write queues are paused until the outcome of the entry is known, and all
 //! speculatively executed requests precede the entry in the log.
 
 use crate::cluster::Membership;
@@ -27,11 +27,11 @@ impl<M: StateMachine> Membership<M> {
         // or the leader would go on executing writes under the old settings.
         self.tasks.spawn(async move {
             let _lock = lock;
-            let _pause = writes.queue.pause();
+            let _pause = writes.writers.pause();
             tokio::select! {
                 biased;
                 () = sender.closed() => return,
-                () = writes.drained() => {}
+                () = writes.writers.drained() => {}
             }
             // The send fails only if the caller has stopped waiting.
             sender.send(propose(&state, &writes, from, to).await).ok();
@@ -67,8 +67,6 @@ async fn propose<M: StateMachine>(
         let what = "the cluster settings were changed concurrently: check them and retry";
         return Err(ChangeError::refused(what));
     }
-    if let Some(live) = state.epochs.current() {
-        state.epochs.end(live).await;
-    }
+    state.writing.end_if(|_| true).await;
     Ok(())
 }

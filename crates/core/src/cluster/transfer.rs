@@ -55,7 +55,7 @@ impl<M: StateMachine> Membership<M> {
         };
         // The transfer would wait for the leases anyway, but with the queue paused.
         let _grants = self.raft.shared.gate.end_leases().await;
-        let _pause = self.writes.queue.pause();
+        let _pause = self.writes.writers.pause();
         let drain = Duration::from_millis(self.state.settings.drain_ms);
         let ready = tokio::time::timeout(drain, self.prepare_transfer(to));
         ready.await.map_err(late)??;
@@ -107,7 +107,7 @@ impl<M: StateMachine> Membership<M> {
     }
 
     async fn prepare_transfer(&self, to: NodeId) -> Result<(), ChangeError> {
-        self.writes.drained().await;
+        self.writes.writers.drained().await;
         self.wait_for_last_entry(to).await
     }
 }

@@ -8,8 +8,8 @@ use crate::peers::{ChangeRequest, PeerError, PeerRequest, PeerResponse};
 use crate::state::Cluster;
 use crate::write::{ReserveOptions, Reserved, Route, WriterHolder, Written};
 use crate::{
-    Cancellation, EntryId, IdempotencyKey, MachineError, MemberError, NodeId, Peer, ReadBound,
-    ReadError, ReadLevel, ReadPermit, StateMachine, WriteError,
+    Cancellation, EntryId, IdempotencyKey, LogIndex, MachineError, MemberError, NodeId, Peer,
+    ReadBound, ReadError, ReadLevel, ReadPermit, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -50,7 +50,9 @@ impl<M: StateMachine> Member<M> {
         wait_max: Duration,
     ) -> Result<Written<M::Reply>, WriteError> {
         let (writes, never) = (&self.inner.writes, Cancellation::default());
-        writes.write(request, key, route, wait_max, never).await
+        writes
+            .write((self.binding(), request), key, route, wait_max, never)
+            .await
     }
 
     /// Like [`write_keyed`](Self::write_keyed) with [`Route::Forward`]. `cancellation` reaches the
@@ -64,10 +66,17 @@ impl<M: StateMachine> Member<M> {
         cancellation: Cancellation,
     ) -> Result<Written<M::Reply>, WriteError> {
         let (writes, route) = (&self.inner.writes, Route::Forward);
-        (writes.write(request, key, route, wait_max, cancellation)).await
+        (writes.write(
+            (self.binding(), request),
+            key,
+            route,
+            wait_max,
+            cancellation,
+        ))
+        .await
     }
 
-    /// Withdraws the writes in this node's queue that have this [name](Cancellation::name). Returns
+    /// Withdraws the writes in this node's queues that have this [name](Cancellation::name). Returns
     /// whether there was such a write, and no earlier attempt has executed it.
     #[doc(hidden)]
     #[must_use]
@@ -88,10 +97,10 @@ impl<M: StateMachine> Member<M> {
         accepts_batches: impl FnOnce(NodeId) -> bool,
         wait_max: Duration,
     ) -> Vec<Result<Written<M::Reply>, WriteError>> {
-        let batch = self
-            .inner
-            .writes
-            .write_batch(writes, accepts_batches, wait_max);
+        let batch =
+            self.inner
+                .writes
+                .write_batch(self.binding(), writes, accepts_batches, wait_max);
         Box::pin(batch).await
     }
 
@@ -119,7 +128,10 @@ impl<M: StateMachine> Member<M> {
         if !published {
             return Err(ReadError::Stopped);
         }
-        let Some((at, reply)) = state.keys.borrow().find(key) else {
+        let key = key
+            .of_request(&[], LogIndex::default())
+            .within(self.binding().id);
+        let Some((at, reply)) = state.keys.borrow().find(&key) else {
             return Ok(None);
         };
         let reply = reply.map(|bytes| state.machine.decode_reply(&bytes));
@@ -173,7 +185,15 @@ impl<M: StateMachine> Member<M> {
         options: ReserveOptions,
         on_busy: impl FnOnce(),
     ) -> Result<Reserved<M>, WriteError> {
-        self.inner.writes.reserve(options, on_busy).await
+        let reserved = self
+            .inner
+            .writes
+            .reserve(self.binding(), options, on_busy)
+            .await?;
+        // No change of the binding can be proposed while the transaction has the writer.
+        self.is_bound()
+            .then_some(reserved)
+            .ok_or(WriteError::Unbound)
     }
 
     /// Waits for the writer like a transaction, and runs `work` once all earlier writes are
@@ -189,15 +209,15 @@ impl<M: StateMachine> Member<M> {
         mut options: ReserveOptions,
         work: impl Future<Output = T>,
     ) -> Result<T, WriteError> {
-        let writes = &self.inner.writes;
         // A pause aborts the transaction that holds the writer, so wait for the writer first.
         options.interactive = false;
         let reserved = self.reserve_with(options).await?;
         let leadership = self.leadership()?;
-        let pause = writes.queue.pause();
+        let writer = self.inner.writes.writers.get(self.binding().id).await?;
+        let pause = writer.queue.pause();
         drop(reserved);
         let mut work = std::pin::pin!(async {
-            writes.drained().await;
+            writer.drained().await;
             work.await
         });
         tokio::select! {
@@ -211,7 +231,12 @@ impl<M: StateMachine> Member<M> {
     /// Returns the transaction that holds the writer. Only the leader has one.
     #[must_use]
     pub fn writer_holder(&self) -> Option<WriterHolder> {
-        self.inner.writes.queue.holder()
+        self.inner
+            .writes
+            .writers
+            .find(self.binding().id)?
+            .queue
+            .holder()
     }
 
     /// Proposes one part of a state that will replace the cluster's state. Parts are numbered from
@@ -240,7 +265,9 @@ impl<M: StateMachine> Member<M> {
         base: Option<u64>,
     ) -> Result<(), WriteError> {
         let writes = &self.inner.writes;
-        writes.load_part(load, part, chunks, base).await
+        writes
+            .load_part(self.binding(), load, part, chunks, base)
+            .await
     }
 
     /// Finishes a load of `parts` parts. All nodes replace their state at the returned entry. Other
@@ -251,7 +278,10 @@ impl<M: StateMachine> Member<M> {
     /// As for [`load_part`](Self::load_part), and [`WriteError::Failed`] if the parts do not form a
     /// complete state. Every error except [`WriteError::Unknown`] leaves the state unchanged.
     pub async fn load_end(&self, load: u64, parts: u32) -> Result<EntryId, WriteError> {
-        self.inner.writes.load_end(load, parts).await
+        self.inner
+            .writes
+            .load_end(self.binding(), load, parts)
+            .await
     }
 }
 
@@ -271,6 +301,7 @@ impl<M: StateMachine> Member<M> {
     ) -> Result<ReadPermit, ReadError> {
         let inner = &self.inner;
         let permit = inner.reads.permit(level, bound).await?;
+        self.check_bound()?;
         // The other levels need a leader, and a node that has one has joined again.
         if permit.level == ReadLevel::None
             && inner.membership.is_removed()
@@ -293,7 +324,8 @@ impl<M: StateMachine> Member<M> {
     /// Can return any [`ReadError`].
     #[doc(hidden)]
     pub async fn permit_by_lease(&self, bound: ReadBound) -> Result<Duration, ReadError> {
-        self.inner.reads.permit_by_lease(bound).await
+        let remaining = self.inner.reads.permit_by_lease(bound).await?;
+        self.check_bound().map(|()| remaining)
     }
 
     /// Sets the function that is called with an entry before any node can expose it, as long as
@@ -313,7 +345,10 @@ impl<M: StateMachine> Member<M> {
     ///
     /// Can return any [`ReadError`]. The deadline of the original read applies.
     pub async fn recheck(&self, permit: &ReadPermit) -> Result<Option<ReadPermit>, ReadError> {
-        self.inner.reads.recheck(permit).await
+        let again = self.inner.reads.recheck(permit).await?;
+        again
+            .map(|again| self.check_bound().map(|()| again))
+            .transpose()
     }
 }
 

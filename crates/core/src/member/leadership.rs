@@ -52,13 +52,23 @@ impl<M: StateMachine> Member<M> {
     /// that the transaction that had the writer can reclaim it.
     #[doc(hidden)]
     pub fn allow_reclaims(&self, time: Duration) {
-        self.inner.writes.queue.set_reclaim_time(time);
+        self.inner
+            .writes
+            .writers
+            .default
+            .queue
+            .set_reclaim_time(time);
     }
 
     /// Ends that delay for `leadership`, because no transaction had the writer.
     #[doc(hidden)]
     pub fn skip_reclaims(&self, leadership: &Leadership<M>) {
-        self.inner.writes.queue.skip_reclaims(leadership.term);
+        self.inner
+            .writes
+            .writers
+            .default
+            .queue
+            .skip_reclaims(leadership.term);
     }
 
     /// Waits until this node is the leader. Never returns once this member has stopped.
@@ -107,7 +117,7 @@ impl<M: StateMachine> Member<M> {
     async fn raft_failed(&self) -> MemberError {
         let inner = &self.inner;
         let why = inner.raft.wait_until_stopped().await;
-        if inner.writes.queue.is_closed() {
+        if inner.writes.writers.default.queue.is_closed() {
             // A normal shutdown is not a failure.
             std::future::pending::<()>().await;
         }

@@ -8,6 +8,7 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `api` | public methods |
+//! | `databases` | the catalog, and handles for further databases |
 //! | `serve` | handling requests from other members |
 //! | `status`, `leadership` | status for operators and applications |
 //! | `checkpoints` | scheduling checkpoints and log purges |
@@ -15,6 +16,7 @@
 
 mod api;
 mod checkpoints;
+mod databases;
 mod leadership;
 mod serve;
 mod status;
@@ -30,7 +32,7 @@ use crate::peers::{PeerService, Peers};
 use crate::raft::{Raft, RaftShared, Tasks, step_down_channel};
 use crate::read::Reads;
 use crate::state::{KeyLimits, LocalState, Start, StateInputs, apply_worker};
-use crate::write::{Counters, Proposer, Writes};
+use crate::write::{Counters, Writers, Writes};
 use crate::{DirectoryId, LogStore, MemberError, NodeId, Settings, StateMachine, Transport};
 use sqlrep_env::Env;
 use std::sync::Arc;
@@ -66,6 +68,7 @@ pub struct Parts<M: StateMachine> {
 /// the runtime shuts down.
 pub struct Member<M: StateMachine> {
     inner: Arc<Inner<M>>,
+    scope: databases::Scope,
     /// Aborts the background tasks when the last clone is dropped.
     _guard: Arc<Guard>,
 }
@@ -74,6 +77,7 @@ impl<M: StateMachine> Clone for Member<M> {
     fn clone(&self) -> Self {
         Self {
             inner: self.inner.clone(),
+            scope: self.scope,
             _guard: self._guard.clone(),
         }
     }
@@ -151,16 +155,18 @@ impl<M: StateMachine> Member<M> {
         let counters = Arc::<Counters>::default();
         let peers = Arc::new(Peers::new(raft.clone(), service.clone(), tasks.clone()));
         let reads = Reads::start(raft, &peers, &step_down, &tasks);
-        let writes = Arc::new(Writes::new(raft.clone(), peers.clone(), tasks.clone()));
         let confirmations = reads.confirmations().clone();
-        let proposer = Proposer::new(
-            &writes,
+        let writers = Writers::start(
+            raft.clone(),
             counters.clone(),
             confirmations,
             step_down,
             tasks.clone(),
         );
-        tasks.spawn(proposer.run());
+        let writes = Arc::new(Writes::new(writers, peers.clone()));
+        if state.machine.databases().is_some() {
+            tasks.spawn(writes.clone().run_cuts());
+        }
         tasks.spawn(writes.clone().run_load_watchdog());
         let integrity = Integrity::start(raft, &peers, &tasks);
         let membership = Membership::start(
@@ -194,6 +200,7 @@ impl<M: StateMachine> Member<M> {
         tasks.spawn(serve::accept_all(inner.clone()));
         Self {
             inner,
+            scope: databases::Scope::default(),
             _guard: Arc::new(Guard(tasks)),
         }
     }

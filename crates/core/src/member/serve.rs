@@ -17,8 +17,8 @@ use crate::peers::{
 use crate::raft::scoped;
 use crate::state::{Done, Key, Keyed};
 use crate::{
-    FrameReceiver, FrameSender, Lane, Link, NodeId, PeerService, StateMachine, TransportError,
-    WriteError,
+    Binding, FrameReceiver, FrameSender, Lane, Link, NodeId, PeerService, StateMachine,
+    TransportError, WriteError,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -199,10 +199,13 @@ async fn rejection(
     service: &dyn PeerService,
 ) -> Option<PeerResponse> {
     let reject: fn(String) -> PeerResponse = match request {
-        PeerRequest::Write { .. } => {
+        PeerRequest::Write { .. } | PeerRequest::DatabaseWrite { .. } => {
             |what| PeerResponse::Written(Err(WriteError::Unsupported { what }))
         }
-        PeerRequest::WriteBatch { .. } => {
+        PeerRequest::ChangeCatalog { .. } => {
+            |what| PeerResponse::CatalogChanged(Err(WriteError::Unsupported { what }.into()))
+        }
+        PeerRequest::WriteBatch { .. } | PeerRequest::DatabaseWriteBatch { .. } => {
             |what| PeerResponse::BatchWritten(vec![Err(WriteError::Unsupported { what })])
         }
         PeerRequest::Change { change, .. } if !change.needs_no_authorization(from) => {
@@ -226,6 +229,11 @@ async fn handle_request<M: StateMachine>(
     {
         return rejection;
     }
+    let binding = match request {
+        PeerRequest::DatabaseWrite { binding, .. }
+        | PeerRequest::DatabaseWriteBatch { binding, .. } => binding,
+        _ => Binding::default(),
+    };
     match request {
         PeerRequest::Echo => PeerResponse::Echo,
         PeerRequest::Withdraw { .. } | PeerRequest::Voucher(_) => PeerResponse::Withdrawn,
@@ -233,13 +241,38 @@ async fn handle_request<M: StateMachine>(
             request,
             key,
             wait_ms,
+        }
+        | PeerRequest::DatabaseWrite {
+            request,
+            key,
+            wait_ms,
+            ..
         } => {
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-            PeerResponse::Written(write_forwarded(from, &request, key, wait, inner).await)
+            PeerResponse::Written(write_forwarded(from, binding, &request, key, wait, inner).await)
         }
-        PeerRequest::WriteBatch { writes, wait_ms } => {
+        PeerRequest::ChangeCatalog {
+            change,
+            key,
+            wait_ms,
+        } => {
+            let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
+            PeerResponse::CatalogChanged(match check_key(&key) {
+                Ok(()) => {
+                    inner
+                        .writes
+                        .change_catalog_here(change, key, deadline)
+                        .await
+                }
+                Err(error) => Err(error.into()),
+            })
+        }
+        PeerRequest::WriteBatch { writes, wait_ms }
+        | PeerRequest::DatabaseWriteBatch {
+            writes, wait_ms, ..
+        } => {
             let wait = Duration::from_millis(wait_ms).min(WAIT_MAX);
-            PeerResponse::BatchWritten(write_batch(from, writes, wait, inner).await)
+            PeerResponse::BatchWritten(write_batch(from, binding, writes, wait, inner).await)
         }
         PeerRequest::ReadIndex => PeerResponse::Index(inner.reads.confirmations().join().await),
         PeerRequest::Barrier => PeerResponse::Index(inner.reads.barriers().join().await),
@@ -280,12 +313,18 @@ async fn handle_request<M: StateMachine>(
 /// Proposes a forwarded write on this node, without forwarding it again.
 async fn write_forwarded<M: StateMachine>(
     from: NodeId,
+    binding: Binding,
     request: &Bytes,
     key: Key,
     wait: Duration,
     inner: &Inner<M>,
 ) -> Result<(Bytes, crate::EntryId, bool), WriteError> {
-    let request = Keyed::new(decode_write(from, request, &key, inner)?, key, false);
+    let request = Keyed::new(
+        decode_write(from, request, &key, inner)?,
+        key,
+        false,
+        binding,
+    );
     let since = Instant::now();
     let done = inner
         .writes
@@ -297,6 +336,7 @@ async fn write_forwarded<M: StateMachine>(
 /// Proposes a forwarded batch, up to the first write that can't be decoded.
 async fn write_batch<M: StateMachine>(
     from: NodeId,
+    binding: Binding,
     writes: Vec<(Bytes, Key)>,
     wait: Duration,
     inner: &Inner<M>,
@@ -310,9 +350,19 @@ async fn write_batch<M: StateMachine>(
         }
     }
     let since = Instant::now();
-    let results = inner.writes.write_batch_here(decoded, since, since + wait);
+    let results = inner
+        .writes
+        .write_batch_here(binding, decoded, since, since + wait);
     let encode = |result: Result<_, _>| result.map(|done| encode_done(&done, inner));
     results.await.into_iter().map(encode).collect()
+}
+
+fn check_key(key: &Key) -> Result<(), WriteError> {
+    if !key.is_valid() {
+        let what = "a forwarded request has an invalid idempotency key".to_owned();
+        return Err(WriteError::Unsupported { what });
+    }
+    Ok(())
 }
 
 fn decode_write<M: StateMachine>(
@@ -321,10 +371,7 @@ fn decode_write<M: StateMachine>(
     key: &Key,
     inner: &Inner<M>,
 ) -> Result<M::Request, WriteError> {
-    if !key.is_valid() {
-        let what = "a forwarded request has an invalid idempotency key".to_owned();
-        return Err(WriteError::Unsupported { what });
-    }
+    check_key(key)?;
     inner
         .state
         .machine

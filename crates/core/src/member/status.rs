@@ -126,6 +126,7 @@ impl<M: StateMachine> Member<M> {
         let committed = raft.committed();
         let applied = *state.applied.borrow();
         let trust = state.trust.borrow().clone();
+        let writers = self.inner.writes.writers.all();
         Status {
             node: state.node,
             directory: state.directory,
@@ -144,8 +145,11 @@ impl<M: StateMachine> Member<M> {
             members: self.members(),
             unapplied: self.unapplied(committed, applied),
             unapplied_max: state.settings.state_machine_channel_size,
-            waiting: self.inner.writes.queue.len(),
-            in_flight: *state.in_flight.count().borrow(),
+            waiting: writers.iter().map(|it| it.queue.len()).sum(),
+            in_flight: writers
+                .iter()
+                .map(|it| *it.database.in_flight.count().borrow())
+                .sum(),
             contact: state.contact.age(),
             caught_up: self.inner.reads.is_caught_up(),
             removed: self.inner.membership.is_removed(),

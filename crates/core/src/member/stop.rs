@@ -27,14 +27,16 @@ impl<M: StateMachine> Member<M> {
         inner.reads.holder.stop_renewing();
         Box::pin(inner.drain_writes()).await;
         inner.reads.holder.wait_until_expired().await;
-        inner.writes.queue.close(&WriteError::Stopped);
+        inner.writes.writers.close();
         inner.raft.stop().await;
         inner.abandon_work();
-        let (sender, closed) = oneshot::channel();
-        inner.state.epochs.close(move || {
-            sender.send(()).ok();
-        });
-        closed.await.ok();
+        for database in inner.state.writing.all() {
+            let (sender, closed) = oneshot::channel();
+            database.epochs.close(move || {
+                sender.send(()).ok();
+            });
+            closed.await.ok();
+        }
         inner.raft.shared.transport.close();
     }
 
@@ -44,7 +46,7 @@ impl<M: StateMachine> Member<M> {
     pub fn abort(&self) {
         let inner = &self.inner;
         inner.writes.pending.close();
-        inner.writes.queue.close(&WriteError::Stopped);
+        inner.writes.writers.close();
         inner.abandon_work();
         let raft = inner.raft.clone();
         inner.runtime.spawn(async move { raft.stop().await });
@@ -55,11 +57,9 @@ impl<M: StateMachine> Inner<M> {
     /// Aborts the background tasks and a running write, and fails the writes already proposed.
     fn abandon_work(&self) {
         self.tasks.abort_all();
-        self.state.epochs.shut();
+        self.state.writing.shut();
         let cause = "the node stopped before the request was committed".to_owned();
-        self.state
-            .in_flight
-            .fail_all(&WriteError::Unknown { cause });
+        self.state.writing.fail_all(&WriteError::Unknown { cause });
     }
 
     /// Transfers leadership and waits for pending writes to finish.

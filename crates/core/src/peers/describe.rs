@@ -27,8 +27,12 @@ pub fn describe_entry(entry: &Entry) -> String {
 
 fn describe_request(request: &PeerRequest) -> String {
     match request {
-        PeerRequest::Write { .. } => "forwarded write".to_owned(),
-        PeerRequest::WriteBatch { writes, .. } => format!("{} forwarded writes", writes.len()),
+        PeerRequest::Write { .. } | PeerRequest::DatabaseWrite { .. } => {
+            "forwarded write".to_owned()
+        }
+        PeerRequest::WriteBatch { writes, .. } | PeerRequest::DatabaseWriteBatch { writes, .. } => {
+            format!("{} forwarded writes", writes.len())
+        }
         PeerRequest::Opaque(_) => "application request".to_owned(),
         PeerRequest::Compare { index, .. } => format!("compare checksums at {index}"),
         PeerRequest::ReadIndex => "read index?".to_owned(),

@@ -5,7 +5,7 @@
 
 use crate::peers::{ChangeError, ChangeRequest, Credentials, ElectionState, NodeInfo};
 use crate::state::Key;
-use crate::{EntryId, LogIndex, Peer, ReadError, WriteError};
+use crate::{Binding, CatalogChange, CatalogError, EntryId, LogIndex, Peer, ReadError, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -75,6 +75,25 @@ pub(crate) enum PeerRequest {
     Voucher(Credentials),
     /// Asks the leader for a read lease.
     Lease,
+    /// Like `Write`, for a further database.
+    DatabaseWrite {
+        binding: Binding,
+        request: Bytes,
+        key: Key,
+        wait_ms: u64,
+    },
+    /// Like `WriteBatch`, for a further database.
+    DatabaseWriteBatch {
+        binding: Binding,
+        writes: Vec<(Bytes, Key)>,
+        wait_ms: u64,
+    },
+    /// Asks the leader to change the catalog.
+    ChangeCatalog {
+        change: CatalogChange,
+        key: Key,
+        wait_ms: u64,
+    },
 }
 
 /// A response to a [`PeerRequest`].
@@ -110,6 +129,8 @@ pub(crate) enum PeerResponse {
     BatchWritten(Vec<Result<(Bytes, EntryId, bool), WriteError>>),
     /// The entry that reads under the lease must wait for, or `None` if no lease is granted.
     Lease(Option<EntryId>),
+    /// The database's new binding, and the entry that changed the catalog.
+    CatalogChanged(Result<(Binding, EntryId), CatalogError>),
 }
 
 /// A member's report about its state in a checksum comparison.
@@ -138,7 +159,9 @@ impl PeerRequest {
     /// Returns the approximate payload size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Write { request: bytes, .. } | Self::Opaque(bytes) => bytes.len(),
+            Self::Write { request: bytes, .. }
+            | Self::DatabaseWrite { request: bytes, .. }
+            | Self::Opaque(bytes) => bytes.len(),
             Self::Echo
             | Self::ReadIndex
             | Self::Barrier
@@ -146,7 +169,8 @@ impl PeerRequest {
             | Self::Change { .. } => 0,
             Self::Compare { .. } | Self::Repair | Self::Withdraw { .. } => 0,
             Self::Space | Self::Announce { .. } | Self::Voucher(_) | Self::Lease => 0,
-            Self::WriteBatch { writes, .. } => {
+            Self::ChangeCatalog { .. } => 0,
+            Self::WriteBatch { writes, .. } | Self::DatabaseWriteBatch { writes, .. } => {
                 let bytes = |(request, _): &(Bytes, Key)| BATCH_ITEM_BYTES + request.len();
                 writes.iter().map(bytes).sum()
             }
@@ -158,6 +182,9 @@ impl PeerRequest {
         match self {
             Self::Write { .. }
             | Self::WriteBatch { .. }
+            | Self::DatabaseWrite { .. }
+            | Self::DatabaseWriteBatch { .. }
+            | Self::ChangeCatalog { .. }
             | Self::Change { .. }
             | Self::Opaque(_) => true,
             Self::Echo | Self::ReadIndex | Self::Barrier | Self::GetNodeInfo | Self::Repair => {
@@ -175,6 +202,8 @@ impl PeerRequest {
             self,
             Self::Write { .. }
                 | Self::WriteBatch { .. }
+                | Self::DatabaseWrite { .. }
+                | Self::DatabaseWriteBatch { .. }
                 | Self::ReadIndex
                 | Self::Barrier
                 | Self::Opaque(_)

@@ -120,6 +120,14 @@ pub(crate) fn entry(entry: &Entry) -> String {
                 Content::Replace { .. } => "switch to the new state".to_owned(),
                 Content::Renamed { .. } => "new cluster id".to_owned(),
                 Content::Settings { .. } => "settings change".to_owned(),
+                Content::DatabaseRequests { database, items } => {
+                    format!("{} requests to database {database}", items.len())
+                }
+                Content::DatabaseLoad { database, part, .. } => {
+                    format!("part {part} of a new state of database {database}")
+                }
+                Content::Catalog { .. } => "catalog change".to_owned(),
+                Content::Cut => "cut".to_owned(),
             },
             Err(error) => error.to_string(),
         },

@@ -59,7 +59,7 @@ impl<M: StateMachine> MachineAdapter<M> {
             return Ok(());
         };
         let (state, term) = (&self.shared.state, first.id.term);
-        state.epochs.keep_only(term).await;
+        state.writing.keep_only(term).await;
         let last = entries.back().map(|last| last.id);
         state.frontier.raise(last).await;
         state.record_delivered(last);
@@ -68,7 +68,7 @@ impl<M: StateMachine> MachineAdapter<M> {
             let applied = self.shared.worker.call(|applier| applier.apply(entries));
             let Err(Unapplied { rest, halt }) = applied.await.map_err(io::Error::other)? else {
                 // If these entries replaced the state, new epochs are allowed again.
-                state.epochs.keep_only(term).await;
+                state.writing.keep_only(term).await;
                 return Ok(());
             };
             let failed = rest.front().map(|entry| entry.id);
@@ -95,7 +95,7 @@ impl<M: StateMachine> MachineAdapter<M> {
             (entries, last_failed) = (rest, failed);
         }
         let cause = "the request was committed, but this node cannot apply it".to_owned();
-        state.in_flight.fail_all(&WriteError::Unknown { cause });
+        state.writing.fail_all(&WriteError::Unknown { cause });
         Ok(())
     }
 
@@ -224,7 +224,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
             let what = "internal error: the applied state is older than the durable position";
             return Err(io::Error::other(what));
         };
-        self.shared.state.epochs.block().await;
+        self.shared.state.writing.block().await;
         let end = sink.end().id;
         let installed = self
             .shared

@@ -67,7 +67,7 @@ impl<M: StateMachine> Raft<M> {
         body: &[u8],
     ) -> Option<Proposal> {
         let envelope = Envelope {
-            origin: self.state().in_flight.origin(),
+            origin: self.state().writing.origin(),
             sequence: 0,
             content,
         };

@@ -10,14 +10,15 @@ use crate::codec::{self, CodecError};
 use crate::state::in_flight::CommandOutcome;
 use crate::state::keys::{KeyOutcome, Plan};
 use crate::state::replay::{Progress, Replay, Summary};
+use crate::state::tenants::{Unsettled, end_at};
 use crate::state::{
-    Content, Done, Envelope, Item, Keys, LoadEnd, LoadStep, LocalState, Members, Metadata, Origin,
-    Staged, Start, TrustEvent,
+    Catalog, Content, Done, Envelope, Item, Keys, LoadEnd, LoadStep, LocalState, Members, Metadata,
+    Origin, Staged, Start, TrustEvent,
 };
 use crate::worker::Worker;
 use crate::{
-    Applied, AppliedState, Committed, Entry, EntryId, KeyTable, MachineError, Mismatch, Payload,
-    Retry, SnapshotKind, SnapshotSink, StateMachine, WriteError,
+    Applied, AppliedState, Committed, DatabaseId, Entry, EntryId, KeyTable, MachineError, Mismatch,
+    Payload, Retry, SnapshotKind, SnapshotSink, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -41,12 +42,14 @@ pub(crate) struct Applier<M: StateMachine> {
     metadata: Arc<Metadata>,
     /// The encoded form of `metadata`.
     pub(super) encoded: Bytes,
-    keys: Keys,
-    /// `keys` in the form that the state machine stores.
+    pub(super) keys: Keys,
+    pub(super) catalog: Catalog,
+    pub(super) unsettled: Unsettled<M>,
+    /// `keys` and `catalog` in the form that the state machine stores.
     pub(super) table: KeyTable,
     replay: Replay,
     /// The load in progress, if any.
-    pub(super) staged: Option<Staged<M::Sink>>,
+    pub(super) staged: Option<Staged<M>>,
     /// The last entry that is allowed to replace the state.
     pub(super) replaceable: Option<EntryId>,
 }
@@ -66,26 +69,39 @@ pub(crate) enum Halt {
     Replaces,
 }
 
+/// What an installed state replaces.
+#[derive(Clone, Copy)]
+pub(super) enum Replaced {
+    AllDatabases,
+    DefaultDatabase,
+}
+
 /// The outcome of a command, with the information needed to find its waiting clients.
 struct CommandResult<R> {
+    database: DatabaseId,
     origin: Origin,
     sequence: u64,
     settled: CommandOutcome<R>,
 }
 
 /// The effects of an entry other than its changes to the database.
-struct Prepared<R> {
+struct Prepared<M: StateMachine> {
     metadata: Option<Metadata>,
     keys: Option<Keys>,
-    result: Option<CommandResult<R>>,
+    catalog: Option<Catalog>,
+    /// The further database that has prepared the entry.
+    tenant: Option<(DatabaseId, Arc<M>)>,
+    result: Option<CommandResult<M::Reply>>,
     load: Option<LoadStep>,
 }
 
-impl<R> Default for Prepared<R> {
+impl<M: StateMachine> Default for Prepared<M> {
     fn default() -> Self {
         Self {
             metadata: None,
             keys: None,
+            catalog: None,
+            tenant: None,
             result: None,
             load: None,
         }
@@ -98,15 +114,22 @@ fn malformed(error: CodecError) -> MachineError {
 
 impl<M: StateMachine> Applier<M> {
     fn new(state: Arc<LocalState<M>>, start: Start) -> Self {
-        let Start { id, metadata, keys } = start;
+        let Start {
+            id,
+            metadata,
+            keys,
+            catalog,
+        } = start;
         let replay = Replay::new(state.log.state().last, id);
         Self {
             replay,
             state,
             encoded: codec::encode(&metadata),
             metadata: Arc::new(metadata),
-            table: keys.shared(),
+            table: catalog.table_with(&keys),
             keys,
+            catalog,
+            unsettled: Unsettled::default(),
             staged: None,
             replaceable: None,
         }
@@ -151,6 +174,8 @@ impl<M: StateMachine> Applier<M> {
         let Prepared {
             metadata,
             keys,
+            catalog,
+            tenant,
             result,
             load,
         } = self.prepare(entry).map_err(Halt::Failed)?;
@@ -162,14 +187,23 @@ impl<M: StateMachine> Applier<M> {
         {
             return Ok(());
         }
-        if let Some(what) = self.state.machine.unforeseen() {
+        let machine = tenant
+            .as_ref()
+            .map_or(&self.state.machine, |(_, it)| it)
+            .clone();
+        if let Some(what) = machine.unforeseen() {
             self.state.withhold(entry.id, &what);
+        }
+        if let Some((database, machine)) = &tenant {
+            machine.finish(end_at(entry.id)).map_err(Halt::Failed)?;
+            self.unsettled.record(*database, machine);
         }
         if let Some(metadata) = &metadata {
             self.configure(metadata).map_err(Halt::Failed)?;
         }
         let encoded = metadata.as_ref().map(codec::encode);
-        let table = keys.as_ref().map(Keys::shared);
+        let newest = catalog.as_ref().unwrap_or(&self.catalog);
+        let table = keys.as_ref().map(|keys| newest.table_with(keys));
         let end = AppliedState {
             id: Some(entry.id),
             side: encoded.clone().unwrap_or_else(|| self.encoded.clone()),
@@ -178,6 +212,9 @@ impl<M: StateMachine> Applier<M> {
         self.state.machine.finish(end).map_err(Halt::Failed)?;
         if let (Some(metadata), Some(encoded)) = (metadata, encoded) {
             self.publish_metadata(metadata, encoded);
+        }
+        if let Some(catalog) = catalog {
+            self.publish_catalog(catalog);
         }
         if let (Some(keys), Some(table)) = (keys, table) {
             self.publish_keys(keys, table);
@@ -189,15 +226,21 @@ impl<M: StateMachine> Applier<M> {
         self.publish(entry.id);
         self.log_replayed(entry.id);
         if let Some(result) = result {
-            self.invalidate_load();
-            let in_flight = &self.state.in_flight;
-            in_flight.settle(result.origin, result.sequence, entry.id, result.settled);
+            self.invalidate_load(result.database);
+            if let Some(writing) = self.state.writing.get(result.database) {
+                (writing.in_flight).settle(
+                    result.origin,
+                    result.sequence,
+                    entry.id,
+                    result.settled,
+                );
+            }
         }
         if let Some(Mismatch {
             index,
             ours,
             recorded,
-        }) = self.state.machine.mismatch()
+        }) = machine.mismatch()
         {
             let why = format!(
                 "this node's checksum at entry {index} is {ours:016x}, but the log records \
@@ -239,7 +282,7 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn prepare(&self, entry: &Entry) -> Result<Prepared<M::Reply>, MachineError> {
+    fn prepare(&mut self, entry: &Entry) -> Result<Prepared<M>, MachineError> {
         let mut prepared = Prepared::default();
         match &entry.payload {
             Payload::Blank => {}
@@ -248,6 +291,7 @@ impl<M: StateMachine> Applier<M> {
             }
             Payload::Command(bytes) => {
                 let (envelope, body) = Envelope::open(bytes).map_err(malformed)?;
+                let database = envelope.content.database();
                 match envelope.content {
                     Content::Genesis { .. } => {
                         prepared.metadata = self.apply_genesis(&envelope.content)
@@ -270,8 +314,15 @@ impl<M: StateMachine> Applier<M> {
                         load,
                         part,
                         exclusive,
+                    }
+                    | Content::DatabaseLoad {
+                        load,
+                        part,
+                        exclusive,
+                        ..
                     } => {
                         prepared.load = Some(LoadStep::Part {
+                            database,
                             load,
                             part,
                             exclusive,
@@ -281,12 +332,27 @@ impl<M: StateMachine> Applier<M> {
                     Content::Replace { load, parts } => {
                         prepared.load = Some(LoadStep::Replace { load, parts });
                     }
-                    Content::Requests { items } => {
+                    Content::Catalog { change, new, key } => {
+                        let (keys, catalog) = self.change_catalog(entry.id, (&change, new), key)?;
+                        (prepared.keys, prepared.catalog) = (Some(keys), Some(catalog));
+                    }
+                    Content::Cut => {
+                        self.unsettled.cut(entry.id)?;
+                        self.state.machine.cut();
+                    }
+                    Content::Requests { items } | Content::DatabaseRequests { items, .. } => {
                         let (origin, sequence) = (envelope.origin, envelope.sequence);
-                        let (keys, settled) =
-                            self.apply_requests(entry.id, origin, &items, &body)?;
-                        prepared.keys = keys;
+                        let mut settled = CommandOutcome::Refused;
+                        if let Some(machine) = self.machine_of(database)? {
+                            if database != DatabaseId::DEFAULT {
+                                self.unsettled.keep(database, &machine);
+                                prepared.tenant = Some((database, machine.clone()));
+                            }
+                            (prepared.keys, settled) =
+                                self.apply_requests(&machine, entry.id, origin, &items, &body)?;
+                        }
                         prepared.result = Some(CommandResult {
+                            database,
                             origin,
                             sequence,
                             settled,
@@ -298,16 +364,23 @@ impl<M: StateMachine> Applier<M> {
         Ok(prepared)
     }
 
+    /// Returns the machine of a database, or `None` if the catalog lacks that database.
+    pub(super) fn machine_of(&self, id: DatabaseId) -> Result<Option<Arc<M>>, MachineError> {
+        let exists = id == DatabaseId::DEFAULT || self.catalog.get(id).is_some();
+        exists.then(|| self.state.machine_of(id)).transpose()
+    }
+
     /// Executes the requests of an entry that are not duplicates. Returns the updated key tables,
     /// if the entry has keys, and the outcome for its clients.
     fn apply_requests(
         &self,
+        machine: &M,
         id: EntryId,
         origin: Origin,
         items: &[Item],
         body: &Bytes,
     ) -> Result<(Option<Keys>, CommandOutcome<M::Reply>), MachineError> {
-        let (machine, limits) = (&self.state.machine, self.state.key_limits);
+        let limits = self.state.key_limits;
         let plan = Plan::of(&self.keys, limits, id, items);
         let skip = plan.skip();
         let applied = machine.prepare(Committed {
@@ -320,7 +393,7 @@ impl<M: StateMachine> Applier<M> {
         let recorded = keys.as_ref().unwrap_or(&self.keys);
         let settled = match applied {
             // Only the proposing process has clients waiting for these replies.
-            Applied::Replies(_) if origin != self.state.in_flight.origin() => CommandOutcome::Part,
+            Applied::Replies(_) if origin != self.state.writing.origin() => CommandOutcome::Part,
             Applied::Replies(replies) => {
                 CommandOutcome::Replies(self.outcomes(plan, recorded, items, id, replies))
             }
@@ -414,7 +487,14 @@ impl<M: StateMachine> Applier<M> {
         (self.keys, self.table) = (keys, table);
     }
 
-    fn publish(&self, id: EntryId) {
+    fn publish_catalog(&mut self, catalog: Catalog) {
+        self.state.catalog.send_replace(catalog.clone());
+        self.catalog = catalog;
+    }
+
+    fn publish(&mut self, id: EntryId) {
+        let need = self.unsettled.need(&self.state.machine);
+        (self.state.cut).send_if_modified(|old| std::mem::replace(old, need) != need);
         self.state.contact.applied(Some(id.index));
         if (self.state.applied.borrow()).is_none_or(|applied| applied.term != id.term) {
             (self.state.term_began).send_replace(tokio::time::Instant::now());
@@ -426,7 +506,7 @@ impl<M: StateMachine> Applier<M> {
     /// state.
     pub(crate) fn install_trusted(&mut self, sink: M::Sink) -> Result<(), MachineError> {
         let end = sink.end().id;
-        self.install(sink)?;
+        self.install(sink, Replaced::AllDatabases)?;
         self.state.retention.installed(end.map(|id| id.index));
         self.state.update_trust(TrustEvent::Snapshot);
         Ok(())
@@ -438,24 +518,38 @@ impl<M: StateMachine> Applier<M> {
     pub(crate) fn install_repair(&mut self, sink: M::Sink) -> Result<bool, MachineError> {
         let overtaken = sink.end().id < self.state.machine.durable().id;
         if !overtaken {
-            self.install(sink)?;
+            self.install(sink, Replaced::AllDatabases)?;
         }
         Ok(!overtaken)
     }
 
     /// Installs a fully verified snapshot. A load in progress is dropped: if it is still needed,
     /// its parts follow the snapshot in the log.
-    pub(super) fn install(&mut self, sink: M::Sink) -> Result<(), MachineError> {
+    pub(super) fn install(
+        &mut self,
+        sink: M::Sink,
+        replaced: Replaced,
+    ) -> Result<(), MachineError> {
         self.drop_load(LoadEnd::Dropped);
         let end = sink.end();
-        let Start { id, metadata, keys } = Start::at(&end).map_err(malformed)?;
+        let Start {
+            id,
+            metadata,
+            keys,
+            catalog,
+        } = Start::at(&end).map_err(malformed)?;
         self.state.machine.install(sink)?;
+        if let Replaced::AllDatabases = replaced {
+            self.unsettled = Unsettled::default();
+            self.state.writing.close_outdated();
+        }
         self.configure(&metadata)?;
         // Raft purges the log after an installation, which is durable (safety rule 3: atomic
         // installs). Raise the floor first.
         self.state.retention.durable(id.map(|id| id.index));
         self.publish_metadata(metadata, end.side);
-        let table = keys.shared();
+        let table = catalog.table_with(&keys);
+        self.publish_catalog(catalog);
         self.publish_keys(keys, table);
         if let Some(id) = id {
             self.publish(id);

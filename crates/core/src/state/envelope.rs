@@ -11,7 +11,7 @@
 
 use crate::codec::{self, CodecError};
 use crate::state::{Key, Members};
-use crate::{ClusterId, EntryId, NodeId, Payload};
+use crate::{CatalogChange, ClusterId, DatabaseId, EntryId, NodeId, Payload};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +58,65 @@ pub(crate) enum Content {
     /// Changes the cluster id after recovery from quorum loss (see `cluster::force_new_cluster`).
     /// No body.
     Renamed { cluster: ClusterId },
+    /// Like `Requests`, for a further database. They are rejected if the catalog lacks it.
+    DatabaseRequests {
+        database: DatabaseId,
+        items: Vec<Item>,
+    },
+    /// Like `Load`, for a further database.
+    DatabaseLoad {
+        database: DatabaseId,
+        load: u64,
+        part: u32,
+        exclusive: bool,
+    },
+    /// Changes the catalog, and stores the outcome under `key`. `new` is the ID for a database that
+    /// the change creates. No body.
+    Catalog {
+        change: CatalogChange,
+        new: DatabaseId,
+        key: Key,
+    },
+    /// Leaves every database in a state that can be checkpointed (see `tenants`). No body.
+    Cut,
+}
+
+impl Content {
+    /// Returns the database whose contents this command changes, if it changes any.
+    pub(crate) const fn database(&self) -> DatabaseId {
+        match self {
+            Self::DatabaseRequests { database, .. } | Self::DatabaseLoad { database, .. } => {
+                *database
+            }
+            _ => DatabaseId::DEFAULT,
+        }
+    }
+
+    /// Returns the content for requests. The default database keeps the encoding that every release
+    /// can read.
+    pub(crate) fn requests(database: DatabaseId, items: Vec<Item>) -> Self {
+        match database {
+            DatabaseId::DEFAULT => Self::Requests { items },
+            _ => Self::DatabaseRequests { database, items },
+        }
+    }
+
+    /// Like [`requests`](Self::requests), for a part of a load.
+    pub(crate) fn load(database: DatabaseId, load: u64, part: u32, exclusive: bool) -> Self {
+        match database {
+            DatabaseId::DEFAULT => Self::Load {
+                load,
+                part,
+                exclusive,
+            },
+            _ => Self::DatabaseLoad {
+                database,
+                load,
+                part,
+                exclusive,
+            },
+        }
+    }
 }
 
 /// The header of one request in a command.
@@ -88,7 +147,10 @@ impl Payload {
             return None;
         };
         let (envelope, body) = Envelope::open(command).ok()?;
-        matches!(envelope.content, Content::Requests { .. }).then_some(body)
+        match envelope.content {
+            Content::Requests { .. } | Content::DatabaseRequests { .. } => Some(body),
+            _ => None,
+        }
     }
 }
 
@@ -193,6 +255,43 @@ mod tests {
         let cluster = ClusterId(9);
         let renamed = seal(Content::Renamed { cluster });
         assert_eq!(renamed[..], *b"\x01\x01\x4d\x05\x06\x09body");
+        let id = DatabaseId(3);
+        let requests = seal(Content::requests(id, vec![Item::default()]));
+        assert_eq!(requests[4..], *b"\x07\x03\x01\x00body");
+        let loaded = seal(Content::load(id, load, part, exclusive));
+        assert_eq!(loaded[4..], *b"\x08\x03\x07\x08\x01body");
+        assert_eq!(seal(Content::Cut)[4..], *b"\x0abody");
+        let (since, name) = (LogIndex(6), "n".to_owned());
+        let database = crate::Binding { id, since };
+        let create = CatalogChange::Create {
+            name: name.clone(),
+            source: Some(database),
+            deleted_ms: None,
+            count_max: 9,
+        };
+        for (change, expected) in [
+            (create, &b"\x00\x01n\x01\x03\x06\x00\x09"[..]),
+            (CatalogChange::Name { database, name }, b"\x01\x03\x06\x01n"),
+            (
+                CatalogChange::Delete {
+                    database,
+                    now_ms: 8,
+                },
+                b"\x02\x03\x06\x08",
+            ),
+            (CatalogChange::Purge { database }, b"\x03\x03\x06"),
+        ] {
+            let (new, key) = (DatabaseId(4), Key::of_gateway((1, 2, 3), b"", since));
+            let expected = [
+                b"\x09",
+                expected,
+                b"\x04",
+                &codec::encode(&key)[1..],
+                b"body",
+            ]
+            .concat();
+            assert_eq!(seal(Content::Catalog { change, new, key })[4..], expected);
+        }
         let metadata = Metadata {
             members_at: Some(EntryId::default()),
             members: Members {

@@ -3,25 +3,22 @@
 //!
 //! ```text
 //!   proposer         begin(term) ───► lead ──── run, seal ───┐ dropping the epoch aborts it
-//!   apply path       keep_only(term) ── interrupt ───────────┤
+//!   apply path       end_if(…) ──────── interrupt ───────────┤
 //!   failed proposal  end(epoch) ─────── interrupt ───────────┘
 //! ```
 //!
-//! Invariant 1: at most one epoch is live, and it is dropped on the writer worker.
+//! Invariant 1: at most one epoch of a database is live, and it is dropped on its writer worker.
 //!
-//! Invariant 2: while an entry is being applied, no epoch of a different term is live or can begin
-//! (safety rule 24: epochs). `keep_only` first blocks new epochs, and returns once the old epoch
-//! has been dropped.
+//! Invariant 2: an epoch begins only if the [`Admission`] of all databases allows it.
 //!
-//! Invariant 3: no epoch runs on an untrusted state, and none begins in a term during which the
-//! state was untrusted.
-//!
-//! Invariant 4 (safety rule 26: split page sets): no request runs until all parts of the last
+//! Invariant 3 (safety rule 26: split page sets): no request runs until all parts of the last
 //! sealed set have been taken.
 
 use crate::worker::SharedWorker;
-use crate::{Cancellation, Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term};
-use sqlrep_env::{Env, Executor, InlineExecutor};
+use crate::{
+    Cancellation, DatabaseId, Epoch, EpochEnd, EpochId, Interrupt, Sealed, StateMachine, Term,
+};
+use sqlrep_env::Executor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
@@ -35,16 +32,41 @@ struct ActiveEpoch<E> {
     parts_left: u32,
 }
 
+#[derive(Default)]
 struct Gate {
+    live: Option<Live>,
+    /// Whether the machine is outdated, so that no epoch may begin again.
+    is_closed: bool,
+}
+
+/// Decides which epochs may begin, for all databases.
+#[derive(Default)]
+pub(super) struct Admission {
     /// The term of the entries being applied. Only an epoch of this term can begin, and `None`
     /// blocks all epochs.
-    applying: Option<Term>,
-    live: Option<Live>,
+    pub applying: Option<Term>,
+    /// The database whose state is being replaced.
+    pub blocked: Option<DatabaseId>,
     /// Whether the state is untrusted, which blocks all epochs.
-    shut: bool,
+    pub shut: bool,
     /// The newest term in which the state was untrusted. Proposals of that term may still be
     /// undecided, so no epoch begins in it again.
-    shut_in: Option<Term>,
+    pub shut_in: Option<Term>,
+    /// The term of the newest epoch that has begun.
+    pub begun_in: Option<Term>,
+    /// Whether no epoch of another term than `applying` is live.
+    pub is_swept: bool,
+}
+
+impl Admission {
+    fn admit(&mut self, database: DatabaseId, term: Term) -> bool {
+        let is_free = self.applying == Some(term) && self.blocked != Some(database);
+        let is_admitted = is_free && !self.shut && self.shut_in < Some(term);
+        if is_admitted {
+            self.begun_in = Some(term);
+        }
+        is_admitted
+    }
 }
 
 struct Live {
@@ -57,7 +79,9 @@ struct Live {
 
 /// Manages the lifecycle of epochs.
 pub(crate) struct Epochs<M: StateMachine> {
+    database: DatabaseId,
     machine: Arc<M>,
+    admission: Arc<Mutex<Admission>>,
     writer: SharedWorker<Writer<M>>,
     gate: Arc<Mutex<Gate>>,
     /// The live epoch, for tasks that wait for it to end.
@@ -85,28 +109,23 @@ pub(crate) struct BatchResult<T, R> {
     pub sealed: Result<Option<Sealed>, EpochEnd>,
 }
 
-fn lock(gate: &Mutex<Gate>) -> MutexGuard<'_, Gate> {
-    // Ignore poisoning: this lock only guards field assignments.
+pub(super) fn lock<T>(gate: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Ignore poisoning: these locks only guard field assignments.
     gate.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<M: StateMachine> Epochs<M> {
-    pub(crate) fn start(env: &Env, machine: Arc<M>) -> Self {
-        let gate = Gate {
-            applying: None,
-            live: None,
-            shut: false,
-            shut_in: None,
-        };
-        let executor: &dyn Executor = if machine.executes_ahead() {
-            &*env.executor
-        } else {
-            &InlineExecutor
-        };
+    pub(super) fn start(
+        executor: &dyn Executor,
+        (database, machine): (DatabaseId, Arc<M>),
+        admission: Arc<Mutex<Admission>>,
+    ) -> Self {
         Self {
             writer: SharedWorker::start(executor, "writer"),
+            database,
             machine,
-            gate: Arc::new(Mutex::new(gate)),
+            admission,
+            gate: Arc::default(),
             alive: watch::channel(None).0,
         }
     }
@@ -124,11 +143,18 @@ impl<M: StateMachine> Epochs<M> {
     /// applied or another epoch is live. The caller must then check leadership again.
     pub(crate) async fn begin(&self, id: EpochId) -> bool {
         let (machine, gate, alive) = (self.machine.clone(), self.gate.clone(), self.alive.clone());
+        let (admission, database) = (self.admission.clone(), self.database);
         let lead = move |writer: &mut Writer<M>| {
-            let begun = open(&gate, id);
+            let begun = open(&gate, id, || {
+                let is_admitted = lock(&admission).admit(database, id.term);
+                // Whoever finds the epoch in the gate must also be able to wait for its end.
+                if is_admitted {
+                    alive.send_replace(Some(id));
+                }
+                is_admitted
+            });
             if begun {
                 assert!(writer.is_none(), "only one epoch may be live at a time");
-                alive.send_replace(Some(id));
                 let (epoch, interrupt) = machine.lead(id);
                 let parts_left = 0;
                 *writer = Some(ActiveEpoch {
@@ -203,43 +229,17 @@ impl<M: StateMachine> Epochs<M> {
         self.end_if(|live| live == id).await;
     }
 
-    /// Ends the live epoch and blocks new epochs until entries are applied again.
-    pub(crate) async fn block(&self) {
-        lock(&self.gate).applying = None;
-        self.end_if(|_| true).await;
+    /// Keeps any further epoch from beginning.
+    pub(super) fn forbid(&self) {
+        lock(&self.gate).is_closed = true;
     }
 
-    /// Ends the live epoch without waiting, and blocks new epochs until [`reopen`](Self::reopen).
-    /// Called when the state becomes untrusted (invariant 3), and when the member stops.
-    pub(crate) fn shut(&self) {
-        {
-            let mut gate = lock(&self.gate);
-            gate.shut = true;
-            let live = gate.live.as_ref().map(|live| live.id.term);
-            gate.shut_in = gate.shut_in.max(gate.applying).max(live);
-        }
-        self.mark_and_queue(&|_| true);
+    pub(crate) fn is_forbidden(&self) -> bool {
+        lock(&self.gate).is_closed
     }
 
-    /// Allows epochs again after the state has been replaced with a trusted one.
-    pub(crate) fn reopen(&self) {
-        lock(&self.gate).shut = false;
-    }
-
-    /// Ends any epoch of a different term. Called before entries of `term` are applied (invariant
-    /// 2).
-    pub(crate) async fn keep_only(&self, term: Term) {
-        {
-            let mut gate = lock(&self.gate);
-            gate.applying = Some(term);
-            if gate.live.as_ref().is_none_or(|live| live.id.term == term) {
-                return;
-            }
-        }
-        self.end_if(|live| live.term != term).await;
-    }
-
-    async fn end_if(&self, wanted: impl Fn(EpochId) -> bool) {
+    /// Ends the live epoch if it satisfies `wanted`, and returns once it has been dropped.
+    pub(crate) async fn end_if(&self, wanted: impl Fn(EpochId) -> bool) {
         let mut alive = self.alive.subscribe();
         if !self.mark_and_queue(&wanted) {
             return;
@@ -251,7 +251,7 @@ impl<M: StateMachine> Epochs<M> {
 
     /// If the live epoch satisfies `wanted`, interrupts it and queues a job to drop it. Returns
     /// whether the epoch matched.
-    fn mark_and_queue(&self, wanted: &impl Fn(EpochId) -> bool) -> bool {
+    pub(super) fn mark_and_queue(&self, wanted: &impl Fn(EpochId) -> bool) -> bool {
         match mark(&self.gate, wanted) {
             Marked::Nothing => return false,
             Marked::Already => {}
@@ -281,10 +281,9 @@ impl<M: StateMachine> Epochs<M> {
 }
 
 /// Registers the epoch as live. Returns `false` if it is not allowed to begin.
-fn open(gate: &Mutex<Gate>, id: EpochId) -> bool {
+fn open(gate: &Mutex<Gate>, id: EpochId, admit: impl FnOnce() -> bool) -> bool {
     let mut gate = lock(gate);
-    let decided = gate.shut_in.is_none_or(|shut| shut < id.term);
-    let free = gate.live.is_none() && gate.applying == Some(id.term) && !gate.shut && decided;
+    let free = gate.live.is_none() && !gate.is_closed && admit();
     if free {
         gate.live = Some(Live {
             id,

@@ -184,10 +184,6 @@ impl<Q, R> InFlight<Q, R> {
         }
     }
 
-    pub(crate) fn origin(&self) -> Origin {
-        self.origin
-    }
-
     fn table(&self) -> MutexGuard<'_, Table<Q, R>> {
         // Ignore poisoning: no code under this lock can leave the table inconsistent.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)

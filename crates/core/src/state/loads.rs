@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The parts consist of snapshot chunks. The membership, settings and idempotency keys are not
-//! replaced.
+//! replaced, and neither are the other databases. One load runs at a time.
 //!
 //! Invariant 1: the log alone determines whether the state is replaced. All parts must have arrived
 //! in order, with no write in between if the load is exclusive. If this node fails to write the
@@ -19,21 +19,25 @@
 //! no epoch may be live on the previous state.
 
 use crate::codec;
+use crate::state::applier::Replaced;
+use crate::state::tenants::end_at;
 use crate::state::{Applier, ApplyWorker, Envelope, LocalState};
 use crate::worker::await_callback;
 use crate::{
-    AppliedState, Entry, EntryId, LogIndex, MachineError, Payload, Retry, SnapshotSink,
-    StateMachine,
+    DatabaseId, Entry, EntryId, LogIndex, MachineError, Payload, Retry, SnapshotSink, StateMachine,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks of the log's durable position.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A load in progress.
-pub(crate) struct Staged<S> {
+pub(crate) struct Staged<M: StateMachine> {
+    pub(super) database: DatabaseId,
+    machine: Arc<M>,
     load: u64,
     /// The number of the next expected part.
     next: u32,
@@ -43,7 +47,7 @@ pub(crate) struct Staged<S> {
     exclusive: bool,
     invalidated: bool,
     /// The staged data, or the error that this node hit while writing it.
-    sink: Result<S, MachineError>,
+    sink: Result<M::Sink, MachineError>,
 }
 
 /// The status of loads as of the applied entry.
@@ -70,6 +74,7 @@ pub(crate) enum LoadEnd {
 #[derive(Clone, Debug)]
 pub(crate) enum LoadStep {
     Part {
+        database: DatabaseId,
         load: u64,
         part: u32,
         exclusive: bool,
@@ -82,18 +87,19 @@ pub(crate) enum LoadStep {
 }
 
 impl<M: StateMachine> Applier<M> {
-    /// Applies a load operation. Returns `true` if it replaced the state, which also completes the
-    /// entry.
+    /// Applies a load operation. Returns `true` if it replaced the default database, which also
+    /// completes the entry.
     pub(super) fn load(&mut self, at: EntryId, step: LoadStep) -> Result<bool, MachineError> {
         match step {
             LoadStep::Part {
+                database,
                 load,
                 part,
                 exclusive,
                 chunks,
             } => {
                 if part == 1 {
-                    self.begin_load(load, exclusive, at);
+                    self.begin_load(database, load, exclusive, at)?;
                 }
                 self.take_part(at, load, part, &chunks);
                 Ok(false)
@@ -102,30 +108,42 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn begin_load(&mut self, load: u64, exclusive: bool, at: EntryId) {
+    fn begin_load(
+        &mut self,
+        database: DatabaseId,
+        load: u64,
+        exclusive: bool,
+        at: EntryId,
+    ) -> Result<(), MachineError> {
         if self
             .staged
             .as_ref()
             .is_some_and(|staged| staged.load == load)
         {
-            return; // The first part was sent twice.
+            return Ok(()); // The first part was sent twice.
         }
+        let Some(machine) = self.machine_of(database)? else {
+            return Ok(());
+        };
         self.drop_load(LoadEnd::Dropped);
         self.state.machine.stage(true);
         self.staged = Some(Staged {
+            database,
             load,
             next: 1,
             entries: Vec::new(),
             exclusive,
             invalidated: false,
-            sink: self.state.open_sink(at),
+            sink: machine.receive(end_at(at)),
+            machine,
         });
+        Ok(())
     }
 
     /// Stages a part. An unexpected part is ignored: it is a duplicate, or belongs to a finished
     /// load.
     fn take_part(&mut self, at: EntryId, load: u64, part: u32, chunks: &[u8]) {
-        let due = |staged: &&mut Staged<M::Sink>| staged.load == load && staged.next == part;
+        let due = |staged: &&mut Staged<M>| staged.load == load && staged.next == part;
         let Some(staged) = self.staged.as_mut().filter(due) else {
             return;
         };
@@ -145,10 +163,10 @@ impl<M: StateMachine> Applier<M> {
         self.state.loads.send_modify(|loads| loads.staged = now);
     }
 
-    /// Invalidates an exclusive load, because client requests were applied.
-    pub(super) fn invalidate_load(&mut self) {
+    /// Invalidates an exclusive load, because client requests were applied to `database`.
+    pub(super) fn invalidate_load(&mut self, database: DatabaseId) {
         if let Some(staged) = &mut self.staged {
-            staged.invalidated |= staged.exclusive;
+            staged.invalidated |= staged.exclusive && staged.database == database;
         }
     }
 
@@ -179,15 +197,22 @@ impl<M: StateMachine> Applier<M> {
             self.finish_load(load, end);
             return Ok(false);
         }
-        let end = AppliedState {
-            id: Some(at),
-            side: self.encoded.clone(),
-            keys: self.table.clone(),
-        };
+        let is_default = staged.database == DatabaseId::DEFAULT;
+        let mut end = end_at(at);
+        if is_default {
+            (end.side, end.keys) = (self.encoded.clone(), self.table.clone());
+        }
         let installed = staged.sink.and_then(|mut sink| {
             sink.becomes(end)?;
             sink.complete()?;
-            self.install(sink)
+            if is_default {
+                // The entry becomes the durable position, so it must settle every database.
+                self.unsettled.cut(at)?;
+                return self.install(sink, Replaced::DefaultDatabase);
+            }
+            staged.machine.install(sink)?;
+            self.unsettled.record(staged.database, &staged.machine);
+            Ok(())
         });
         if let Err(error) = installed {
             // Keep the load, so that the retry of this entry does not treat it as unknown.
@@ -203,7 +228,7 @@ impl<M: StateMachine> Applier<M> {
             entry = %at.index,
             "database load complete; replaced the previous database"
         );
-        Ok(true)
+        Ok(is_default)
     }
 
     /// Starts over with an empty sink if staging failed with a transient error. Returns the entries
@@ -217,7 +242,7 @@ impl<M: StateMachine> Applier<M> {
         let Some(first) = staged.entries.first().filter(|_| failed) else {
             return Vec::new();
         };
-        staged.sink = self.state.open_sink(*first);
+        staged.sink = staged.machine.receive(end_at(*first));
         staged.entries.clone()
     }
 
@@ -261,7 +286,10 @@ impl<M: StateMachine> LocalState<M> {
         let Some(at) = entries.front().map(|first| first.id) else {
             return;
         };
-        self.epochs.block().await;
+        let loading = worker.call(|applier| applier.staged.as_ref().map(|it| it.database));
+        if let Ok(Some(database)) = loading.await {
+            self.writing.block_one(database).await;
+        }
         while self.log.durable() < Some(at) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -271,13 +299,6 @@ impl<M: StateMachine> LocalState<M> {
             .call(move |applier| applier.make_replaceable(at))
             .await
             .ok();
-    }
-
-    fn open_sink(&self, first_part: EntryId) -> Result<M::Sink, MachineError> {
-        self.machine.receive(AppliedState {
-            id: Some(first_part),
-            ..AppliedState::default()
-        })
     }
 
     /// Stages the load again after a transient failure. The log still has its parts (invariant 2).

@@ -2,18 +2,22 @@
 
 use crate::codec::CodecError;
 use crate::state::{
-    Contact, Done, Epochs, Fault, Frontier, InFlight, KeyLimits, Keyed, Keys, LeaseClock, Loads,
-    LogSize, Metadata, Origin, Retention, Ticker, Trust, TrustEvent,
+    Catalog, Contact, CutNeed, Done, Fault, Frontier, KeyLimits, Keys, LeaseClock, Loads, LogSize,
+    Metadata, Origin, Retention, Ticker, Trust, TrustEvent, Writing,
 };
 use crate::{
-    AppliedState, DirectoryId, EntryId, LogIndex, LogStore, MachineError, MemberError, NodeId,
-    Settings, StateMachine, WriteError,
+    AppliedState, Binding, DatabaseId, DirectoryId, EntryId, LogIndex, LogStore, MachineError,
+    MemberError, NodeId, Settings, StateMachine, WriteError,
 };
 use bytes::Bytes;
-use sqlrep_env::Env;
-use std::sync::Arc;
+use sqlrep_env::{Env, Pool};
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::watch;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{oneshot, watch};
+
+/// Number of databases that are opened at the same time, and that may wait for that.
+const OPENERS: usize = 2;
+const OPENINGS_MAX: usize = 4096;
 
 /// The inputs for creating a [`LocalState`].
 pub(crate) struct StateInputs<M: StateMachine> {
@@ -31,14 +35,18 @@ pub(crate) struct Start {
     pub id: Option<EntryId>,
     pub metadata: Metadata,
     pub keys: Keys,
+    pub catalog: Catalog,
 }
 
 impl Start {
     pub(crate) fn at(end: &AppliedState) -> Result<Self, CodecError> {
+        let table = end.keys.bytes();
+        let (keys, rest) = Keys::decode(&table)?;
         Ok(Self {
             id: end.id,
             metadata: Metadata::open(&end.side)?,
-            keys: Keys::decode(&end.keys.bytes())?,
+            keys,
+            catalog: Catalog::decode(rest)?,
         })
     }
 }
@@ -51,8 +59,9 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub log: Arc<dyn LogStore>,
     pub env: Env,
     pub settings: Settings,
-    pub epochs: Epochs<M>,
-    pub in_flight: InFlight<Keyed<M::Request>, M::Reply>,
+    pub writing: Writing<M>,
+    /// The workers that open further databases, which are started for the first of them.
+    openers: OnceLock<Pool>,
     /// The state machine's applied position, which may differ from openraft's (safety rule 16:
     /// repair below Raft).
     pub applied: watch::Sender<Option<EntryId>>,
@@ -63,6 +72,10 @@ pub(crate) struct LocalState<M: StateMachine> {
     /// The idempotency keys at the applied entry.
     pub keys: watch::Sender<Keys>,
     pub key_limits: KeyLimits,
+    /// The further databases at the applied entry.
+    pub catalog: watch::Sender<Catalog>,
+    /// Whether only a cut lets the applied state be checkpointed.
+    pub cut: watch::Sender<CutNeed>,
     /// The status of loads at the applied entry.
     pub loads: watch::Sender<Loads>,
     /// Whether the state is trusted.
@@ -105,19 +118,21 @@ impl<M: StateMachine> LocalState<M> {
         Arc::new(Self {
             node,
             directory,
-            epochs: Epochs::start(&env, machine.clone()),
+            writing: Writing::new(&env, machine.clone(), Origin { node, boot }),
+            openers: OnceLock::new(),
             frontier: Arc::default(),
             lease_clock: LeaseClock::new(env.clock.clone(), &settings),
             machine,
             log,
             env,
             settings,
-            in_flight: InFlight::new(Origin { node, boot }),
             applied: watch::channel(start.id).0,
             term_began: watch::channel(tokio::time::Instant::now()).0,
             metadata: watch::channel(Arc::new(start.metadata.clone())).0,
             keys: watch::channel(start.keys.clone()).0,
             key_limits,
+            catalog: watch::channel(start.catalog.clone()).0,
+            cut: watch::channel(CutNeed::None).0,
             loads: watch::channel(Loads::default()).0,
             trust: watch::channel(trust).0,
             delivered: AtomicU64::new(0),
@@ -141,9 +156,9 @@ impl<M: StateMachine> LocalState<M> {
             changed
         });
         if !serves {
-            self.epochs.shut();
+            self.writing.shut();
         } else if !served {
-            self.epochs.reopen();
+            self.writing.reopen();
         }
     }
 
@@ -260,6 +275,54 @@ impl<M: StateMachine> LocalState<M> {
     pub(crate) fn record_delivered(&self, last: Option<EntryId>) {
         let next = last.map_or(0, |last| last.index.next().0);
         self.delivered.fetch_max(next, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_bound(&self, binding: Binding) -> bool {
+        binding.id == DatabaseId::DEFAULT || self.catalog.borrow().is_bound(binding)
+    }
+
+    /// Returns the machine of any database. This call blocks.
+    pub(crate) fn machine_of(&self, id: DatabaseId) -> Result<Arc<M>, MachineError> {
+        match id {
+            DatabaseId::DEFAULT => Ok(self.machine.clone()),
+            _ => self.databases()?.open(id),
+        }
+    }
+
+    pub(super) fn databases(&self) -> Result<&dyn crate::Databases<M>, MachineError> {
+        let unsupported = || {
+            let what = std::io::Error::other("this state machine has only one database");
+            MachineError::new(what, crate::Retry::Useless)
+        };
+        self.machine.databases().ok_or_else(unsupported)
+    }
+
+    /// Opens the machine of a further database on a worker. Also returns the number of snapshots
+    /// that had been installed before. A damaged database takes this node out of service.
+    pub(crate) async fn open_machine(
+        self: &Arc<Self>,
+        id: DatabaseId,
+    ) -> Result<(Arc<M>, u64), WriteError> {
+        let start = || Pool::start(&*self.env.executor, "open", OPENERS, OPENINGS_MAX);
+        let ((sender, receiver), state) = (oneshot::channel(), self.clone());
+        let open = move || {
+            let installs = state.writing.installs();
+            let opened = state.machine_of(id);
+            if let Err(error) = &opened
+                && error.retry == crate::Retry::Useless
+                && installs == state.writing.installs()
+            {
+                state.quarantine(error);
+            }
+            // Sending fails only if the caller has stopped waiting.
+            sender.send(opened.map(|machine| (machine, installs))).ok();
+        };
+        let queued = self.openers.get_or_init(start).send(open);
+        queued.map_err(|_| WriteError::Overloaded)?;
+        let opened = receiver.await.map_err(|_| WriteError::Stopped)?;
+        opened.map_err(|error| WriteError::Failed {
+            what: error.to_string(),
+        })
     }
 
     /// Returns the stored reply of a request that was already executed at `at`.

@@ -9,6 +9,8 @@
 //! | `replace` | replacing the state in a repair, without involving Raft |
 //! | `loads` | replacing the state through the log |
 //! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
+//! | `catalog`, `tenants` | the further databases, and applying their entries |
+//! | `writing` | the leader's state of each database that it is writing |
 //! | `in_flight` | proposed entries and their waiting clients |
 //! | `commit_delay` | the adaptive group-commit delay |
 //! | `epochs` | speculative execution on the leader |
@@ -19,6 +21,7 @@
 //! | `ticker` | aligned timers for periodic tasks |
 
 mod applier;
+mod catalog;
 pub(crate) mod checkpoint;
 mod commit_delay;
 mod contact;
@@ -35,10 +38,13 @@ mod members;
 mod replace;
 mod replay;
 mod retention;
+mod tenants;
 mod ticker;
 mod trust;
+mod writing;
 
 pub(crate) use applier::{Applier, ApplyWorker, Halt, Unapplied, apply_worker, split_off_term};
+pub use catalog::Catalog;
 pub(crate) use commit_delay::CommitDelay;
 pub(crate) use contact::Contact;
 pub(crate) use envelope::{Content, Envelope, Item, Metadata, Origin};
@@ -55,5 +61,7 @@ pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
 pub(crate) use replace::Replacer;
 pub(crate) use retention::{Hold, Retention};
+pub(crate) use tenants::CutNeed;
 pub(crate) use ticker::Ticker;
 pub(crate) use trust::{Fault, Trust, TrustEvent};
+pub(crate) use writing::{WriteState, Writing};

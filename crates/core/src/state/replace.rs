@@ -86,7 +86,7 @@ impl<M: StateMachine> Replacer<M> {
     pub(crate) async fn replace(&self, sink: M::Sink) -> Result<(), MachineError> {
         let state = &self.state;
         state.update_trust(TrustEvent::Installing);
-        state.epochs.block().await;
+        state.writing.block().await;
         let installed = self.worker.call(|applier| applier.install_repair(sink));
         let installed = installed.await.unwrap_or_else(|error| Err(ended(error)));
         let event = match installed {
@@ -139,12 +139,12 @@ impl<M: StateMachine> Replacer<M> {
         let Some(term) = entries.front().map(|first| first.id.term) else {
             return Ok(());
         };
-        self.state.epochs.keep_only(term).await;
+        self.state.writing.keep_only(term).await;
         loop {
             let applied = self.worker.call(move |applier| applier.apply(entries));
             let Err(Unapplied { rest, halt }) = applied.await.map_err(ended)? else {
                 // If these entries replaced the state, new epochs are allowed again.
-                self.state.epochs.keep_only(term).await;
+                self.state.writing.keep_only(term).await;
                 return Ok(());
             };
             match halt {

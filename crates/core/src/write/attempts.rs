@@ -7,7 +7,7 @@
 //! reported as the outcome of the write.
 
 use crate::state::{Key, Keyed, LocalState};
-use crate::{Cancellation, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::{Binding, Cancellation, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 
 /// The result of a successful write.
@@ -39,12 +39,13 @@ pub(crate) struct Attempts<M: StateMachine> {
     /// The error of an earlier attempt whose outcome is unknown.
     unknown: Option<WriteError>,
     pub(crate) cancellation: Cancellation,
+    pub(crate) binding: Binding,
 }
 
 impl<M: StateMachine> Attempts<M> {
     pub(crate) fn new(
         state: &LocalState<M>,
-        request: M::Request,
+        (binding, request): (Binding, M::Request),
         key: Option<IdempotencyKey>,
         cancellation: Cancellation,
     ) -> Self {
@@ -55,11 +56,12 @@ impl<M: StateMachine> Attempts<M> {
             caller_has_key: key.is_some(),
             unknown: None,
             cancellation,
+            binding,
         };
         if let Some(key) = key {
             let encoded = attempts.encoded(state);
             let key = key.of_request(&encoded, state.applied_index());
-            attempts.cancellation.rename(key.short_name());
+            attempts.cancellation.rename(key.short_name(binding.id));
             attempts.key = Some(key);
         }
         attempts
@@ -81,7 +83,7 @@ impl<M: StateMachine> Attempts<M> {
     ) -> (Bytes, Key) {
         let encoded = self.encoded(state);
         let key = self.key.get_or_insert_with(|| gateway_key(&encoded));
-        self.cancellation.rename(key.short_name());
+        self.cancellation.rename(key.short_name(self.binding.id));
         (encoded, key.clone())
     }
 
@@ -90,7 +92,7 @@ impl<M: StateMachine> Attempts<M> {
         &mut self,
         state: &LocalState<M>,
     ) -> Result<Keyed<M::Request>, WriteError> {
-        let key = self.key.clone();
+        let key = self.key.clone().map(|key| key.within(self.binding.id));
         let request = match (self.request.take(), &self.encoded) {
             (Some(request), _) => Ok(request),
             (None, Some(encoded)) => state.machine.decode_request(encoded),
@@ -107,6 +109,7 @@ impl<M: StateMachine> Attempts<M> {
             key,
             follows: false,
             cancellation: self.cancellation.clone(),
+            binding: self.binding,
         })
     }
 

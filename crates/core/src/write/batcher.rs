@@ -3,31 +3,34 @@
 //! The batch therefore includes all requests that arrived while the previous batch was running, and
 //! the writer is never idle between the two.
 
-use crate::state::LocalState;
 use crate::state::in_flight::{Claims, reply_to};
 use crate::state::keys::KeyOutcome;
+use crate::state::{LocalState, WriteState};
 use crate::write::counters::Counters;
 use crate::write::queue::return_request;
 use crate::write::requests::{BatchOf, ClientOf, KeyedOf, Requests};
+use crate::write::writers::Writer;
 use crate::{StateMachine, WriteError};
 use std::sync::Arc;
 
 /// Takes batches from the write queue.
 pub(crate) struct Batcher<M: StateMachine> {
     state: Arc<LocalState<M>>,
+    database: Arc<WriteState<M>>,
     queue: Arc<Requests<M>>,
     counters: Arc<Counters>,
 }
 
 impl<M: StateMachine> Batcher<M> {
-    pub(crate) fn new(
+    pub(super) fn new(
         state: Arc<LocalState<M>>,
-        queue: Arc<Requests<M>>,
+        writer: &Writer<M>,
         counters: Arc<Counters>,
     ) -> Self {
         Self {
             state,
-            queue,
+            database: writer.database.clone(),
+            queue: writer.queue.clone(),
             counters,
         }
     }
@@ -52,7 +55,7 @@ impl<M: StateMachine> Batcher<M> {
     fn claimed(&self, taken: Vec<(ClientOf<M>, KeyedOf<M>)>) -> (BatchOf<M>, Claims) {
         let (mut batch, mut claims) = (
             Vec::with_capacity(taken.len()),
-            self.state.in_flight.claims(),
+            self.database.in_flight.claims(),
         );
         let newest = self.state.log.state().last.map(|id| id.index);
         let mut rejected = false;
@@ -78,6 +81,10 @@ impl<M: StateMachine> Batcher<M> {
                 Some(KeyOutcome::Refused(error)) => {
                     rejected = true;
                     reply_to(client, Err(error));
+                }
+                _ if is_free && !self.state.is_bound(keyed.binding) => {
+                    rejected = true;
+                    return_request(client, keyed, &WriteError::Unbound);
                 }
                 _ if is_free => {
                     batch.push(((client, keyed.key), (keyed.request, keyed.cancellation)));

@@ -9,7 +9,8 @@ use crate::log_store::ENTRY_FRAME_BYTES;
 use crate::state::{Content, LoadEnd};
 use crate::write::Writes;
 use crate::write::proposer::proposal_error_to_write_error;
-use crate::{EntryId, StateMachine, WriteError, codec};
+use crate::write::writers::Writer;
+use crate::{Binding, DatabaseId, EntryId, StateMachine, Term, WriteError, codec};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ impl<M: StateMachine> Writes<M> {
     /// See [`Member::load_part`](crate::Member::load_part).
     pub(crate) async fn load_part(
         &self,
+        binding: Binding,
         load: u64,
         part: u32,
         chunks: &[Bytes],
@@ -38,17 +40,16 @@ impl<M: StateMachine> Writes<M> {
         if part == 1 && staged.is_some_and(|(staged, _)| staged != load) {
             return Err(WriteError::Overloaded);
         }
-        let exclusive = base.is_some();
-        let content = Content::Load {
-            load,
-            part,
-            exclusive,
-        };
+        let content = Content::load(binding.id, load, part, base.is_some());
+        let writer = self.bound_writer(binding).await?;
         let _pause = match base.filter(|_| part == 1) {
             Some(base) => {
-                let pause = self.queue.pause();
-                self.drained().await;
-                let now = self.state.machine.checksum_at(self.state.applied_index());
+                let pause = writer.queue.pause();
+                writer.drained().await;
+                let now = match self.state.machine.databases() {
+                    Some(databases) => Some(databases.summary(binding.id).checksum),
+                    None => self.state.machine.checksum_at(self.state.applied_index()),
+                };
                 if now != Some(base) {
                     return Err(WriteError::Conflict);
                 }
@@ -66,6 +67,7 @@ impl<M: StateMachine> Writes<M> {
     /// See [`Member::load_end`](crate::Member::load_end).
     pub(crate) async fn load_end(
         self: &Arc<Self>,
+        binding: Binding,
         load: u64,
         parts: u32,
     ) -> Result<EntryId, WriteError> {
@@ -73,12 +75,26 @@ impl<M: StateMachine> Writes<M> {
         let writes = self.clone();
         // Run in a separate task, which continues if the caller is cancelled.
         self.tasks.spawn(async move {
-            sender.send(writes.replace(load, parts).await).ok();
+            sender.send(writes.replace(binding, load, parts).await).ok();
         });
         receiver.await.unwrap_or(Err(WriteError::Stopped))
     }
 
-    async fn replace(&self, load: u64, parts: u32) -> Result<EntryId, WriteError> {
+    async fn bound_writer(&self, binding: Binding) -> Result<Arc<Writer<M>>, WriteError> {
+        match self.raft.leader_term() {
+            _ if binding.id == DatabaseId::DEFAULT => Ok(self.writers.default.clone()),
+            None => Err(self.not_leader()),
+            Some(_) if self.state.is_bound(binding) => self.writers.get(binding.id).await,
+            Some(_) => Err(WriteError::Unbound),
+        }
+    }
+
+    async fn replace(
+        &self,
+        binding: Binding,
+        load: u64,
+        parts: u32,
+    ) -> Result<EntryId, WriteError> {
         if let Some((finished, LoadEnd::Replaced(at))) = self.state.loads.borrow().finished
             && finished == load
         {
@@ -95,8 +111,9 @@ impl<M: StateMachine> Writes<M> {
             .map_err(|error| WriteError::Failed {
                 what: error.to_string(),
             })?;
-        let _pause = self.queue.pause();
-        self.drained().await;
+        let writer = self.bound_writer(binding).await?;
+        let _pause = writer.queue.pause();
+        writer.drained().await;
         self.propose_internal(Content::Replace { load, parts }, &[])
             .await?;
         match self.state.loads.borrow().finished {
@@ -114,6 +131,16 @@ impl<M: StateMachine> Writes<M> {
     ) -> Result<EntryId, WriteError> {
         let term = self.raft.leader_term().filter(|_| self.state.serves());
         let term = term.ok_or_else(|| self.not_leader())?;
+        self.propose_in(term, content, body).await
+    }
+
+    /// Like [`propose_internal`](Self::propose_internal), but only in `term`.
+    pub(super) async fn propose_in(
+        &self,
+        term: Term,
+        content: Content,
+        body: &[u8],
+    ) -> Result<EntryId, WriteError> {
         if !self
             .state
             .log
@@ -121,7 +148,13 @@ impl<M: StateMachine> Writes<M> {
         {
             return Err(WriteError::DiskFull);
         }
+        // The end of a load can be a cut too.
+        let between_split_sets = match content {
+            Content::Cut | Content::Replace { .. } => Some(self.writers.split_set.lock().await),
+            _ => None,
+        };
         let proposal = self.raft.propose_own(term, content, body).await;
+        drop(between_split_sets);
         let mut proposal = proposal.ok_or(WriteError::Stopped)?;
         let applied = proposal.applied().await;
         applied.map_err(|error| proposal_error_to_write_error(self.state.node, error))

@@ -6,11 +6,14 @@
 //! | `ordered` | ordered batches of writes in one entry |
 //! | `pending` | tracking pending writes for shutdown |
 //! | `queue`, `requests`, `proposer`, `batcher` | queueing and group commit |
+//! | `writers` | the queue and the proposer of each database |
+//! | `catalog` | changes of the catalog, and cuts |
 //! | `load` | replacing the cluster's whole state |
 //! | `reserve` | transactions with exclusive use of the writer |
 
 mod attempts;
 mod batcher;
+mod catalog;
 mod counters;
 mod load;
 mod ordered;
@@ -19,6 +22,7 @@ mod proposer;
 mod queue;
 mod requests;
 mod reserve;
+mod writers;
 mod writes;
 
 pub use attempts::Written;
@@ -26,5 +30,6 @@ pub(crate) use counters::Counters;
 pub(crate) use proposer::Proposer;
 pub use queue::WriterHolder;
 pub use reserve::{CommitOutcome, PendingStep, ReserveOptions, Reserved};
+pub(crate) use writers::Writers;
 pub use writes::Route;
 pub(crate) use writes::Writes;

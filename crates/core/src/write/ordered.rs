@@ -9,7 +9,7 @@ use crate::peers::{PeerError, PeerRequest, PeerResponse};
 use crate::state::{Done, Key, Keyed, QueueResponse};
 use crate::write::writes::{call_error_to_write_error, leader_wait_ms};
 use crate::write::{Writes, Written};
-use crate::{IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::{Binding, DatabaseId, IdempotencyKey, NodeId, StateMachine, WriteError};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,6 +21,7 @@ impl<M: StateMachine> Writes<M> {
     /// See [`Member::write_batch`](crate::Member::write_batch).
     pub(crate) async fn write_batch(
         &self,
+        binding: Binding,
         mut writes: Vec<(M::Request, IdempotencyKey)>,
         accepts_batches: impl FnOnce(NodeId) -> bool,
         wait_max: Duration,
@@ -41,7 +42,7 @@ impl<M: StateMachine> Writes<M> {
         let Some(leader) = self.raft.remote_leader() else {
             let keys: Vec<Key> = writes.iter().map(|write| encode(write).1).collect();
             let requests = writes.into_iter().map(|(request, _)| request).zip(keys);
-            let results = self.write_batch_here(requests.collect(), since, deadline);
+            let results = self.write_batch_here(binding, requests.collect(), since, deadline);
             let own = |result: Result<_, _>| result.map(|done| self.own(done));
             return results.await.into_iter().map(own).collect();
         };
@@ -49,22 +50,32 @@ impl<M: StateMachine> Writes<M> {
             writes.truncate(1);
         }
         let writes = writes.iter().map(encode).collect();
-        self.forward_batch(leader, writes, deadline).await
+        self.forward_batch(leader, binding, writes, deadline).await
     }
 
     async fn forward_batch(
         &self,
         leader: NodeId,
+        binding: Binding,
         mut writes: Vec<(Bytes, Key)>,
         deadline: Instant,
     ) -> Results<Written<M::Reply>> {
         let count = writes.len();
         if count == 1 {
-            let (request, key) = writes.remove(0);
-            return vec![self.forward(leader, request, key, deadline).await];
+            return vec![
+                self.forward(leader, binding, writes.remove(0), deadline)
+                    .await,
+            ];
         }
         let wait_ms = leader_wait_ms(deadline);
-        let request = PeerRequest::WriteBatch { writes, wait_ms };
+        let request = match binding.id {
+            DatabaseId::DEFAULT => PeerRequest::WriteBatch { writes, wait_ms },
+            _ => PeerRequest::DatabaseWriteBatch {
+                binding,
+                writes,
+                wait_ms,
+            },
+        };
         let error = match self.peers.call_leader(leader, request, deadline).await {
             Ok(PeerResponse::BatchWritten(results)) if (1..=count).contains(&results.len()) => {
                 let decode = |result| self.decode_result(leader, result);
@@ -79,6 +90,7 @@ impl<M: StateMachine> Writes<M> {
     /// Proposes a batch on this node, up to the first write that is too large.
     pub(crate) async fn write_batch_here(
         &self,
+        binding: Binding,
         writes: Vec<(M::Request, Key)>,
         since: Instant,
         deadline: Instant,
@@ -86,18 +98,22 @@ impl<M: StateMachine> Writes<M> {
         if !self.state.serves() {
             return vec![Err(self.not_leader())];
         }
+        let writer = match self.writers.get(binding.id).await {
+            Ok(writer) => writer,
+            Err(error) => return vec![Err(error)],
+        };
         let mut requests = Vec::with_capacity(writes.len());
         for (request, key) in writes {
             let bytes = self.state.machine.request_bytes(&request);
             let follows = !requests.is_empty();
-            match self.queue.check_size(bytes) {
-                Ok(()) => requests.push((Keyed::new(request, key, follows), bytes)),
+            match writer.queue.check_size(bytes) {
+                Ok(()) => requests.push((Keyed::new(request, key, follows, binding), bytes)),
                 Err(_) if follows => break,
                 Err(error) => return vec![Err(error)],
             }
-            self.state.in_flight.commit_delay.record_request();
+            writer.database.in_flight.commit_delay.record_request();
         }
-        let tickets = match self.queue.push_all(requests) {
+        let tickets = match writer.queue.push_all(requests) {
             Ok(tickets) => tickets,
             Err(error) => return vec![Err(error)],
         };

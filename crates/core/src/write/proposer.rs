@@ -32,22 +32,22 @@
 //! | stopped after submission | `Unknown` |
 
 use crate::log_store::ENTRY_FRAME_BYTES;
-use crate::raft::{Proposal, ProposalError, Raft, StepDown, Tasks};
-use crate::read::Rounds;
+use crate::raft::{Proposal, ProposalError, Raft};
 use crate::state::epochs::Running;
 use crate::state::in_flight::{Batch, Claims, reply_to};
-use crate::state::{BatchResult, Content, Done, Envelope, Item, Key, LocalState};
-use crate::write::Writes;
+use crate::state::{BatchResult, Content, Done, Envelope, Item, Key, LocalState, WriteState};
 use crate::write::batcher::Batcher;
-use crate::write::counters::Counters;
 use crate::write::requests::{ClientOf, Requests, Waiting};
-use crate::{EntryId, EpochEnd, EpochId, NodeId, Retry, Sealed, StateMachine, Step, WriteError};
+use crate::write::writers::{Writer, Writers};
+use crate::{
+    DatabaseId, EntryId, EpochEnd, EpochId, NodeId, Retry, Sealed, StateMachine, Step, WriteError,
+};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// Maximum size of a command. A frame can hold a command of this size and its envelope with a wide
 /// margin.
@@ -67,52 +67,41 @@ struct Round<M: StateMachine> {
     running: Running<Waiting<M>, M::Reply, Claims>,
 }
 
-/// The single task that proposes client requests.
+/// The task that proposes the client requests of one database.
 pub(crate) struct Proposer<M: StateMachine> {
     pub(super) raft: Raft<M>,
     pub(super) state: Arc<LocalState<M>>,
+    pub(super) database: Arc<WriteState<M>>,
     pub(super) queue: Arc<Requests<M>>,
-    /// The rounds that confirm this node's leadership.
-    pub(super) confirmations: Rounds,
-    step_down: StepDown,
+    pub(super) writers: Arc<Writers<M>>,
     batcher: Arc<Batcher<M>>,
     /// Whether a second batch may be queued while one is running.
     queues_ahead: bool,
-    tasks: Tasks,
-    /// Number of commands sealed by this process.
-    sequence: u64,
-    /// Number of epochs begun by this process.
-    epochs: u64,
 }
 
 impl<M: StateMachine> Proposer<M> {
-    pub(crate) fn new(
-        writes: &Writes<M>,
-        counters: Arc<Counters>,
-        confirmations: Rounds,
-        step_down: StepDown,
-        tasks: Tasks,
-    ) -> Self {
-        let (state, queue) = (writes.state.clone(), writes.queue.clone());
+    pub(super) fn new(writers: &Arc<Writers<M>>, writer: &Writer<M>) -> Self {
+        let state = writers.raft.state().clone();
         Self {
-            raft: writes.raft.clone(),
-            confirmations,
-            step_down,
-            batcher: Arc::new(Batcher::new(state.clone(), queue.clone(), counters)),
+            raft: writers.raft.clone(),
+            database: writer.database.clone(),
+            queue: writer.queue.clone(),
+            writers: writers.clone(),
+            batcher: Arc::new(Batcher::new(
+                state.clone(),
+                writer,
+                writers.counters.clone(),
+            )),
             queues_ahead: state.machine.executes_ahead(),
             state,
-            queue,
-            tasks,
-            sequence: 0,
-            epochs: 0,
         }
     }
 
-    /// Runs the proposer until its task is aborted.
-    pub(crate) async fn run(mut self) {
+    /// Runs the proposer until its task is aborted, or until its writer is removed.
+    pub(super) async fn run(mut self) {
         let slots = Arc::new(Semaphore::new(self.state.settings.in_flight_entries_max));
         let mut round = None;
-        loop {
+        while round.is_some() || self.wait_for_work().await {
             round = match round {
                 None => self.start_first(&slots).await,
                 Some(round) => self.finish_and_start_next(round, &slots).await,
@@ -120,10 +109,26 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
+    /// Waits until an item can be taken from the queue. Returns false if the writer was removed.
+    async fn wait_for_work(&self) -> bool {
+        if self.database.id == DatabaseId::DEFAULT {
+            self.queue.filled().await;
+            return true;
+        }
+        while timeout(self.writers.idle_max(), self.queue.filled())
+            .await
+            .is_err()
+        {
+            if self.writers.retire(&self.database).await {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Starts the oldest queued work while the writer is idle: either a batch or an interactive
     /// transaction.
     async fn start_first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
-        self.queue.filled().await;
         if !self.queue.is_exclusive_next(|_| true) {
             self.wait_for_batch().await;
         }
@@ -132,7 +137,7 @@ impl<M: StateMachine> Proposer<M> {
             drop(ready);
             // If leadership was transferred, the next iteration returns the queued requests for
             // forwarding.
-            if !self.step_down.request().await {
+            if !self.writers.step_down.request().await {
                 self.queue.return_all(&WriteError::DiskFull);
             }
             return None;
@@ -142,9 +147,9 @@ impl<M: StateMachine> Proposer<M> {
                 None => return Some(self.start_round(slot, epoch)),
                 Some(first) => self.run_reservations(slots, slot, epoch, first).await,
             },
-            Err(leader) => {
+            Err(error) => {
                 self.end_epoch().await;
-                self.queue.return_all(&WriteError::NotLeader { leader });
+                self.queue.return_all(&error);
             }
         }
         None
@@ -167,7 +172,7 @@ impl<M: StateMachine> Proposer<M> {
         };
         if let Some((batch_result, keys)) = result {
             let was_collected = keys.is_some();
-            let keys = keys.unwrap_or_else(|| self.state.in_flight.claims());
+            let keys = keys.unwrap_or_else(|| self.database.in_flight.claims());
             self.propose(round.slot, round.epoch, batch_result, keys)
                 .await;
             if was_collected {
@@ -179,7 +184,7 @@ impl<M: StateMachine> Proposer<M> {
 
     /// Waits for the group-commit delay.
     async fn wait_for_batch(&self) {
-        let in_flight = &self.state.in_flight;
+        let in_flight = &self.database.in_flight;
         in_flight
             .commit_delay
             .wait_for_batch(in_flight.count())
@@ -199,7 +204,10 @@ impl<M: StateMachine> Proposer<M> {
     fn start_round(&self, slot: OwnedSemaphorePermit, epoch: EpochId) -> Round<M> {
         let batcher = self.batcher.clone();
         let keyed = |(_, key): &Waiting<M>| key.is_some();
-        let running = self.state.epochs.run(epoch, move || batcher.next(), keyed);
+        let running = self
+            .database
+            .epochs
+            .run(epoch, move || batcher.next(), keyed);
         Round {
             epoch,
             slot,
@@ -207,18 +215,21 @@ impl<M: StateMachine> Proposer<M> {
         }
     }
 
-    /// Acquires a slot and a live epoch. If this node is not the leader, the error contains the
-    /// current leader, if known.
+    /// Acquires a slot and a live epoch. The error is for the queued requests.
     async fn slot_and_epoch(
         &mut self,
         slots: &Arc<Semaphore>,
-    ) -> Result<(OwnedSemaphorePermit, EpochId), Option<NodeId>> {
+    ) -> Result<(OwnedSemaphorePermit, EpochId), WriteError> {
         let (node, raft) = (self.state.node, self.raft.clone());
+        let not_leader = |leader| WriteError::NotLeader { leader };
         loop {
             if !self.state.serves() {
-                return Err(None);
+                return Err(not_leader(None));
             }
-            let term = raft.leader_term().ok_or_else(|| raft.view().leader)?;
+            let term = (raft.leader_term()).ok_or_else(|| not_leader(raft.view().leader))?;
+            if self.database.epochs.is_forbidden() {
+                return Err(WriteError::Unbound);
+            }
             let free = slots.clone().acquire_owned();
             tokio::select! {
                 biased;
@@ -236,7 +247,7 @@ impl<M: StateMachine> Proposer<M> {
     /// Returns the live epoch for the term of `wanted`, beginning one if necessary. Returns `None`
     /// if that fails, in which case the caller must check leadership again.
     async fn epoch(&mut self, wanted: EpochId) -> Option<EpochId> {
-        let live = self.state.epochs.current();
+        let live = self.database.epochs.current();
         if live.is_some_and(|live| live.term == wanted.term) {
             return live;
         }
@@ -246,13 +257,12 @@ impl<M: StateMachine> Proposer<M> {
             () = raft.wait_for_leadership_loss(wanted.term) => return None,
             () = self.may_begin(wanted) => {}
         }
-        self.epochs += 1;
         let id = EpochId {
-            epoch: self.epochs,
+            epoch: self.state.writing.next_epoch(),
             ..wanted
         };
-        if self.state.epochs.begin(id).await {
-            self.state.in_flight.begin_epoch();
+        if self.database.epochs.begin(id).await {
+            self.database.in_flight.begin_epoch();
             return Some(id);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -270,14 +280,14 @@ impl<M: StateMachine> Proposer<M> {
             let term_began = *self.state.term_began.borrow();
             self.queue.wait_for_reclaim(wanted.term, term_began).await;
         }
-        let mut in_flight = self.state.in_flight.count();
+        let mut in_flight = self.database.in_flight.count();
         in_flight.wait_for(|count| *count == 0).await.ok();
         self.state.wait_for_cluster_id().await;
     }
 
     async fn end_epoch(&self) {
-        if let Some(live) = self.state.epochs.current() {
-            self.state.epochs.end(live).await;
+        if let Some(live) = self.database.epochs.current() {
+            self.database.epochs.end(live).await;
         }
     }
 
@@ -288,7 +298,7 @@ impl<M: StateMachine> Proposer<M> {
         batch_result: BatchResult<Waiting<M>, M::Reply>,
         keys: Claims,
     ) {
-        let is_over = self.state.epochs.current() != Some(epoch);
+        let is_over = self.database.epochs.current() != Some(epoch);
         let sealed = match batch_result.sealed {
             // Invariant 2: the batch was computed on top of a rejected command.
             _ if is_over => return not_proposed::<M>(batch_result.steps),
@@ -320,15 +330,15 @@ impl<M: StateMachine> Proposer<M> {
         if let Some(sealed) = sealed
             && let Some(slot) = spare.take()
         {
-            let first = self.sequence + 1;
-            self.sequence = first + u64::from(sealed.parts_left);
+            let parts_left = u64::from(sealed.parts_left);
+            let first = self.state.writing.next_sequence(parts_left + 1);
             // The last part of a split set decides its outcome (safety rule 26: split page sets).
             let batch = Batch {
                 clients,
                 keys,
                 slot,
             };
-            self.state.in_flight.insert(self.sequence, batch);
+            self.database.in_flight.insert(first + parts_left, batch);
             proposal = Some((first, sealed));
         }
         self.hold_replies(epoch, entryless, spare);
@@ -363,7 +373,7 @@ impl<M: StateMachine> Proposer<M> {
             }
             EpochEnd::Failed(error) => self.state.quarantine(&error),
         }
-        self.state.epochs.end(epoch).await;
+        self.database.epochs.end(epoch).await;
     }
 
     /// Holds back the replies of requests that needed no log entry (safety rule 25: confirmed
@@ -385,7 +395,7 @@ impl<M: StateMachine> Proposer<M> {
         }
         let confirmation = self.confirmation(epoch);
         let state = self.state.clone();
-        self.tasks.spawn(async move {
+        self.writers.tasks.spawn(async move {
             let confirmation = confirmation.await;
             let at = *state.applied.borrow();
             for (reply, client) in entryless {
@@ -402,8 +412,8 @@ impl<M: StateMachine> Proposer<M> {
     /// Returns a future that reports whether the results computed so far may be sent to clients.
     /// The confirmation round starts with this call.
     fn confirmation(&self, epoch: EpochId) -> impl Future<Output = bool> + Send + use<M> {
-        let mut base = self.state.in_flight.after_newest();
-        let confirmed = self.confirmations.join();
+        let mut base = self.database.in_flight.after_newest();
+        let confirmed = self.writers.confirmations.join();
         let state = self.state.clone();
         async move {
             let done = base.is_applied().await;
@@ -417,6 +427,10 @@ impl<M: StateMachine> Proposer<M> {
     /// 26: split page sets), because this task submits nothing else in the meantime.
     async fn submit_parts(&self, epoch: EpochId, first: u64, mut items: Vec<Item>, sealed: Sealed) {
         let last = first + u64::from(sealed.parts_left);
+        let _only_split_set = match last > first {
+            true => Some(self.writers.split_set.lock().await),
+            false => None,
+        };
         let mut proposals = VecDeque::new();
         let mut next = Some(sealed.body);
         let mut refused = WriteError::NotDone;
@@ -432,7 +446,7 @@ impl<M: StateMachine> Proposer<M> {
                 .log
                 .has_room(pending * (body.len() as u64 + ENTRY_FRAME_BYTES))
             {
-                self.state.epochs.end(epoch).await;
+                self.database.epochs.end(epoch).await;
                 (next, refused) = (None, WriteError::DiskFull);
                 break;
             }
@@ -442,7 +456,7 @@ impl<M: StateMachine> Proposer<M> {
                 Vec::new()
             };
             let Some(proposal) = self.submit(epoch, sequence, items, &body).await else {
-                self.state.in_flight.fail(last, &WriteError::Stopped);
+                self.database.in_flight.fail(last, &WriteError::Stopped);
                 return;
             };
             proposals.push_back(proposal);
@@ -451,9 +465,9 @@ impl<M: StateMachine> Proposer<M> {
                 _ => self.next_part(epoch, &mut proposals).await,
             };
         }
-        let (state, cut) = (self.state.clone(), next.is_none().then_some(refused));
-        self.tasks
-            .spawn(async move { watch_proposals(&state, epoch, last, proposals, cut).await });
+        let (database, cut) = (self.database.clone(), next.is_none().then_some(refused));
+        let watch = async move { watch_proposals(&database, epoch, last, proposals, cut).await };
+        self.writers.tasks.spawn(watch);
     }
 
     /// Submits one command to Raft. Returns `None` if Raft has stopped.
@@ -469,9 +483,9 @@ impl<M: StateMachine> Proposer<M> {
             "the mode must split larger commands"
         );
         let envelope = Envelope {
-            origin: self.state.in_flight.origin(),
+            origin: self.state.writing.origin(),
             sequence,
-            content: Content::Requests { items },
+            content: Content::requests(self.database.id, items),
         };
         self.raft.propose(epoch.term, envelope.seal(body)).await
     }
@@ -493,11 +507,11 @@ impl<M: StateMachine> Proposer<M> {
                 }
             };
             if refused {
-                self.state.epochs.end(epoch).await;
+                self.database.epochs.end(epoch).await;
                 return None;
             }
         }
-        match self.state.epochs.next_part(epoch).await {
+        match self.database.epochs.next_part(epoch).await {
             Ok(part) => Some(part.body),
             Err(end) => {
                 self.handle_epoch_end(epoch, end).await;
@@ -520,7 +534,7 @@ pub(super) fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Repl
 /// Waits for the proposals of one set, and fails its clients unless the apply worker has responded
 /// to them. If the last part was never submitted, `cut` gives the reason.
 async fn watch_proposals<M: StateMachine>(
-    state: &LocalState<M>,
+    state: &WriteState<M>,
     epoch: EpochId,
     last: u64,
     proposals: VecDeque<Proposal>,
@@ -531,7 +545,7 @@ async fn watch_proposals<M: StateMachine>(
         let applied = proposal.applied().await;
         outcome = applied
             .map(|_at| ())
-            .map_err(|error| proposal_error_to_write_error(state.node, error));
+            .map_err(|error| proposal_error_to_write_error(epoch.node, error));
         if outcome.is_err() {
             state.epochs.end(epoch).await;
         }

@@ -19,8 +19,11 @@ use crate::state::keys::KeyOutcome;
 use crate::state::{Done, Key, Keyed, LocalState, QueueResponse};
 use crate::write::attempts::{Attempts, Written};
 use crate::write::pending::PendingWrites;
-use crate::write::requests::{Requests, ResponseOf};
-use crate::{Cancellation, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError};
+use crate::write::requests::ResponseOf;
+use crate::write::writers::{Writer, Writers};
+use crate::{
+    Binding, Cancellation, DatabaseId, EntryId, IdempotencyKey, NodeId, StateMachine, WriteError,
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +50,7 @@ pub(crate) struct Writes<M: StateMachine> {
     pub(super) raft: Raft<M>,
     pub(super) state: Arc<LocalState<M>>,
     pub(super) peers: Arc<Peers<M>>,
-    pub(crate) queue: Arc<Requests<M>>,
+    pub(crate) writers: Arc<Writers<M>>,
     pub(crate) pending: PendingWrites,
     /// Number of gateway keys that this node has generated for forwarded writes.
     gateway_keys: AtomicU64,
@@ -55,10 +58,11 @@ pub(crate) struct Writes<M: StateMachine> {
 }
 
 impl<M: StateMachine> Writes<M> {
-    pub(crate) fn new(raft: Raft<M>, peers: Arc<Peers<M>>, tasks: Tasks) -> Self {
+    pub(crate) fn new(writers: Arc<Writers<M>>, peers: Arc<Peers<M>>) -> Self {
+        let (raft, tasks) = (writers.raft.clone(), writers.tasks.clone());
         let state = raft.state().clone();
         Self {
-            queue: Arc::new(Requests::<M>::new(&state.settings)),
+            writers,
             raft,
             state,
             peers,
@@ -70,14 +74,20 @@ impl<M: StateMachine> Writes<M> {
 
     /// See [`Member::cancel_queued`](crate::Member::cancel_queued).
     pub(crate) fn cancel_queued(&self, name: u64) -> bool {
+        let mut writers = self.writers.all().into_iter();
+        writers.any(|writer| self.cancel_in(&writer, name))
+    }
+
+    fn cancel_in(&self, writer: &Writer<M>, name: u64) -> bool {
+        let (queue, in_flight) = (&writer.queue, &writer.database.in_flight);
         let mut is_canceled = false;
         let named = |queued: &Keyed<M::Request>| {
             (queued.cancellation.name() == name).then(|| queued.key.clone())
         };
-        for (number, key) in self.queue.find(named) {
+        for (number, key) in queue.find(named) {
             // A retry keeps waiting for the outcome of the attempt that is already running.
-            let is_retry = (key.as_ref()).is_some_and(|key| self.state.in_flight.is_claimed(key));
-            if !is_retry && let Some(client) = self.queue.withdraw(number) {
+            let is_retry = (key.as_ref()).is_some_and(|key| in_flight.is_claimed(key));
+            if !is_retry && let Some(client) = queue.withdraw(number) {
                 let outcome =
                     self.outcome_without_proposal(key.as_ref(), Cancellation::withdrawn());
                 is_canceled |= outcome
@@ -89,18 +99,10 @@ impl<M: StateMachine> Writes<M> {
         is_canceled
     }
 
-    /// Waits until no proposal of this node is in flight. The caller must have paused the queue.
-    pub(crate) async fn drained(&self) {
-        self.queue.wait_until_submitted().await;
-        let mut in_flight = self.state.in_flight.count();
-        // This cannot fail, because `state` owns the sender.
-        in_flight.wait_for(|count| *count == 0).await.ok();
-    }
-
     /// See [`Member::write_keyed`](crate::Member::write_keyed).
     pub(crate) async fn write(
         &self,
-        request: M::Request,
+        request: (Binding, M::Request),
         key: Option<IdempotencyKey>,
         route: Route,
         wait_max: Duration,
@@ -149,7 +151,9 @@ impl<M: StateMachine> Writes<M> {
         if let Some(leader) = elsewhere.filter(|_| route == Route::Forward) {
             let (request, key) =
                 attempts.forwarded(&self.state, |encoded| self.gateway_key(encoded));
-            return self.forward(leader, request, key, deadline).await;
+            return self
+                .forward(leader, attempts.binding, (request, key), deadline)
+                .await;
         }
         let request = attempts.proposed(&self.state)?;
         match self.propose(request, since, deadline).await {
@@ -190,7 +194,7 @@ impl<M: StateMachine> Writes<M> {
     /// Generates a gateway key (safety rule 30: internal retries).
     pub(super) fn gateway_key(&self, request: &[u8]) -> Key {
         let counter = self.gateway_keys.fetch_add(1, Ordering::Relaxed);
-        let origin = self.state.in_flight.origin();
+        let origin = self.state.writing.origin();
         let name = (origin.node.get(), origin.boot, counter);
         Key::of_gateway(name, request, self.state.applied_index())
     }
@@ -207,9 +211,15 @@ impl<M: StateMachine> Writes<M> {
         }
         let bytes = self.state.machine.request_bytes(&request.request);
         let busy_max = self.state.machine.busy_timeout(&request.request);
-        self.state.in_flight.commit_delay.record_request();
         let key = request.key.clone();
-        let ticket = match self.queue.push(request, bytes) {
+        let writer = match self.writers.get(request.binding.id).await {
+            Ok(writer) => writer,
+            Err(error) => {
+                return QueueResponse::Outcome(self.outcome_without_proposal(key.as_ref(), error));
+            }
+        };
+        writer.database.in_flight.commit_delay.record_request();
+        let ticket = match writer.queue.push(request, bytes) {
             Ok(ticket) => ticket,
             Err(error) => return QueueResponse::Outcome(Err(error)),
         };
@@ -281,15 +291,23 @@ impl<M: StateMachine> Writes<M> {
     pub(super) async fn forward(
         &self,
         leader: NodeId,
-        request: Bytes,
-        key: Key,
+        binding: Binding,
+        (request, key): (Bytes, Key),
         deadline: Instant,
     ) -> Result<Written<M::Reply>, WriteError> {
         let wait_ms = leader_wait_ms(deadline);
-        let request = PeerRequest::Write {
-            request,
-            key,
-            wait_ms,
+        let request = match binding.id {
+            DatabaseId::DEFAULT => PeerRequest::Write {
+                request,
+                key,
+                wait_ms,
+            },
+            _ => PeerRequest::DatabaseWrite {
+                binding,
+                request,
+                key,
+                wait_ms,
+            },
         };
         let response = self.peers.call_leader(leader, request, deadline).await;
         match response.map_err(|error| call_error_to_write_error(&error))? {

@@ -5,7 +5,7 @@
 
 use super::running::{Running, Tracker};
 use super::texts::Texts;
-use sqlrep_core::{Cancellation, IdempotencyKey, WriteError};
+use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, WriteError};
 use sqlrep_service::Executed;
 use sqlrep_service::monitor::ActivityKind;
 use sqlrep_sql::Request;
@@ -54,8 +54,8 @@ impl QueuedWrite {
     }
 
     /// Records that the write is being submitted. Returns false if it was canceled instead.
-    pub(crate) fn begin_attempt(&self, key: &IdempotencyKey) -> bool {
-        self.running.cancellation.name_after(key);
+    pub(crate) fn begin_attempt(&self, key: &IdempotencyKey, database: DatabaseId) -> bool {
+        self.running.cancellation.name_after(key, database);
         let mut progress = self.progress();
         if *progress == Progress::Waiting {
             *progress = Progress::Submitted;

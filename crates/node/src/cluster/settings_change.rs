@@ -49,10 +49,19 @@ impl SettingsChanges {
         values: &Values,
         wait_max: Duration,
     ) -> Result<Values, AdminError> {
+        self.edit(|current| current.with(values), wait_max).await
+    }
+
+    /// Replaces the settings with those that `edit` derives from them.
+    pub(crate) async fn edit(
+        &self,
+        edit: impl FnOnce(&StoredSettings) -> Result<StoredSettings, NodeError>,
+        wait_max: Duration,
+    ) -> Result<Values, AdminError> {
         let from = self.peers.member.status().settings;
         let rejected = |error: NodeError| AdminError::Refused(error.to_string());
         let current = StoredSettings::decode(&from).map_err(rejected)?;
-        let changed = current.with(values).map_err(rejected)?;
+        let changed = edit(&current).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);

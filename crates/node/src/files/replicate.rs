@@ -67,13 +67,15 @@ impl Attempts {
             WriteError::Conflict => Next::Fail(FileError::Conflict),
             WriteError::Failed { .. } if self.unknown.is_none() => Next::Restart,
             // A leader forgets the outcome of a load when it restarts or sees another load.
-            WriteError::Failed { .. } if self.rechecks < RECHECKS_MAX => {
+            // It may also lag behind this node's catalog.
+            WriteError::Failed { .. } | WriteError::Unbound if self.rechecks < RECHECKS_MAX => {
                 self.rechecks += 1;
                 Next::Retry
             }
-            WriteError::Failed { .. } | WriteError::Stopped | WriteError::Unsupported { .. } => {
-                Next::Fail(self.give_up(failed(error)))
-            }
+            WriteError::Failed { .. }
+            | WriteError::Unbound
+            | WriteError::Stopped
+            | WriteError::Unsupported { .. } => Next::Fail(self.give_up(failed(error))),
             _ if is_overdue => Next::Fail(self.give_up(failed(error))),
             _ => Next::Retry,
         }
@@ -206,7 +208,7 @@ impl Replicator {
     /// Replaces the cluster's database on all nodes. If `base` is set, the new database was derived
     /// from the state with that checksum, and the load fails if anything else is written in the
     /// meantime.
-    pub(super) async fn replicate(
+    pub(crate) async fn replicate(
         &self,
         mut chunks: DatabaseChunks,
         base: Option<u64>,

@@ -6,13 +6,13 @@ use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::cluster::{Members, Probes, Roles, SettingsChanges};
 use crate::extensions::ExtensionState;
-use crate::files::{Downloads, Loads, ScratchSpace, Vacuum};
+use crate::files::ScratchSpace;
 use crate::initial_data::InitialState;
 use crate::mount::Mounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
-use crate::requests::{Gate, Queries, Writes};
-use crate::service::{DatabaseService, NodeInfo, NodeService, Problems};
-use crate::session::{SessionContext, SessionOpener, SessionRouter};
+use crate::requests::Gate;
+use crate::service::{DatabaseFactory, Extras, NodeInfo, NodeService, Problems, Tenants};
+use crate::session::{SessionContext, SessionRouter};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
 use crate::{NodeError, NodeOptions};
@@ -35,14 +35,29 @@ pub(super) fn node_service(
         options.slow_query_time,
     );
     let sessions = SessionRouter::new(peers.clone(), opened.env.clone(), Arc::new(tracker));
-    let database = database_service(options, opened, &peers, sessions.clone())?;
-    let (storage, gate) = (database.storage.clone(), database.gate.clone());
+    let storage = Storage {
+        replica: opened.replica.clone(),
+        mode: opened.identity.mode,
+        settings: opened.shared_settings.clone(),
+    };
+    let was_member = opened.identity.cluster.0 != 0;
+    let gate = Arc::new(Gate::new(peers.member.clone(), storage.clone(), was_member));
+    let pool = ReaderOptions {
+        readers: options.readers,
+        queue_max: options.read_queue_max,
+    };
+    let readers = Readers::start(&opened.replica, &storage.settings.get().sql, pool);
+    let readers = readers.map_err(NodeError::database)?;
+    let factory = factory(options, opened, gate.clone(), sessions.clone());
+    let database = Arc::new(factory.create(&peers, storage.clone(), readers, was_member));
     let settings = Arc::new(SettingsChanges::new(
         peers.clone(),
         storage.settings.clone(),
         &opened.setting_options,
     ));
     Ok(NodeService {
+        extras: extras(options, opened, &peers, (&storage, &gate))?,
+        tenants: Tenants::new(peers.clone(), database.clone(), factory),
         info: node_info(options, opened),
         problems: problems(options, opened),
         roles: Arc::new(Roles::new(peers.clone(), storage.settings.clone(), options)),
@@ -56,7 +71,7 @@ pub(super) fn node_service(
             advertised: AdvertisedAddresses::new(options),
         },
         probes: Probes::new(peers.clone(), storage, gate, settings.clone()),
-        database: Arc::new(database),
+        database,
         peers,
         settings,
         sessions,
@@ -96,87 +111,58 @@ fn node_info(options: &NodeOptions, opened: &Opened) -> NodeInfo {
     }
 }
 
-fn database_service(
+fn factory(
+    options: &NodeOptions,
+    opened: &Opened,
+    gate: Arc<Gate>,
+    router: SessionRouter,
+) -> DatabaseFactory {
+    DatabaseFactory {
+        gate,
+        router,
+        session_workers: SessionContext::start_pool(&opened.env),
+        read_budget: MemoryBudget::new(
+            usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX),
+        ),
+        scratch: ScratchSpace {
+            store: opened.store.clone(),
+            directory: match options.surroundings {
+                None => Some(options.directory.clone()),
+                Some(_) => options.scratch_directory.clone(),
+            },
+        },
+        query_latency: Arc::default(),
+        write_latency: Arc::default(),
+    }
+}
+
+fn extras(
     options: &NodeOptions,
     opened: &Opened,
     peers: &Peers,
-    router: SessionRouter,
-) -> Result<DatabaseService, NodeError> {
-    let (replica, settings) = (&opened.replica, &opened.shared_settings);
-    let (member, clock) = (&peers.member, &opened.env.clock);
-    let storage = Storage {
-        replica: replica.clone(),
-        mode: opened.identity.mode,
-        settings: settings.clone(),
-    };
-    let was_member = opened.identity.cluster.0 != 0;
-    let gate = Arc::new(Gate::new(member.clone(), storage.clone(), was_member));
-    let pool = ReaderOptions {
-        readers: options.readers,
-        queue_max: options.read_queue_max,
-    };
-    let readers =
-        Readers::start(replica, &settings.get().sql, pool).map_err(NodeError::database)?;
-    let budget = MemoryBudget::new(usize::try_from(options.read_bytes_max).unwrap_or(usize::MAX));
-    let inline = readers.inline_writes(replica);
-    let context = SessionContext::new(member.clone(), storage.clone(), budget.clone(), inline);
-    let queries = Queries::new(peers.clone(), gate.clone(), clock.clone(), readers, budget);
-    let writes = Writes::new(peers.clone(), settings.clone(), clock.clone(), was_member);
-    let (queries, writes) = (Arc::new(queries), Arc::new(writes));
-    let scratch = ScratchSpace {
-        store: opened.store.clone(),
-        directory: match options.surroundings {
-            None => Some(options.directory.clone()),
-            Some(_) => options.scratch_directory.clone(),
-        },
-    };
-    let loads = Arc::new(Loads::new(
-        peers.clone(),
-        storage.clone(),
-        gate.clone(),
-        writes.clone(),
-        router.tracker.clone(),
-        scratch.clone(),
-    ));
-    let (recorder, registry) = (opened.recorder.clone(), router.registry.clone());
-    Ok(DatabaseService {
-        feed: Feed::new(peers.node, member.clone(), recorder, &opened.env),
-        sessions: SessionOpener::new(peers.clone(), gate.clone(), registry, context),
+    (storage, gate): (&Storage, &Arc<Gate>),
+) -> Result<Extras, NodeError> {
+    let member = &peers.member;
+    Ok(Extras {
+        feed: Feed::new(
+            peers.node,
+            member.clone(),
+            opened.recorder.clone(),
+            &opened.env,
+        ),
         mounts: Arc::new(Mounts::new(peers.clone(), storage.clone(), gate.clone())),
-        downloads: Downloads {
-            member: member.clone(),
-            gate: gate.clone(),
-            replica: replica.clone(),
-            scratch,
-        },
-        vacuum: Vacuum {
-            peers: peers.clone(),
-            storage: storage.clone(),
-            gate: gate.clone(),
-            queries: queries.clone(),
-            writes: writes.clone(),
-            loads: loads.clone(),
-            tracker: router.tracker.clone(),
-        },
         initial_data: Arc::new(InitialState::open(
             peers.clone(),
             storage.clone(),
             opened.disk.clone(),
             options.has_initial_data,
-            was_member,
+            gate.was_member,
         )?),
         backups: Backups::new(
             member.clone(),
             opened.store.clone(),
             options.backup.as_ref(),
         ),
-        tracker: router.tracker.clone(),
         mirror: options.mirror.is_some().then(Arc::default),
-        storage,
-        gate,
-        queries,
-        writes,
-        router,
-        loads,
     })
 }

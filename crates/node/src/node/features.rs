@@ -18,8 +18,15 @@ impl Node {
     ///
     /// Returns [`NodeError::Refused`] in statement mode, or if the board can't be written.
     pub fn page_service(&self, options: PageServiceOptions) -> Result<PageService, NodeError> {
-        let mounts = self.service.database.mounts.clone();
+        let mounts = self.service.extras.mounts.clone();
         PageService::start(mounts, &self.pages_stop, options)
+    }
+
+    /// Returns the databases of the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catalog(&self) -> &dyn sqlrep_service::catalog::Catalog {
+        &*self.service
     }
 
     /// Returns a handle to the cluster's initial data.
@@ -28,7 +35,7 @@ impl Node {
     pub fn initial_data(&self) -> InitialData {
         let database = &self.service.database;
         InitialData {
-            state: database.initial_data.clone(),
+            state: self.service.extras.initial_data.clone(),
             gate: database.gate.clone(),
             loads: database.loads.clone(),
         }
@@ -62,7 +69,7 @@ impl Node {
     /// Publishes the state of scheduled uploads in this node's status.
     pub fn report_auto_backup(&self, status: AutoBackupStatus) {
         self.service
-            .database
+            .extras
             .backups
             .scheduled
             .send_replace(Some(status));

@@ -153,7 +153,7 @@ fn run(
         setting_options,
         ..
     } = opened;
-    let (peers, database) = (&service.peers, &service.database);
+    let (peers, extras) = (&service.peers, &service.extras);
     let (member, mut tasks) = (peers.member.clone(), JoinSet::new());
     let settings = identity.settings.clone();
     let awaits_calls = plan.join.is_empty() && log.state().last.is_none();
@@ -175,13 +175,15 @@ fn run(
     tasks.spawn(setting_options.apply(service.settings.clone(), watcher.identity_writer.clone()));
     tasks.spawn(watcher.run());
     tasks.spawn(service.roles.clone().run());
-    tasks.spawn(database.feed.clone().run());
+    tasks.spawn(service.tenants.clone().close_unbound());
+    tasks.spawn(service.tenants.clone().purge_expired());
+    tasks.spawn(extras.feed.clone().run());
     tasks.spawn(extensions::follow(
         peers.clone(),
         service.info.extensions.clone(),
     ));
-    tasks.spawn(initial_data::watch(database.initial_data.clone()));
-    if let (Some(path), Some(status)) = (&options.mirror, &database.mirror) {
+    tasks.spawn(initial_data::watch(extras.initial_data.clone()));
+    if let (Some(path), Some(status)) = (&options.mirror, &extras.mirror) {
         let (store, executor) = (replica.store().clone(), env.executor.clone());
         let (member, status) = (member.clone(), status.clone());
         tasks.spawn(mirror::follow(
@@ -193,7 +195,7 @@ fn run(
         ));
     }
     let backup = (options.backup.clone())
-        .zip(database.backups.continuous.clone())
+        .zip(extras.backups.continuous.clone())
         .zip(tracker)
         .map(|((backup, shared), tracker)| {
             BackupThread::start(backup::BackupManager {

@@ -24,7 +24,7 @@ impl Node {
         Box::pin(async {
             self.service.sessions.registry.stop();
             self.pages_stop.drain().await;
-            self.service.database.backups.stop_member(&self.left).await;
+            self.service.extras.backups.stop_member(&self.left).await;
             self.service.sessions.registry.wait_until_empty().await;
         })
     }
@@ -33,7 +33,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn last_node(&self) -> Option<LastNode> {
-        self.service.database.backups.last_node()
+        self.service.extras.backups.last_node()
     }
 
     /// Retires the node and ends its continuous backup. Fails unless the backup is complete or
@@ -98,7 +98,7 @@ impl Node {
         }
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
-        self.service.database.feed.close().await;
+        self.service.extras.feed.close().await;
         let (machine, log) = (self.machine.clone(), self.log.clone());
         let (sender, receiver) = oneshot::channel();
         let last = Actor::start(&*self.env.executor, "stop", 1, ());

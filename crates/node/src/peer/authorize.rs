@@ -90,8 +90,9 @@ impl Authorizer {
                 |error| PeerResponse::Changes(Err(error.to_string()))
             }
             PeerRequest::Monitor(MonitorCall::Problems) => return None,
-            // The response to `Role` contains this node's credentials.
-            PeerRequest::Monitor(_) | PeerRequest::Role => {
+            // The response to `Role` contains this node's credentials. `InDatabase` is unwrapped
+            // before it gets here.
+            PeerRequest::Monitor(_) | PeerRequest::Role | PeerRequest::InDatabase { .. } => {
                 |error| PeerResponse::Rejected(error.to_string())
             }
             PeerRequest::Query { .. }

@@ -11,7 +11,8 @@ use crate::machine::Member;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sqlrep_core::{
-    EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel, WriteError,
+    Binding, EntryId, Lane, LogIndex, NodeId, PeerError, ReadBound, ReadError, ReadLevel,
+    WriteError,
 };
 use sqlrep_replica::codec;
 use sqlrep_service::{
@@ -75,6 +76,51 @@ pub(crate) enum PeerRequest {
     Monitor(MonitorCall),
     /// Asks whether the receiver could be a voter.
     Role,
+    /// An encoded request that [concerns a database](Self::concerns_database), for a further one.
+    InDatabase {
+        binding: Binding,
+        request: Bytes,
+    },
+}
+
+impl PeerRequest {
+    /// Returns the function that turns a failure to open the database into a response, or `None` if
+    /// this request has the same meaning for every database.
+    pub(crate) fn concerns_database(&self) -> Option<fn(ReadError) -> PeerResponse> {
+        match self {
+            Self::Query { .. } => Some(|error| PeerResponse::Query(Err(error))),
+            Self::Open { .. } | Self::OpenWriter { .. } => {
+                Some(|error| PeerResponse::Session(Err(unopened(error).into())))
+            }
+            Self::Load(_) | Self::Compact { .. } => {
+                Some(|error| PeerResponse::Loaded(Err(unopened(error))))
+            }
+            _ => None,
+        }
+    }
+
+    /// Encodes this request for the database of `member`.
+    fn encode_for(&self, member: &Member) -> Bytes {
+        let (binding, request) = (member.binding(), encode(self));
+        match binding != Binding::default() && self.concerns_database().is_some() {
+            true => encode(&Self::InDatabase { binding, request }),
+            false => request,
+        }
+    }
+}
+
+/// Returns the outcome of a write whose database couldn't be opened.
+pub(crate) fn unopened(error: ReadError) -> WriteError {
+    match error {
+        ReadError::Unbound => WriteError::Unbound,
+        ReadError::Overloaded => WriteError::Overloaded,
+        ReadError::Stopped => WriteError::Stopped,
+        ReadError::NotLeader { leader } => WriteError::NotLeader { leader },
+        ReadError::Quarantined => WriteError::NotLeader { leader: None },
+        other => WriteError::Failed {
+            what: other.to_string(),
+        },
+    }
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -157,7 +203,9 @@ pub(crate) async fn call(
     request: &PeerRequest,
     wait_max: Duration,
 ) -> Result<PeerResponse, PeerError> {
-    let response = member.call_peer(node, encode(request), wait_max).await?;
+    let response = member
+        .call_peer(node, request.encode_for(member), wait_max)
+        .await?;
     decode_response(node, &response)
 }
 
@@ -168,7 +216,7 @@ pub(crate) async fn call_leader(
     request: &PeerRequest,
     wait_max: Duration,
 ) -> Result<PeerResponse, PeerError> {
-    let response = member.call_leader(leader, encode(request), wait_max);
+    let response = member.call_leader(leader, request.encode_for(member), wait_max);
     decode_response(leader, &response.await?)
 }
 

@@ -16,7 +16,7 @@ pub(crate) use authorize::Authorizer;
 pub(crate) use changes_calls::{ChangesCall, ChangesResponse, ChangesResult, Fetch};
 pub(crate) use messages::{
     Description, LoadStep, NOT_SERVING, PeerRequest, PeerResponse, SessionCall, SessionResponse,
-    StepResult, call, call_leader, decode, encode,
+    StepResult, call, call_leader, decode, encode, unopened,
 };
 pub(crate) use monitor_calls::{MonitorCall, MonitorResponse, Reported, RoleOffer};
 pub(crate) use peers::Peers;

@@ -8,7 +8,8 @@ use sqlrep_transport_tcp::TcpTransport;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// This node's place in its cluster. It is independent of any database.
+/// This node's place in its cluster. Only the reads, writes and loads of `member` belong to one
+/// database.
 #[derive(Clone)]
 pub(crate) struct Peers {
     pub(crate) node: NodeId,

@@ -56,7 +56,7 @@ pub(crate) struct Queries {
     /// The memory budget for the rows that queries and sessions read.
     budget: Arc<MemoryBudget>,
     /// Latency of completed queries.
-    pub(crate) latency: Latency,
+    pub(crate) latency: Arc<Latency>,
 }
 
 impl Queries {
@@ -66,6 +66,7 @@ impl Queries {
         clock: Arc<dyn Clock>,
         readers: Readers,
         budget: Arc<MemoryBudget>,
+        latency: Arc<Latency>,
     ) -> Self {
         Self {
             peers,
@@ -73,7 +74,7 @@ impl Queries {
             clock,
             readers,
             budget,
-            latency: Latency::default(),
+            latency,
         }
     }
 

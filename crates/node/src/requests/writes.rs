@@ -20,7 +20,7 @@ pub(crate) struct Writes {
     clock: Arc<dyn Clock>,
     digests: DigestHistory,
     /// Latency of acknowledged writes, including forwarded writes.
-    pub(crate) latency: Latency,
+    pub(crate) latency: Arc<Latency>,
 }
 
 impl Writes {
@@ -30,13 +30,14 @@ impl Writes {
         settings: SharedSettings,
         clock: Arc<dyn Clock>,
         is_restart: bool,
+        latency: Arc<Latency>,
     ) -> Self {
         Self {
             digests: DigestHistory::new(peers.clone(), is_restart),
             peers,
             settings,
             clock,
-            latency: Latency::default(),
+            latency,
         }
     }
 

@@ -1,8 +1,10 @@
 //! Lists and cancels what this node is running, and combines the lists of all members.
 
 use super::database::DatabaseService;
+use super::extras::Extras;
 use crate::Mode;
 use crate::activity::{Progress, Running, Texts, transaction_id};
+use crate::machine::Machine;
 use crate::peer::{self, MonitorCall, MonitorResponse, PeerRequest, PeerResponse, Peers, Reported};
 use crate::session::canceled;
 use sqlrep_core::NodeId;
@@ -30,6 +32,8 @@ const UNKNOWN_CLIENT: &str = "unknown or disconnected";
 pub(super) struct LocalActivity<'a> {
     pub(super) peers: &'a Peers,
     pub(super) database: &'a DatabaseService,
+    pub(super) extras: &'a Extras,
+    pub(super) machine: &'a Machine,
 }
 
 impl LocalActivity<'_> {
@@ -76,19 +80,20 @@ impl LocalActivity<'_> {
             let holds_writer = open.holds_writer.load(Ordering::Relaxed);
             all.push(executing(id, ActivityKind::Transaction, age, holds_writer));
         }
-        for (hold, client, age, holds_writer) in database.mounts.holds.list() {
+        for (hold, client, age, holds_writer) in self.extras.mounts.holds.list() {
             let id = ActivityId::new(hold);
             let mut part = executing(id, ActivityKind::Mount, age, holds_writer);
             part.activity.client = client;
             all.push(part);
         }
-        let batch = database.storage.replica.running_batch();
-        all.extend(batch.describe(|request, name, since| {
-            let (id, age) = (ActivityId::new(name), now.since(since));
-            let mut part = executing(id, ActivityKind::Write, age, true);
-            part.activity.sql = Texts::of(request).summary();
-            part
-        }));
+        for replica in self.machine.open_replicas() {
+            all.extend(replica.running_batch().describe(|request, name, since| {
+                let (id, age) = (ActivityId::new(name), now.since(since));
+                let mut part = executing(id, ActivityKind::Write, age, true);
+                part.activity.sql = Texts::of(request).summary();
+                part
+            }));
+        }
         all
     }
 
@@ -100,7 +105,7 @@ impl LocalActivity<'_> {
             Some(call) if call.session.is_none() => return self.cancel_request(call).await,
             _ => {}
         }
-        let (registry, holds) = (&database.router.registry, &database.mounts.holds);
+        let (registry, holds) = (&database.router.registry, &self.extras.mounts.holds);
         let mut sessions = registry.open_sessions().into_iter();
         if let Some(open) = sessions.find(|open| transaction_id(open.id) == id) {
             open.cancellation.cancel();
@@ -112,13 +117,15 @@ impl LocalActivity<'_> {
             return CancelOutcome::Released;
         }
         // Nobody is waiting for the outcome of this write, so only the writer knows it.
-        let batch = database.storage.replica.running_batch();
-        let cancel = || batch.cancel(|name| ActivityId::new(name) == id);
-        let was_stopped = || batch.last_interrupted().map(ActivityId::new) == Some(id);
-        match cancel() {
-            true => wait_for_end(|| (!cancel()).then(was_stopped)).await,
-            false => CancelOutcome::NotFound,
+        for replica in self.machine.open_replicas() {
+            let batch = replica.running_batch();
+            let cancel = || batch.cancel(|name| ActivityId::new(name) == id);
+            let was_stopped = || batch.last_interrupted().map(ActivityId::new) == Some(id);
+            if cancel() {
+                return wait_for_end(|| (!cancel()).then(was_stopped)).await;
+            }
         }
+        CancelOutcome::NotFound
     }
 
     /// Cancels a request of this node's clients, wherever it is running.
@@ -182,8 +189,9 @@ impl LocalActivity<'_> {
     pub(super) fn cancel_write(&self, name: u64) -> bool {
         let was_queued = self.peers.member.cancel_queued(name);
         if self.database.storage.mode == Mode::Page {
-            let batch = self.database.storage.replica.running_batch();
-            batch.cancel(|running| running == name);
+            for replica in self.machine.open_replicas() {
+                replica.running_batch().cancel(|running| running == name);
+            }
         }
         was_queued
     }

@@ -1,8 +1,10 @@
 //! The components of a node, and its implementation of [`Admin`].
 
 use super::database::DatabaseService;
+use super::extras::Extras;
 use super::problems::Problems;
 use super::status::{NodeInfo, service_role};
+use super::tenants::Tenants;
 use crate::cluster::{Members, Probes, Roles, SettingsChanges, checkpoint_all};
 use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The components that a node has once, and its database.
+/// The components that a node has once, and its databases.
 pub(crate) struct NodeService {
     pub(crate) peers: Peers,
     pub(crate) info: NodeInfo,
@@ -28,13 +30,17 @@ pub(crate) struct NodeService {
     pub(crate) problems: Problems,
     pub(crate) roles: Arc<Roles>,
     pub(crate) sessions: SessionRouter,
+    /// The default database.
     pub(crate) database: Arc<DatabaseService>,
+    pub(crate) extras: Extras,
+    pub(crate) tenants: Arc<Tenants>,
 }
 
 #[async_trait]
 impl Admin for NodeService {
     fn status(&self) -> Status {
-        self.info.status(&self.members, &self.database)
+        self.info
+            .status(&self.members, &self.database, &self.extras)
     }
 
     fn role(&self) -> ServiceRole {
@@ -46,6 +52,10 @@ impl Admin for NodeService {
     }
 
     fn monitor(&self) -> Option<&dyn sqlrep_service::monitor::Monitor> {
+        Some(self)
+    }
+
+    fn catalog(&self) -> Option<&dyn sqlrep_service::catalog::Catalog> {
         Some(self)
     }
 
@@ -131,7 +141,7 @@ impl Admin for NodeService {
     }
 
     fn auto_backup_status(&self) -> Option<AutoBackupStatus> {
-        self.database.backups.scheduled.borrow().clone()
+        self.extras.backups.scheduled.borrow().clone()
     }
 
     fn tasks(&self) -> BTreeMap<Task, TaskStatus> {
@@ -143,18 +153,15 @@ impl Admin for NodeService {
     }
 
     fn backed_up_index(&self) -> Option<LogIndex> {
-        self.database.backups.continuous.as_ref()?.index()
+        self.extras.backups.continuous.as_ref()?.index()
     }
 
     fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
-        Some(self.database.feed.clone())
+        Some(self.extras.feed.clone())
     }
 
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {
-        self.database
-            .backups
-            .wait_until_stored(index, wait_max)
-            .await
+        self.extras.backups.wait_until_stored(index, wait_max).await
     }
 
     async fn load(

@@ -1,12 +1,8 @@
-//! The components of the database, and its implementation of [`Database`] and [`Sessions`].
+//! The components of a database, and its implementation of [`Database`] and [`Sessions`].
 
 use crate::activity::{QueuedWrite, Tracker};
-use crate::backup::Backups;
-use crate::changes::Feed;
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
-use crate::initial_data::InitialState;
-use crate::mirror::MirrorStatus;
-use crate::mount::Mounts;
+use crate::machine::Member;
 use crate::peer::SessionCall;
 use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
@@ -22,25 +18,20 @@ use sqlrep_service::{
 use sqlrep_sql::{Begin, Reply, Request};
 use std::sync::Arc;
 
-/// The components that belong to the database rather than to the node.
+/// The components that every database has.
 pub(crate) struct DatabaseService {
+    pub(crate) member: Member,
     pub(crate) storage: Storage,
     pub(crate) gate: Arc<Gate>,
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) queries: Arc<Queries>,
     pub(crate) writes: Arc<Writes>,
     pub(crate) sessions: SessionOpener,
-    /// The node's router, which serves a session once it is open.
+    /// The router that serves a session once it is open.
     pub(crate) router: SessionRouter,
-    pub(crate) mounts: Arc<Mounts>,
     pub(crate) loads: Arc<Loads>,
     pub(crate) downloads: Downloads,
     pub(crate) vacuum: Vacuum,
-    pub(crate) initial_data: Arc<InitialState>,
-    pub(crate) backups: Backups,
-    pub(crate) feed: Arc<Feed>,
-    /// `None` if no mirror is configured.
-    pub(crate) mirror: Option<Arc<MirrorStatus>>,
 }
 
 impl DatabaseService {
@@ -89,7 +80,9 @@ impl DatabaseService {
         let begin = |(request, key): &(Request, _)| {
             let write = listed.next().flatten().and_then(|it| it.downcast().ok());
             let write = write.unwrap_or_else(|| QueuedWrite::new(&self.tracker, request));
-            write.begin_attempt(key).then_some(write)
+            write
+                .begin_attempt(key, self.member.binding().id)
+                .then_some(write)
         };
         let attempted: Vec<_> = writes.iter().map_while(begin).collect();
         writes.truncate(attempted.len());

@@ -1,10 +1,11 @@
 //! Passes the requests of other members to the features that serve them.
 
 use super::admin::NodeService;
+use super::database::DatabaseService;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_core::{NodeId, PeerService};
+use sqlrep_core::{Binding, NodeId, PeerService};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Handles requests from other nodes once this node has fully started.
@@ -34,8 +35,8 @@ impl PeerHandler {
         let Some(service) = self.service.get().and_then(Weak::upgrade) else {
             return PeerResponse::Rejected(peer::NOT_SERVING.to_owned());
         };
-        let request = match peer::decode(&request) {
-            Ok(request) => request,
+        let (binding, request) = match decode(&request) {
+            Ok(decoded) => decoded,
             Err(what) => return PeerResponse::Rejected(what),
         };
         if let (Some(authorizer), Some(voucher)) = (&self.authorizer, voucher)
@@ -43,7 +44,27 @@ impl PeerHandler {
         {
             return rejection;
         }
-        dispatch(&service, request).await
+        match (
+            service.tenants.service(binding).await,
+            request.concerns_database(),
+        ) {
+            (Ok(database), _) => dispatch(&service, &database, request).await,
+            (Err(error), Some(reject)) => reject(error),
+            (Err(error), None) => PeerResponse::Rejected(error.to_string()),
+        }
+    }
+}
+
+/// Decodes a request, and returns it with the database for which it is meant.
+fn decode(bytes: &[u8]) -> Result<(Binding, PeerRequest), String> {
+    match peer::decode(bytes)? {
+        PeerRequest::InDatabase { binding, request } => {
+            let request: PeerRequest = peer::decode(&request)?;
+            let unsupported = || "only the default database supports this request".to_owned();
+            request.concerns_database().ok_or_else(unsupported)?;
+            Ok((binding, request))
+        }
+        request => Ok((Binding::default(), request)),
     }
 }
 
@@ -86,7 +107,7 @@ impl PeerService for PeerHandler {
 
     fn genesis_settings(&self, agreed: Bytes) -> Option<Bytes> {
         let service = self.service.get()?.upgrade()?;
-        Some(service.database.initial_data.genesis_settings(&agreed))
+        Some(service.extras.initial_data.genesis_settings(&agreed))
     }
 
     async fn unclaimed(&self, from: NodeId, response: Bytes) {
@@ -104,9 +125,14 @@ impl PeerService for PeerHandler {
     }
 }
 
-async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
-    let (members, database) = (&service.members, &service.database);
+async fn dispatch(
+    service: &NodeService,
+    database: &DatabaseService,
+    request: PeerRequest,
+) -> PeerResponse {
+    let (members, extras) = (&service.members, &service.extras);
     match request {
+        PeerRequest::InDatabase { .. } => unreachable!("the request was unwrapped"),
         PeerRequest::Describe => PeerResponse::Describe(members.description.clone()),
         PeerRequest::Session { session, call } => {
             PeerResponse::Session(service.sessions.registry.call(session, call).await)
@@ -119,9 +145,9 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
             let opened = database.sessions.open_as_leader(&options, Some(wait)).await;
             PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
-        PeerRequest::Writer(call) => PeerResponse::Writer(database.mounts.holds.serve(call).await),
-        PeerRequest::Changes(call) => PeerResponse::Changes(database.feed.serve(call).await),
-        PeerRequest::HasWriter => PeerResponse::HasWriter(database.mounts.has_writer()),
+        PeerRequest::Writer(call) => PeerResponse::Writer(extras.mounts.holds.serve(call).await),
+        PeerRequest::Changes(call) => PeerResponse::Changes(extras.feed.serve(call).await),
+        PeerRequest::HasWriter => PeerResponse::HasWriter(extras.mounts.has_writer()),
         PeerRequest::Monitor(call) => {
             PeerResponse::Monitor(Box::pin(service.serve_monitor(call)).await)
         }
@@ -138,7 +164,7 @@ async fn dispatch(service: &NodeService, request: PeerRequest) -> PeerResponse {
             index,
             urgent,
             wait_max,
-        } => database.backups.serve_status(index, urgent, wait_max).await,
+        } => extras.backups.serve_status(index, urgent, wait_max).await,
         PeerRequest::Query {
             request,
             level,

@@ -1,18 +1,25 @@
 //! Implements the traits of `sqlrep_service` and serves other members, by delegating to the
-//! features. [`DatabaseService`] owns the features of the database, and [`NodeService`] owns those
-//! that a node has regardless of its data.
+//! features. [`DatabaseService`] owns the features of one database, and [`NodeService`] owns those
+//! that a node has once.
 
 mod activity;
 mod admin;
+mod catalog;
 mod database;
 mod dispatch;
+mod extras;
+mod factory;
 mod monitor;
+mod named;
 mod problems;
 mod rewind;
 mod status;
+mod tenants;
 
 pub(crate) use admin::NodeService;
-pub(crate) use database::DatabaseService;
 pub(crate) use dispatch::PeerHandler;
+pub(crate) use extras::Extras;
+pub(crate) use factory::DatabaseFactory;
 pub(crate) use problems::Problems;
 pub(crate) use status::{NodeInfo, Replay};
+pub(crate) use tenants::Tenants;

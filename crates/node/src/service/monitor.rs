@@ -19,6 +19,8 @@ impl NodeService {
         LocalActivity {
             peers: &self.peers,
             database: &self.database,
+            extras: &self.extras,
+            machine: &self.info.machine,
         }
     }
 

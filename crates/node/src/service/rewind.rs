@@ -34,7 +34,7 @@ impl NodeService {
         &self,
         options: RewindOptions,
     ) -> Result<Rewound, FileError> {
-        let Some(store) = &self.database.backups.destination else {
+        let Some(store) = &self.extras.backups.destination else {
             return Err(FileError::Input(NO_BACKUP.to_owned()));
         };
         let selected = self.select_state(store, options.target).await;
@@ -132,7 +132,7 @@ impl NodeService {
         };
         let applied = self.database.storage.store().committed();
         let index = LogIndex(applied.position.map_or(0, |position| position.index));
-        let stored = self.database.backups.wait_until_stored(index, wait_max);
+        let stored = self.extras.backups.wait_until_stored(index, wait_max);
         stored.await.map_err(|error| not_stored(&error))?;
         let newest = Provenance::read(store).await;
         let newest = newest.map_err(|error| not_stored(&error))?.stamp;
@@ -158,7 +158,7 @@ impl NodeService {
         load: LogIndex,
         wait_max: Duration,
     ) -> Result<Txid, FileError> {
-        let stored = self.database.backups.wait_until_stored(load, wait_max);
+        let stored = self.extras.backups.wait_until_stored(load, wait_max);
         stored.await.map_err(failed)?;
         let goal = Goal::at_log_index(&**store, load.0.saturating_sub(1)).await;
         let plan = Plan::find(store, goal.map_err(failed)?).await;

@@ -1,6 +1,7 @@
 //! Collects the status and the metrics of a node from its components.
 
 use super::database::DatabaseService;
+use super::extras::Extras;
 use super::problems::is_reachable;
 use crate::cluster::Members;
 use crate::extensions::ExtensionState;
@@ -55,7 +56,12 @@ pub(super) fn service_role(role: Role) -> ServiceRole {
 }
 
 impl NodeInfo {
-    pub(super) fn status(&self, own: &Members, database: &DatabaseService) -> Status {
+    pub(super) fn status(
+        &self,
+        own: &Members,
+        database: &DatabaseService,
+        extras: &Extras,
+    ) -> Status {
         let (status, node) = (own.peers.member.status(), own.peers.node);
         let leads = status.role == Role::Leader;
         let voter = status.members.get(&node).is_some_and(|own| own.voter);
@@ -98,12 +104,12 @@ impl NodeInfo {
             },
             sqlite: self.sqlite(database),
             settings: database.storage.settings.get().describe(),
-            metrics: self.metrics(&own.peers, &status, database),
+            metrics: self.metrics(&own.peers, &status, database, extras),
             histograms: self.histograms(database),
             started_unix_ms: self.started_wall.0,
             uptime: self.clock.now().since(self.started),
             directory_path: self.directory_path.clone(),
-            backup: (database.backups.continuous.as_ref())
+            backup: (extras.backups.continuous.as_ref())
                 .map(|shared| shared.status(self.clock.wall().0)),
         }
     }
@@ -160,6 +166,7 @@ impl NodeInfo {
         peers: &Peers,
         status: &sqlrep_core::Status,
         database: &DatabaseService,
+        extras: &Extras,
     ) -> BTreeMap<String, f64> {
         let (log, counts) = (self.log.stats(), status.counts);
         let links = peers
@@ -211,7 +218,7 @@ impl NodeInfo {
             ("links_out_bytes_total", number(links.bytes_out)),
             ("log_sync_last_seconds", log.last_sync.as_secs_f64()),
         ];
-        let mut metrics = database_metrics(database, self.clock.wall());
+        let mut metrics = database_metrics(database, extras, self.clock.wall());
         metrics.extend(values.map(|(name, value)| (name.to_owned(), value)));
         for (task, status) in self.tasks.statuses() {
             let values = [
@@ -251,7 +258,11 @@ impl NodeInfo {
     }
 }
 
-fn database_metrics(database: &DatabaseService, now: UnixMillis) -> BTreeMap<String, f64> {
+fn database_metrics(
+    database: &DatabaseService,
+    extras: &Extras,
+    now: UnixMillis,
+) -> BTreeMap<String, f64> {
     let (replica, readers) = (&database.storage.replica, &database.queries.readers);
     let (store, due) = (replica.store().stats(), replica.store().checkpoint_due());
     let (checkpoints, sessions) = (replica.checkpoints(), database.router.registry.counts());
@@ -280,12 +291,12 @@ fn database_metrics(database: &DatabaseService, now: UnixMillis) -> BTreeMap<Str
     for (word, count) in sessions.ended {
         metrics.insert(format!("sessions_ended_{word}_total"), number(count));
     }
-    let mirror = database.mirror.iter().flat_map(|mirror| mirror.metrics());
+    let mirror = extras.mirror.iter().flat_map(|mirror| mirror.metrics());
     let counts = mirror
-        .chain(database.mounts.metrics())
+        .chain(extras.mounts.metrics())
         .chain(database.loads.replicator.metrics());
     metrics.extend(counts.map(|(name, value)| (name.to_owned(), number(value))));
-    let backup = database.backups.continuous.iter();
+    let backup = extras.backups.continuous.iter();
     metrics.extend(backup.flat_map(|shared| shared.metrics(now.0)));
     metrics
 }

@@ -32,7 +32,7 @@ pub(crate) struct SessionContext {
     /// The memory budget for the rows that queries and sessions read.
     pub(super) read_budget: Arc<MemoryBudget>,
     pub(super) inline_writes: InlineWrites,
-    pool: Pool,
+    pool: Arc<Pool>,
 }
 
 /// The pinned version that a transaction reads from.
@@ -50,14 +50,19 @@ impl Version {
 }
 
 impl SessionContext {
+    /// Starts the workers, which the sessions of all databases share.
+    pub(crate) fn start_pool(env: &Env) -> Arc<Pool> {
+        Arc::new(Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX))
+    }
+
     pub(crate) fn new(
         member: Member,
         storage: Storage,
         read_budget: Arc<MemoryBudget>,
         inline_writes: InlineWrites,
+        pool: Arc<Pool>,
     ) -> Self {
         let env = storage.env().clone();
-        let pool = Pool::start(&*env.executor, "session", WORKERS, JOBS_MAX);
         Self {
             member,
             replica: storage.replica,

@@ -19,7 +19,8 @@ use std::time::Duration;
 /// Extra time to wait for a response from a session's node, beyond the session's own timeout.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// Sends calls to local and remote sessions. Their IDs name a node, but no database.
+/// Sends calls to local and remote sessions. Their IDs name a node, but no database. Only the
+/// outcome of a COMMIT has to be looked up in the session's database, which is that of `peers`.
 #[derive(Clone)]
 pub(crate) struct SessionRouter {
     peers: Peers,
@@ -71,6 +72,14 @@ impl SessionRouter {
             peers,
             tracker,
             registry,
+        }
+    }
+
+    /// Returns the router for the sessions of the database of `peers`.
+    pub(crate) fn for_database(&self, peers: Peers) -> Self {
+        Self {
+            peers,
+            ..self.clone()
         }
     }
 

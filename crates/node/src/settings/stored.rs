@@ -22,18 +22,23 @@ const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
 const VOTERS: &str = "voters";
+const DATABASES: &str = "databases";
+
+/// The rules of the first release that supports further databases.
+pub(crate) const TENANT_RULES: Rules = Rules::V8;
 
 /// Settings by name, in the form that `/status` shows.
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 6] = [
+pub(crate) const SWITCHES: [&str; 7] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
     PIPELINED,
     CHANGE_FEED,
     VOTERS,
+    DATABASES,
 ];
 
 /// Returns the rules that every member must support before `name`, which is one of the
@@ -42,6 +47,7 @@ pub(crate) fn switch_rules(name: &str) -> Rules {
     match name {
         CHANGE_FEED => Rules::V7,
         VOTERS => Rules::V8,
+        DATABASES => TENANT_RULES,
         _ => Rules::V6,
     }
 }
@@ -75,6 +81,10 @@ pub(crate) struct StoredSettings {
     /// The number of voters that the leader maintains. With 0, only operators change roles.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) voters: u8,
+    /// Whether the cluster may have further databases. It is listed only while it is on, and only
+    /// [`Catalog::enable`](sqlrep_service::catalog::Catalog::enable) turns it on.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) databases: bool,
     /// The progress of loading the initial data. Users can neither see nor change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_data: Option<Record>,
@@ -120,13 +130,14 @@ impl StoredSettings {
         switches.any(|(name, on)| on && switch_rules(name) >= rules)
     }
 
-    fn added_switches(&self) -> [(&'static str, bool); 5] {
+    fn added_switches(&self) -> [(&'static str, bool); 6] {
         [
             (WRITERS_WAIT, self.writers_wait),
             (DRIVER_FOREIGN_KEYS, self.driver_foreign_keys),
             (PIPELINED, self.pipelined_transactions),
             (CHANGE_FEED, self.change_feed),
             (VOTERS, self.voters > 0),
+            (DATABASES, self.databases),
         ]
     }
 
@@ -137,6 +148,7 @@ impl StoredSettings {
         let switches = self.added_switches();
         all.extend(switches.map(|(name, on)| (name.to_owned(), on.to_string())));
         all.insert(VOTERS.to_owned(), self.voters.to_string());
+        all.retain(|name, _| self.databases || name != DATABASES);
         all
     }
 
@@ -155,6 +167,11 @@ impl StoredSettings {
         let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
         let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
         let change_feed = switch(CHANGE_FEED, self.change_feed)?;
+        if switch(DATABASES, self.databases)? != self.databases {
+            return Err(NodeError::refused(format!(
+                "{DATABASES} can't be turned off"
+            )));
+        }
         let write_memory_bytes_max = match values.remove(WRITE_MEMORY) {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
@@ -168,6 +185,7 @@ impl StoredSettings {
             driver_foreign_keys,
             pipelined_transactions,
             change_feed,
+            databases: self.databases,
             initial_data: self.initial_data.clone(),
         })
     }

@@ -4,6 +4,7 @@
 mod advertised;
 mod backup;
 mod changes;
+mod databases;
 mod disk_failures;
 mod files;
 mod functions;

@@ -49,9 +49,23 @@ impl Store {
         self.tenant
     }
 
+    /// Returns false for the stale store of a tenant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.is_current_in(&self.shared.tenants.state())
+    }
+
+    fn is_current_in(&self, state: &State) -> bool {
+        let current = |id| state.stores.get(&id).map(Weak::as_ptr);
+        self.tenant.is_none_or(|id| current(id) == Some(self))
+    }
+
     pub(super) fn assert_current(&self, state: &State, id: u64) {
-        let current = state.stores.get(&id).map(Weak::as_ptr);
-        assert!(current == Some(self), "the store of tenant {id:x} is stale");
+        assert!(
+            self.is_current_in(state),
+            "the store of tenant {id:x} is stale"
+        );
     }
 
     /// Removes the tenant `id` with the entry that is finished next. Its files are deleted once

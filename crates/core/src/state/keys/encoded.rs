@@ -55,10 +55,10 @@ impl Keys {
         }
     }
 
-    /// Decodes both tables. Empty bytes represent empty tables.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+    /// Decodes both tables, and returns the bytes after them. Empty bytes represent empty tables.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, &[u8]), CodecError> {
         if bytes.is_empty() {
-            return Ok(Self::default());
+            return Ok((Self::default(), bytes));
         }
         let (header, mut at) = codec::decode_prefix::<Header>(bytes)?;
         let mut tables = header.horizons.map(Table::beyond);
@@ -68,10 +68,7 @@ impl Keys {
             }
         }
         let [clients, gateways] = tables;
-        match bytes.len() - at {
-            0 => Ok(Self { clients, gateways }),
-            left => Err(CodecError::Trailing(left)),
-        }
+        Ok((Self { clients, gateways }, &bytes[at..]))
     }
 }
 

@@ -37,7 +37,7 @@ use table::{Record, Table};
 
 pub use name::{IdempotencyKey, InvalidKey};
 
-use crate::{Cancellation, EntryId, KeyTable, LogIndex};
+use crate::{Binding, Cancellation, EntryId, KeyTable, LogIndex};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -86,16 +86,19 @@ pub(crate) struct Keyed<Q> {
     /// it must not overtake that request.
     pub follows: bool,
     pub cancellation: Cancellation,
+    /// The database for which the request is meant.
+    pub binding: Binding,
 }
 
 impl<Q> Keyed<Q> {
     /// Wraps a request that has no caller on this node to cancel it.
-    pub(crate) fn new(request: Q, key: Key, follows: bool) -> Self {
+    pub(crate) fn new(request: Q, key: Key, follows: bool, binding: Binding) -> Self {
         Self {
             request,
-            cancellation: Cancellation::new(key.short_name()),
-            key: Some(key),
+            cancellation: Cancellation::new(key.short_name(binding.id)),
+            key: Some(key.within(binding.id)),
             follows,
+            binding,
         }
     }
 }
@@ -117,8 +120,7 @@ impl Keys {
 
     /// Returns the entry that recorded `key`, and the stored reply. It does not check which request
     /// the key was used for.
-    pub(crate) fn find(&self, key: &IdempotencyKey) -> Option<(EntryId, Option<Bytes>)> {
-        let key = key.of_request(&[], LogIndex::default());
+    pub(crate) fn find(&self, key: &Key) -> Option<(EntryId, Option<Bytes>)> {
         let record = self.table(key.kind).get(&key.name)?;
         Some((record.at, record.reply.clone()))
     }

@@ -1,6 +1,6 @@
 //! Idempotency keys, as supplied by clients and as stored in entries.
 
-use crate::LogIndex;
+use crate::{DatabaseId, LogIndex};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -114,17 +114,29 @@ pub(crate) struct Key {
 }
 
 impl crate::Cancellation {
-    /// Gives this handle the name of the writes that have `key`.
+    /// Gives this handle the name of the writes to `database` that have `key`.
     #[doc(hidden)]
-    pub fn name_after(&self, key: &IdempotencyKey) {
-        self.rename(xxh3_64(&key.name));
+    pub fn name_after(&self, key: &IdempotencyKey, database: DatabaseId) {
+        self.rename(xxh3_64(&key.name) ^ database.0);
     }
 }
 
 impl Key {
-    /// Returns the [name](crate::Cancellation::name) of the writes that have this key.
-    pub(crate) fn short_name(&self) -> u64 {
-        xxh3_64(&self.name)
+    /// Returns the [name](crate::Cancellation::name) of the writes to `database` that have this key.
+    pub(crate) fn short_name(&self, database: DatabaseId) -> u64 {
+        xxh3_64(&self.name) ^ database.0
+    }
+
+    /// Returns this key as the leader records it for a request to `database`. No client can choose
+    /// the first byte, so the keys of different databases never meet.
+    pub(crate) fn within(self, database: DatabaseId) -> Self {
+        if database == DatabaseId::DEFAULT {
+            return self;
+        }
+        let name = [&[0][..], &database.0.to_le_bytes(), &self.name]
+            .concat()
+            .into();
+        Self { name, ..self }
     }
 
     /// Creates a gateway key for the encoded `request`. `counter` is unique within one run of one

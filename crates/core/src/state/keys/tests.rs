@@ -134,7 +134,7 @@ proptest! {
         let mut index = 20;
         for event in events {
             let Event::Entry(requests) = event else {
-                keys = Keys::decode(&bytes(&keys)).unwrap();
+                keys = Keys::decode(&bytes(&keys)).unwrap().0;
                 continue;
             };
             index += 1;
@@ -173,8 +173,8 @@ proptest! {
             rest in proptest::collection::vec(any::<u8>(), 0..200),
         ) {
         let bytes = [&[1][..], &rest].concat();
-        if let Ok(keys) = Keys::decode(&bytes) {
-            prop_assert_eq!(Keys::decode(&self::bytes(&keys)).unwrap(), keys);
+        if let Ok((keys, _)) = Keys::decode(&bytes) {
+            prop_assert_eq!(Keys::decode(&self::bytes(&keys)).unwrap().0, keys);
         }
     }
 }

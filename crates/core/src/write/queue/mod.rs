@@ -220,9 +220,18 @@ impl<Q, R, G> Queue<Q, R, G> {
 
     /// Pauses the queue until the returned guard is dropped. New requests are still accepted.
     pub(crate) fn pause(&self) -> QueuePause<'_, Q, R, G> {
+        self.begin_pause();
+        QueuePause(self)
+    }
+
+    pub(super) fn begin_pause(&self) {
         self.state().pauses += 1;
         self.filled.notify_one();
-        QueuePause(self)
+    }
+
+    pub(super) fn end_pause(&self) {
+        self.state().pauses -= 1;
+        self.filled.notify_one();
     }
 
     /// Waits until the queue is paused. Only the proposer may call this.
@@ -340,8 +349,7 @@ pub(crate) struct QueuePause<'a, Q, R, G>(&'a Queue<Q, R, G>);
 
 impl<Q, R, G> Drop for QueuePause<'_, Q, R, G> {
     fn drop(&mut self) {
-        self.0.state().pauses -= 1;
-        self.0.filled.notify_one();
+        self.0.end_pause();
     }
 }
 

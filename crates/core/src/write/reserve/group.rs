@@ -95,7 +95,7 @@ impl<M: StateMachine> Proposer<M> {
     /// Seals the group's commits. Returns `None` if the epoch has ended.
     pub(super) async fn seal_group(&self, epoch: EpochId) -> Option<SealedOf<M>> {
         let seal = |it: &mut M::Epoch| epochs::seal_batch(it, Vec::new());
-        self.state.epochs.within(epoch, seal).await
+        self.database.epochs.within(epoch, seal).await
     }
 
     /// Proposes the group's commits, followed by those in `sealed`. If the epoch ended before they
@@ -114,7 +114,7 @@ impl<M: StateMachine> Proposer<M> {
         };
         sealed.steps.splice(..0, commits);
         let slot = group.slot.take().expect("a commit acquires a slot first");
-        let claims = claims.unwrap_or_else(|| self.state.in_flight.claims());
+        let claims = claims.unwrap_or_else(|| self.database.in_flight.claims());
         self.propose(slot, group.epoch, sealed, claims).await;
     }
 }

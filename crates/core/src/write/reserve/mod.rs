@@ -24,8 +24,9 @@ use crate::deadline::after;
 use crate::state::QueueResponse;
 use crate::write::queue::ExclusiveRequest;
 use crate::write::requests::{CommitCall, CommitJob, Grant, Proposed, Revocation};
+use crate::write::writers::Writer;
 use crate::write::{Writes, Written};
-use crate::{Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
+use crate::{Binding, Epoch, IdempotencyKey, StateMachine, Step, StepOutcome, WriteError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -90,6 +91,7 @@ impl ReserveOptions {
 pub struct Reserved<M: StateMachine> {
     grant: Grant<M>,
     writes: Arc<Writes<M>>,
+    writer: Arc<Writer<M>>,
     pipelined: bool,
 }
 
@@ -153,6 +155,7 @@ impl<M: StateMachine> Writes<M> {
     /// See [`Member::reserve_notifying`](crate::Member::reserve_notifying).
     pub(crate) async fn reserve(
         self: &Arc<Self>,
+        binding: Binding,
         options: ReserveOptions,
         on_busy: impl FnOnce(),
     ) -> Result<Reserved<M>, WriteError> {
@@ -161,9 +164,10 @@ impl<M: StateMachine> Writes<M> {
         }
         let since = Instant::now();
         let deadline = after(since, options.wait_max);
-        self.state.in_flight.commit_delay.record_request();
+        let writer = self.writers.get(binding.id).await?;
+        writer.database.in_flight.commit_delay.record_request();
         let pipelined = options.pipelined && options.interactive;
-        let ticket = self.queue.push_exclusive(ExclusiveRequest {
+        let ticket = writer.queue.push_exclusive(ExclusiveRequest {
             base: options.base,
             interactive: options.interactive,
             pipelined,
@@ -178,6 +182,7 @@ impl<M: StateMachine> Writes<M> {
         let mut reserved = Reserved {
             grant: granted.map_err(|error| self.unproposed(error))?,
             writes: self.clone(),
+            writer: writer.clone(),
             pipelined,
         };
         let confirmation = reserved.confirm_leadership(options.trusts_lease);
@@ -237,9 +242,9 @@ impl<M: StateMachine> Reserved<M> {
         }
         let guard = AbortOnDrop::new(self);
         // A detour through the proposer would double the thread switches per statement.
-        let Self { grant, writes, .. } = &*guard.reserved;
+        let Self { grant, writer, .. } = &*guard.reserved;
         let job = move |epoch: &mut M::Epoch| step(epoch, &revocation, request);
-        let pending = writes.state.epochs.within(grant.epoch, job).await;
+        let pending = writer.database.epochs.within(grant.epoch, job).await;
         guard.disarm();
         self.finish(pending.unwrap_or(PendingStep(None))).await
     }
@@ -254,7 +259,7 @@ impl<M: StateMachine> Reserved<M> {
         let mut request = Some(request);
         let revocation = &*self.grant.revocation;
         let job = |epoch: &mut M::Epoch| Some(step(epoch, revocation, request.take()?));
-        let epochs = &self.writes.state.epochs;
+        let epochs = &self.writer.database.epochs;
         let pending = epochs.try_within(self.grant.epoch, job).flatten();
         pending.ok_or_else(|| request.expect("a request that did not run was not taken"))
     }
@@ -332,7 +337,7 @@ impl<M: StateMachine> Reserved<M> {
         wait_max: Duration,
     ) -> Result<Written<M::Reply>, WriteError> {
         let bytes = self.writes.state.machine.request_bytes(&request);
-        let fits = self.writes.queue.check_size(bytes);
+        let fits = self.writer.queue.check_size(bytes);
         fits.inspect_err(|_| self.release())?;
         let is_keyed = key.is_some();
         let run = move |epoch: &mut M::Epoch| match is_keyed {
@@ -369,6 +374,7 @@ impl<M: StateMachine> Reserved<M> {
     ) -> Result<CommitOutcome<M::Reply>, WriteError> {
         let writes = self.writes.clone();
         let key = key.map(|key| key.of_request(COMMIT, writes.state.applied_index()));
+        let key = key.map(|key| key.within(self.writer.database.id));
         let _pending = writes.pending.enter().ok_or(WriteError::Stopped)?;
         let deadline = after(Instant::now(), wait_max);
         let (to, response) = oneshot::channel();
@@ -409,13 +415,13 @@ impl<M: StateMachine> Reserved<M> {
     fn release(&mut self) {
         self.grant.revocation.revoke();
         self.grant.commits = mpsc::channel(1).0;
-        self.writes.queue.release(self.grant.number);
+        self.writer.queue.release(self.grant.number);
     }
 }
 
 impl<M: StateMachine> Drop for Reserved<M> {
     fn drop(&mut self) {
-        self.writes.queue.release(self.grant.number);
+        self.writer.queue.release(self.grant.number);
     }
 }
 

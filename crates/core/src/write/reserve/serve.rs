@@ -98,8 +98,8 @@ impl<M: StateMachine> Proposer<M> {
             over: over_receiver,
             epoch,
             number,
-            base: self.state.in_flight.after_newest(),
-            confirmations: self.confirmations.clone(),
+            base: self.database.in_flight.after_newest(),
+            confirmations: self.writers.confirmations.clone(),
         })));
         let mut reservation = Reservation {
             number,
@@ -127,7 +127,7 @@ impl<M: StateMachine> Proposer<M> {
         }
         let base = request.base;
         let begun = self.step_in(epoch, move |it| it.begin(base)).await;
-        let none = || match self.state.epochs.current() == Some(epoch) {
+        let none = || match self.database.epochs.current() == Some(epoch) {
             true => WriteError::Unsupported {
                 what: "this mode does not support exclusive use of the writer".to_owned(),
             },
@@ -254,7 +254,7 @@ impl<M: StateMachine> Proposer<M> {
                 .queue
                 .is_exclusive_next(ExclusiveRequest::may_join_group);
         let close = move |it: &mut M::Epoch| commit::<M>(it, job, client, defers);
-        let closed = self.state.epochs.within(epoch, close).await.flatten();
+        let closed = self.database.epochs.within(epoch, close).await.flatten();
         let closed = closed.ok_or_else(|| self.not_leader_error())?;
         if !matches!(closed, Closed::Open(_)) {
             group.add_claims(claims);
@@ -265,7 +265,7 @@ impl<M: StateMachine> Proposer<M> {
     /// Claims a commit's key. Fails if the key is already in use, because a caller has then used
     /// the key to resolve this commit's outcome and has been told that the commit will not happen.
     fn claim_key(&self, key: Option<&Key>) -> Result<Claims, WriteError> {
-        let mut claims = self.state.in_flight.claims();
+        let mut claims = self.database.in_flight.claims();
         let Some(key) = key else {
             return Ok(claims);
         };
@@ -297,7 +297,7 @@ impl<M: StateMachine> Proposer<M> {
             let result = step(it.interactive()?);
             Some((result, it.ended()))
         };
-        let (result, end) = self.state.epochs.within(epoch, job).await.flatten()?;
+        let (result, end) = self.database.epochs.within(epoch, job).await.flatten()?;
         if let Some(end) = end {
             self.give_up(epoch, end, Vec::new()).await;
         }
@@ -318,7 +318,7 @@ impl<M: StateMachine> Proposer<M> {
             biased;
             () = self.raft.wait_for_leadership_loss(epoch.term) => {}
             () = paused => {}
-            () = self.state.epochs.wait_until_dropped(epoch) => {}
+            () = self.database.epochs.wait_until_dropped(epoch) => {}
         }
         self.not_leader_error()
     }

@@ -7,6 +7,7 @@
 mod activity;
 mod changes;
 mod crash;
+mod databases;
 mod determinism;
 mod disk_full;
 mod divergence;

@@ -1,0 +1,170 @@
+//! The types with which a member replicates further databases next to its default one.
+//!
+//! Each database is a [`StateMachine`](crate::StateMachine) with its own writer. All of them share
+//! the log, the idempotency keys, the checkpoints and the snapshots of the default one.
+
+use crate::{EntryId, LogIndex, MachineError, Retry, WriteError};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+
+/// Identifies a database for its whole life. The leader chooses it at random, because log indexes
+/// repeat after a restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DatabaseId(pub u64);
+
+impl DatabaseId {
+    /// The database that every cluster has. It isn't in the catalog.
+    pub const DEFAULT: Self = Self(0);
+}
+
+impl fmt::Display for DatabaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// A database as it was found under a name. A renaming, deletion or restoration ends the binding,
+/// so that a node with an outdated catalog can't reach a database under a name that it has lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    /// The database.
+    pub id: DatabaseId,
+    /// The entry that gave the database its current name and status.
+    pub since: LogIndex,
+}
+
+/// A row of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseRow {
+    /// The database's ID and current binding.
+    pub binding: Binding,
+    /// A name that no other live database has. It is opaque to this crate.
+    pub name: String,
+    /// The time of the deletion in Unix milliseconds, or `None` for a live database.
+    pub deleted_ms: Option<u64>,
+}
+
+/// A change of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogChange {
+    /// Creates a database.
+    Create {
+        /// Its name.
+        name: String,
+        /// The database whose contents it starts with, of at most [`FORK_BYTES_MAX`].
+        source: Option<Binding>,
+        /// If present, the database starts as deleted, so that it can be filled out of sight.
+        deleted_ms: Option<u64>,
+        /// The number of databases, including deleted ones, at which this change fails.
+        count_max: u32,
+    },
+    /// Makes a live or deleted database live under `name`.
+    Name {
+        /// The database.
+        database: Binding,
+        /// Its new name.
+        name: String,
+    },
+    /// Frees the name of a database, but keeps its contents.
+    Delete {
+        /// The database.
+        database: Binding,
+        /// The current time in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Removes a live or deleted database and its contents.
+    Purge {
+        /// The database.
+        database: Binding,
+    },
+}
+
+/// Maximum size of a database that one entry copies. All other databases wait meanwhile.
+pub const FORK_BYTES_MAX: u64 = 4 << 20;
+
+impl CatalogChange {
+    /// Returns the existing database that this change concerns.
+    pub(crate) const fn target(&self) -> Option<Binding> {
+        match self {
+            Self::Create { .. } => None,
+            Self::Name { database, .. }
+            | Self::Delete { database, .. }
+            | Self::Purge { database } => Some(*database),
+        }
+    }
+}
+
+/// The reason why the catalog was not changed. Only [`Write`](Self::Write) can be ambiguous.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum CatalogError {
+    /// A live database has the name.
+    #[error("a database with this name exists already")]
+    Exists,
+    /// The binding of the database or of the source has ended.
+    #[error("the database was renamed or deleted")]
+    Unbound,
+    /// The catalog is full.
+    #[error("the cluster has its maximum of {0} databases, including deleted ones")]
+    TooMany(u32),
+    /// The source exceeds [`FORK_BYTES_MAX`].
+    #[error("the database is too large to be copied by one log entry")]
+    SourceTooLarge,
+    /// The change could not be replicated.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+impl CatalogError {
+    /// Returns whether the same change may be sent again.
+    #[must_use]
+    pub const fn retry(&self) -> Retry {
+        match self {
+            Self::Write(error) => error.retry(),
+            _ => Retry::Useless,
+        }
+    }
+}
+
+/// The size and checksum of a database's applied state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DatabaseSummary {
+    /// The size in bytes.
+    pub bytes: u64,
+    /// The checksum of this database alone.
+    pub checksum: u64,
+}
+
+/// The storage of the further databases of a state machine `M`.
+///
+/// Contract:
+/// 1. For an entry of a further database, the apply worker calls `prepare` and `finish` on that
+///    database's machine, and then `finish` on the default one. No other machine sees the entry.
+/// 2. The checkpoints, snapshots, verification and checksums of the default machine cover all
+///    databases. They use only states after which every machine
+///    [is settled](crate::StateMachine::is_settled).
+/// 3. A settled machine can be dropped and opened again without any effect on later entries.
+pub trait Databases<M>: Send + Sync {
+    /// Returns the machine of a database, which is empty until it has finished an entry. While that
+    /// machine is in use, every call returns it, unless a snapshot is installed. The call may block.
+    ///
+    /// # Errors
+    ///
+    /// Errors are local to this node.
+    fn open(&self, id: DatabaseId) -> Result<Arc<M>, MachineError>;
+
+    /// Gives the new database `target` the contents of `source`, as of the entry `at`.
+    ///
+    /// # Errors
+    ///
+    /// Errors are local to this node, and leave `target` empty.
+    fn fork(&self, source: DatabaseId, target: DatabaseId, at: EntryId)
+    -> Result<(), MachineError>;
+
+    /// Removes the contents of a database with the entry that is finished next.
+    fn remove(&self, id: DatabaseId);
+
+    /// Describes any database, including the default one, without opening it.
+    fn summary(&self, id: DatabaseId) -> DatabaseSummary;
+}

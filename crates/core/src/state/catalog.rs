@@ -1,0 +1,291 @@
+//! The catalog: the names and the status of the further databases.
+//!
+//! The catalog is too large for the metadata, so it is stored after the idempotency keys, in the
+//! same table: the number of rows, and the rows in the order of their IDs. An empty catalog adds no
+//! bytes. Every change of the catalog records a key, so a catalog never follows an empty table.
+//!
+//! Invariant: the outcome of a change depends only on the log.
+
+use crate::codec::{self, CodecError};
+use crate::state::Keys;
+use crate::{
+    Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, FORK_BYTES_MAX, KeyTable,
+    LogIndex,
+};
+use bytes::Bytes;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Number of rows in one chunk of the encoding.
+const CHUNK_ROWS: usize = 256;
+
+/// The further databases as of one entry. A clone takes constant time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    rows: RedBlackTreeMapSync<DatabaseId, DatabaseRow>,
+    live: RedBlackTreeMapSync<String, DatabaseId>,
+    /// The deleted databases, by the time of their deletion.
+    deleted: RedBlackTreeSetSync<(u64, DatabaseId)>,
+}
+
+impl Catalog {
+    /// Returns the live database with this name.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<&DatabaseRow> {
+        self.get(*self.live.get(name)?)
+    }
+
+    /// Returns a live or deleted database.
+    #[must_use]
+    pub fn get(&self, id: DatabaseId) -> Option<&DatabaseRow> {
+        self.rows.get(&id)
+    }
+
+    /// Returns the live databases in the order of their names.
+    pub fn live(&self) -> impl Iterator<Item = &DatabaseRow> {
+        self.live.values().map(|id| &self.rows[id])
+    }
+
+    /// Returns the deleted databases in the order of their deletion.
+    pub fn deleted(&self) -> impl Iterator<Item = &DatabaseRow> {
+        self.deleted.iter().map(|(_, id)| &self.rows[id])
+    }
+
+    /// Returns whether `binding` is current. That of the default database always is.
+    #[must_use]
+    pub fn is_bound(&self, binding: Binding) -> bool {
+        let row = self.get(binding.id);
+        row.map_or(binding == Binding::default(), |row| row.binding == binding)
+    }
+
+    /// Applies the change in the entry `at`, and returns the database's new binding. `new` is the
+    /// ID for a new database, and `bytes_of` returns the size of an existing one.
+    pub(crate) fn apply(
+        &mut self,
+        change: &CatalogChange,
+        (at, new): (LogIndex, DatabaseId),
+        bytes_of: impl FnOnce(DatabaseId) -> u64,
+    ) -> Result<Binding, CatalogError> {
+        let old = |database: &Binding| {
+            let row = self.get(database.id).filter(|row| row.binding == *database);
+            row.ok_or(CatalogError::Unbound)
+        };
+        let (id, name, deleted_ms) = match change {
+            CatalogChange::Create {
+                name,
+                source,
+                deleted_ms,
+                count_max,
+            } => {
+                if new == DatabaseId::DEFAULT || self.rows.contains_key(&new) {
+                    return Err(crate::WriteError::NotDone.into());
+                }
+                if self.live.contains_key(name) {
+                    return Err(CatalogError::Exists);
+                }
+                if self.rows.size() >= *count_max as usize {
+                    return Err(CatalogError::TooMany(*count_max));
+                }
+                if source.is_some_and(|source| !self.is_bound(source)) {
+                    return Err(CatalogError::Unbound);
+                }
+                if source.is_some_and(|source| bytes_of(source.id) > FORK_BYTES_MAX) {
+                    return Err(CatalogError::SourceTooLarge);
+                }
+                (new, name.clone(), *deleted_ms)
+            }
+            CatalogChange::Name { database, name } => {
+                old(database)?;
+                if self.live.get(name).is_some_and(|id| *id != database.id) {
+                    return Err(CatalogError::Exists);
+                }
+                (database.id, name.clone(), None)
+            }
+            CatalogChange::Delete { database, now_ms } => {
+                (database.id, old(database)?.name.clone(), Some(*now_ms))
+            }
+            CatalogChange::Purge { database } => {
+                old(database)?;
+                self.remove(database.id);
+                return Ok(*database);
+            }
+        };
+        let binding = Binding { id, since: at };
+        self.remove(id);
+        self.insert(DatabaseRow {
+            binding,
+            name,
+            deleted_ms,
+        });
+        Ok(binding)
+    }
+
+    fn insert(&mut self, row: DatabaseRow) {
+        let id = row.binding.id;
+        match row.deleted_ms {
+            None => self.live.insert_mut(row.name.clone(), id),
+            Some(time) => self.deleted.insert_mut((time, id)),
+        }
+        self.rows.insert_mut(id, row);
+    }
+
+    fn remove(&mut self, id: DatabaseId) {
+        let Some(row) = self.rows.get(&id) else {
+            return;
+        };
+        match row.deleted_ms {
+            None => self.live.remove_mut(&row.name),
+            Some(time) => self.deleted.remove_mut(&(time, id)),
+        };
+        self.rows.remove_mut(&id);
+    }
+
+    /// Returns `keys` and this catalog in the form that a state machine stores.
+    pub(crate) fn table_with(&self, keys: &Keys) -> KeyTable {
+        if self.rows.is_empty() {
+            return keys.shared();
+        }
+        let (keys, catalog) = (keys.clone(), self.clone());
+        let encode = move || Box::new(keys.chunks().chain(catalog.clone().into_chunks())) as _;
+        KeyTable::new(Some(Arc::new(encode)))
+    }
+
+    fn into_chunks(self) -> impl Iterator<Item = Bytes> + Send {
+        let mut start = Bound::Unbounded;
+        std::iter::from_fn(move || {
+            let mut chunk = Vec::new();
+            if start == Bound::Unbounded {
+                codec::append(&mut chunk, &(self.rows.size() as u64));
+            }
+            for (id, row) in self.rows.range((start, Bound::Unbounded)).take(CHUNK_ROWS) {
+                codec::append(&mut chunk, row);
+                start = Bound::Excluded(*id);
+            }
+            (!chunk.is_empty()).then(|| chunk.into())
+        })
+    }
+
+    /// Decodes the bytes that follow the keys.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut catalog = Self::default();
+        if bytes.is_empty() {
+            return Ok(catalog);
+        }
+        let (count, mut at) = codec::read::<u64>(bytes)?;
+        for _ in 0..count {
+            let (row, read) = codec::read::<DatabaseRow>(&bytes[at..])?;
+            let is_taken = row.deleted_ms.is_none() && catalog.live.contains_key(&row.name);
+            if is_taken || catalog.rows.contains_key(&row.binding.id) {
+                return Err(CodecError::Meaning("a database is listed twice".to_owned()));
+            }
+            catalog.insert(row);
+            at += read;
+        }
+        match bytes.len() - at {
+            0 => Ok(catalog),
+            left => Err(CodecError::Trailing(left)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create(name: &str, source: Option<Binding>) -> CatalogChange {
+        CatalogChange::Create {
+            name: name.to_owned(),
+            source,
+            deleted_ms: None,
+            count_max: 1000,
+        }
+    }
+
+    fn apply(
+        catalog: &mut Catalog,
+        change: &CatalogChange,
+        at: u64,
+    ) -> Result<Binding, CatalogError> {
+        let before = catalog.clone();
+        let result = catalog.apply(change, (LogIndex(at), DatabaseId(at)), |id| id.0 << 20);
+        assert!(result.is_ok() || *catalog == before);
+        let encoded: Vec<u8> = catalog.clone().into_chunks().flatten().collect();
+        assert_eq!(Catalog::decode(&encoded).unwrap(), *catalog);
+        result
+    }
+
+    #[test]
+    fn a_name_belongs_to_one_live_database_and_a_change_ends_the_binding() {
+        let catalog = &mut Catalog::default();
+        let first = apply(catalog, &create("a", None), 1).unwrap();
+        assert_eq!(
+            apply(catalog, &create("a", None), 2),
+            Err(CatalogError::Exists)
+        );
+        let delete = |database| CatalogChange::Delete {
+            database,
+            now_ms: 9,
+        };
+        let deleted = apply(catalog, &delete(first), 3).unwrap();
+        assert!(catalog.find("a").is_none() && !catalog.is_bound(first));
+        let second = apply(catalog, &create("a", None), 5).unwrap();
+        let name = |database, name: &str| CatalogChange::Name {
+            database,
+            name: name.to_owned(),
+        };
+        for (change, error) in [
+            (name(deleted, "a"), CatalogError::Exists),
+            (name(first, "b"), CatalogError::Unbound),
+            (delete(first), CatalogError::Unbound),
+            (delete(Binding::default()), CatalogError::Unbound),
+            (
+                CatalogChange::Purge { database: first },
+                CatalogError::Unbound,
+            ),
+            (create("b", Some(first)), CatalogError::Unbound),
+            (create("b", Some(second)), CatalogError::SourceTooLarge),
+        ] {
+            assert_eq!(apply(catalog, &change, 6), Err(error));
+        }
+        let restored = apply(catalog, &name(deleted, "b"), 7).unwrap();
+        assert_eq!((restored.id, catalog.deleted().count()), (first.id, 0));
+        apply(catalog, &CatalogChange::Purge { database: second }, 8).unwrap();
+        assert_eq!(Vec::from_iter(catalog.live().map(|row| &*row.name)), ["b"]);
+    }
+
+    #[test]
+    fn a_full_catalog_rejects_a_database_and_is_encoded_in_chunks() {
+        let catalog = &mut Catalog::default();
+        for at in 1..=1000 {
+            let at = (LogIndex(at), DatabaseId(at));
+            catalog
+                .apply(&create(&at.0.to_string(), None), at, |_| 0)
+                .unwrap();
+        }
+        assert_eq!(
+            apply(catalog, &create("a", None), 1001),
+            Err(CatalogError::TooMany(1000))
+        );
+        assert_eq!(catalog.clone().into_chunks().count(), 4);
+    }
+
+    /// Checks the encoding specified in `docs/formats.md`, "The catalog".
+    #[test]
+    fn encoding_is_stable() {
+        let catalog = &mut Catalog::default();
+        apply(catalog, &create("ab", None), 7).unwrap();
+        let database = apply(catalog, &create("c", None), 8).unwrap();
+        apply(
+            catalog,
+            &CatalogChange::Delete {
+                database,
+                now_ms: 5,
+            },
+            9,
+        )
+        .unwrap();
+        let encoded: Vec<u8> = catalog.clone().into_chunks().flatten().collect();
+        assert_eq!(encoded, b"\x02\x07\x07\x02ab\x00\x08\x09\x01c\x01\x05");
+    }
+}

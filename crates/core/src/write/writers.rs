@@ -1,0 +1,228 @@
+//! The writer of each database: its queue, its proposer and its [`WriteState`].
+//!
+//! The default database always has a writer. A further database gets one when this node has to
+//! propose a write to it, and loses it when it has been idle for a while.
+//!
+//! Invariant 1: a database has at most one writer that can begin an epoch.
+//!
+//! Invariant 2: a writer is removed only if nothing refers to it, and it has neither an epoch nor
+//! an entry in flight.
+
+use crate::raft::{Raft, StepDown, Tasks};
+use crate::read::Rounds;
+use crate::state::WriteState;
+use crate::write::requests::Requests;
+use crate::write::{Counters, Proposer};
+use crate::{DatabaseId, StateMachine, WriteError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Maximum number of further databases that are being written at the same time.
+const WRITERS_MAX: usize = 1024;
+
+/// Number of writers above which an idle one is removed almost at once. An epoch may have a
+/// connection with its own cache.
+const IDLE_WRITERS_MAX: usize = 128;
+const IDLE_MAX: Duration = Duration::from_secs(5);
+const CROWDED_IDLE_MAX: Duration = Duration::from_millis(2);
+
+/// The writer of one database.
+pub(crate) struct Writer<M: StateMachine> {
+    pub(crate) database: Arc<WriteState<M>>,
+    pub(crate) queue: Arc<Requests<M>>,
+}
+
+impl<M: StateMachine> Writer<M> {
+    /// Waits until no proposal for this database is in flight. The queue must be paused.
+    pub(crate) async fn drained(&self) {
+        self.queue.wait_until_submitted().await;
+        let mut in_flight = self.database.in_flight.count();
+        // This cannot fail, because `database` owns the sender.
+        in_flight.wait_for(|count| *count == 0).await.ok();
+    }
+}
+
+struct State<M: StateMachine> {
+    further: BTreeMap<DatabaseId, Arc<Writer<M>>>,
+    /// Number of pauses of all writers, which include those that are started meanwhile.
+    pauses: usize,
+    is_closed: bool,
+}
+
+/// The writers of all databases, and what their proposers share.
+pub(crate) struct Writers<M: StateMachine> {
+    pub(crate) default: Arc<Writer<M>>,
+    state: Mutex<State<M>>,
+    pub(super) raft: Raft<M>,
+    pub(super) counters: Arc<Counters>,
+    pub(super) confirmations: Rounds,
+    pub(super) step_down: StepDown,
+    pub(super) tasks: Tasks,
+    /// Held while the parts of a split set are submitted, and while a cut is, so that no cut lies
+    /// between two parts. It also bounds the memory for parts in flight.
+    pub(super) split_set: tokio::sync::Mutex<()>,
+}
+
+impl<M: StateMachine> Writers<M> {
+    /// Starts the writer of the default database.
+    pub(crate) fn start(
+        raft: Raft<M>,
+        counters: Arc<Counters>,
+        confirmations: Rounds,
+        step_down: StepDown,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        let default = Writer {
+            database: raft.state().writing.default.clone(),
+            queue: Arc::new(Requests::<M>::new(&raft.state().settings)),
+        };
+        let writers = Arc::new(Self {
+            default: Arc::new(default),
+            state: Mutex::new(State {
+                further: BTreeMap::new(),
+                pauses: 0,
+                is_closed: false,
+            }),
+            raft,
+            counters,
+            confirmations,
+            step_down,
+            tasks,
+            split_set: tokio::sync::Mutex::new(()),
+        });
+        (writers.tasks).spawn(Proposer::new(&writers, &writers.default).run());
+        writers
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<M>> {
+        // Ignore poisoning: no code under this lock can leave the map inconsistent.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the writer of a database, if it has one.
+    pub(crate) fn find(&self, id: DatabaseId) -> Option<Arc<Writer<M>>> {
+        match id {
+            DatabaseId::DEFAULT => Some(self.default.clone()),
+            _ => self.state().usable(id),
+        }
+    }
+
+    /// Returns the writer of a database, and starts it if necessary.
+    pub(crate) async fn get(
+        self: &Arc<Self>,
+        id: DatabaseId,
+    ) -> Result<Arc<Writer<M>>, WriteError> {
+        match self.find(id) {
+            Some(writer) => Ok(writer),
+            None => Box::pin(self.open(id)).await,
+        }
+    }
+
+    async fn open(self: &Arc<Self>, id: DatabaseId) -> Result<Arc<Writer<M>>, WriteError> {
+        let local = self.raft.state();
+        if local.catalog.borrow().get(id).is_none() {
+            return Err(WriteError::Unbound);
+        }
+        let (machine, installs) = local.open_machine(id).await?;
+        let mut state = self.state();
+        match state.usable(id) {
+            Some(writer) => return Ok(writer),
+            None if state.is_closed => return Err(WriteError::Stopped),
+            None if state.further.len() >= WRITERS_MAX => return Err(WriteError::Overloaded),
+            None => {}
+        }
+        let writer = Arc::new(Writer {
+            database: (local.writing.open(id, machine, installs)).ok_or(WriteError::Unbound)?,
+            queue: Arc::new(Requests::<M>::new(&local.settings)),
+        });
+        (0..state.pauses).for_each(|_| writer.queue.begin_pause());
+        if let Some(outdated) = state.further.insert(id, writer.clone()) {
+            outdated.queue.close(&WriteError::Unbound);
+        }
+        self.tasks.spawn(Proposer::new(self, &writer).run());
+        Ok(writer)
+    }
+
+    /// Returns the time after which an idle writer of a further database is removed.
+    pub(super) fn idle_max(&self) -> Duration {
+        match self.state().further.len() > IDLE_WRITERS_MAX {
+            true => CROWDED_IDLE_MAX,
+            false => IDLE_MAX,
+        }
+    }
+
+    /// Removes the writer of `database` if it is unused, and returns whether it is gone. Only its
+    /// proposer may call this.
+    pub(super) async fn retire(&self, database: &Arc<WriteState<M>>) -> bool {
+        let is_own = |writer: &&Arc<Writer<M>>| Arc::ptr_eq(&writer.database, database);
+        let is_unused = |state: &State<M>| {
+            let own = state.further.get(&database.id).filter(is_own);
+            own.is_none_or(|own| Arc::strong_count(own) == 1 && own.queue.len() == 0)
+                && *database.in_flight.count().borrow() == 0
+        };
+        if !is_unused(&self.state()) {
+            return false;
+        }
+        database.epochs.end_if(|_| true).await;
+        let mut state = self.state();
+        if !is_unused(&state) {
+            return false;
+        }
+        if state.further.get(&database.id).filter(is_own).is_some() {
+            state.further.remove(&database.id);
+        }
+        self.raft.state().writing.close(database);
+        true
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Writer<M>>> {
+        self.with(&self.state()).cloned().collect()
+    }
+
+    fn with<'a>(&'a self, state: &'a State<M>) -> impl Iterator<Item = &'a Arc<Writer<M>>> {
+        [&self.default].into_iter().chain(state.further.values())
+    }
+
+    /// Pauses the queues of all databases until the returned guard is dropped.
+    pub(crate) fn pause(&self) -> Pause<'_, M> {
+        let mut state = self.state();
+        state.pauses += 1;
+        self.with(&state).for_each(|it| it.queue.begin_pause());
+        Pause(self)
+    }
+
+    /// Waits until no proposal of this node is in flight. The caller must have paused all queues.
+    pub(crate) async fn drained(&self) {
+        for writer in self.all() {
+            writer.drained().await;
+        }
+    }
+
+    /// Rejects new requests and returns all queued requests to their callers.
+    pub(crate) fn close(&self) {
+        self.state().is_closed = true;
+        for writer in self.all() {
+            writer.queue.close(&WriteError::Stopped);
+        }
+    }
+}
+
+impl<M: StateMachine> State<M> {
+    /// Returns the writer of a further database, unless a snapshot has replaced its machine.
+    fn usable(&self, id: DatabaseId) -> Option<Arc<Writer<M>>> {
+        let writer = self.further.get(&id)?;
+        (!writer.database.epochs.is_forbidden()).then(|| writer.clone())
+    }
+}
+
+/// Keeps the queues of all databases paused until it is dropped.
+pub(crate) struct Pause<'a, M: StateMachine>(&'a Writers<M>);
+
+impl<M: StateMachine> Drop for Pause<'_, M> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.pauses -= 1;
+        self.0.with(&state).for_each(|it| it.queue.end_pause());
+    }
+}

@@ -1,0 +1,94 @@
+//! Creates the components of a database from the resources that all databases share.
+
+use super::database::DatabaseService;
+use crate::files::{Downloads, Loads, ScratchSpace, Vacuum};
+use crate::peer::Peers;
+use crate::requests::{Gate, Queries, Writes};
+use crate::session::{SessionContext, SessionOpener, SessionRouter};
+use crate::storage::Storage;
+use sqlrep_env::{Latency, MemoryBudget, Pool};
+use sqlrep_replica::Readers;
+use std::sync::Arc;
+
+/// The threads, budgets and counters of a node. A database has none of its own.
+pub(crate) struct DatabaseFactory {
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) router: SessionRouter,
+    pub(crate) session_workers: Arc<Pool>,
+    pub(crate) read_budget: Arc<MemoryBudget>,
+    pub(crate) scratch: ScratchSpace,
+    pub(crate) query_latency: Arc<Latency>,
+    pub(crate) write_latency: Arc<Latency>,
+}
+
+impl DatabaseFactory {
+    /// `peers`, `storage` and `readers` must belong to the same database. `had_earlier_release` is
+    /// whether an earlier release may have written to it.
+    pub(crate) fn create(
+        &self,
+        peers: &Peers,
+        storage: Storage,
+        readers: Readers,
+        had_earlier_release: bool,
+    ) -> DatabaseService {
+        let (gate, tracker, member) = (&self.gate, &self.router.tracker, &peers.member);
+        let (clock, budget) = (&storage.env().clock, &self.read_budget);
+        let context = SessionContext::new(
+            member.clone(),
+            storage.clone(),
+            budget.clone(),
+            readers.inline_writes(&storage.replica),
+            self.session_workers.clone(),
+        );
+        let queries = Arc::new(Queries::new(
+            peers.clone(),
+            gate.clone(),
+            clock.clone(),
+            readers,
+            budget.clone(),
+            self.query_latency.clone(),
+        ));
+        let writes = Arc::new(Writes::new(
+            peers.clone(),
+            storage.settings.clone(),
+            clock.clone(),
+            had_earlier_release,
+            self.write_latency.clone(),
+        ));
+        let loads = Arc::new(Loads::new(
+            peers.clone(),
+            storage.clone(),
+            gate.clone(),
+            writes.clone(),
+            tracker.clone(),
+            self.scratch.clone(),
+        ));
+        let registry = self.router.registry.clone();
+        DatabaseService {
+            member: member.clone(),
+            sessions: SessionOpener::new(peers.clone(), gate.clone(), registry, context),
+            downloads: Downloads {
+                member: member.clone(),
+                gate: gate.clone(),
+                replica: storage.replica.clone(),
+                scratch: self.scratch.clone(),
+            },
+            vacuum: Vacuum {
+                peers: peers.clone(),
+                storage: storage.clone(),
+                gate: gate.clone(),
+                queries: queries.clone(),
+                writes: writes.clone(),
+                loads: loads.clone(),
+                tracker: tracker.clone(),
+            },
+            tracker: tracker.clone(),
+            gate: gate.clone(),
+            router: self.router.for_database(peers.clone()),
+            storage,
+            queries,
+            writes,
+            loads,
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! The handle of a further database, which holds none of its resources.
+//!
+//! Invariant: once a call has reached a database, no later call reaches another one. Before that,
+//! the handle follows its name, because it was looked up in a catalog that may have been outdated.
+
+use super::database::DatabaseService;
+use super::tenants::Tenants;
+use crate::peer::unopened;
+use async_trait::async_trait;
+use sqlrep_core::{Binding, IdempotencyKey, ReadError, WriteError};
+use sqlrep_service::catalog::NamedDatabase;
+use sqlrep_service::monitor::Listing;
+use sqlrep_service::{
+    Backup, BackupOptions, ByteStream, CallNumber, CommitName, Committed, ConnectionDefaults,
+    Database, End, Executed, FileError, FoundCommit, LoadOptions, Loaded, QueryOptions, Response,
+    Session, SessionError, SessionId, SessionOptions, Sessions, WriteOptions, WriterWait,
+};
+use sqlrep_sql::{Reply, Request};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Limits for the attempts of one call while the leader's catalog lags behind this node's.
+const ATTEMPTS_MAX: u32 = 100;
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The error type of a call.
+trait CallError {
+    /// Whether the call had no effect, because the database must be looked up again.
+    fn is_unbound(&self) -> bool;
+
+    /// Converts a failure to find or open the database.
+    fn unopened(error: ReadError) -> Self;
+}
+
+impl CallError for ReadError {
+    fn is_unbound(&self) -> bool {
+        *self == Self::Unbound
+    }
+
+    fn unopened(error: ReadError) -> Self {
+        error
+    }
+}
+
+impl CallError for WriteError {
+    fn is_unbound(&self) -> bool {
+        *self == Self::Unbound
+    }
+
+    fn unopened(error: ReadError) -> Self {
+        match unopened(error) {
+            // A queue would retry that error forever.
+            Self::Unbound => Self::Unsupported {
+                what: Self::Unbound.to_string(),
+            },
+            other => other,
+        }
+    }
+}
+
+impl CallError for SessionError {
+    fn is_unbound(&self) -> bool {
+        matches!(
+            self,
+            Self::Read(ReadError::Unbound) | Self::Write(WriteError::Unbound)
+        )
+    }
+
+    fn unopened(error: ReadError) -> Self {
+        WriteError::unopened(error).into()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Target {
+    binding: Binding,
+    /// Whether a call has reached the database, or has been promised to.
+    is_fixed: bool,
+}
+
+pub(super) struct Named {
+    tenants: Arc<Tenants>,
+    name: String,
+    target: Mutex<Target>,
+}
+
+impl Named {
+    pub(super) fn new(tenants: Arc<Tenants>, name: &str, binding: Binding) -> Self {
+        let is_fixed = false;
+        Self {
+            tenants,
+            name: name.to_owned(),
+            target: Mutex::new(Target { binding, is_fixed }),
+        }
+    }
+
+    fn target(&self) -> MutexGuard<'_, Target> {
+        self.target.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks the name up again, after `failed` has turned out to be outdated on some node.
+    async fn rebind(&self, failed: Binding) -> Result<(), ReadError> {
+        self.tenants.refresh().await?;
+        let (found, mut target) = (self.tenants.find(&self.name), self.target());
+        match found {
+            _ if target.binding != failed => {}
+            Some(found) if found == failed || !target.is_fixed => target.binding = found,
+            _ => return Err(ReadError::Unbound),
+        }
+        Ok(())
+    }
+
+    /// Runs `call`, and repeats it while only an outdated catalog or a snapshot stands in its way.
+    async fn call<T, E: CallError, F: Future<Output = Result<T, E>>>(
+        &self,
+        call: impl Fn(Arc<DatabaseService>) -> F,
+    ) -> Result<T, E> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let binding = self.target().binding;
+            match self.tenants.service(binding).await {
+                Ok(service) => {
+                    let result = call(service).await;
+                    if !result.as_ref().is_err_and(E::is_unbound) {
+                        self.target().is_fixed = true;
+                        return result;
+                    }
+                    // After a snapshot, even a node without a leader can open the database again.
+                    if attempt == 0 {
+                        continue;
+                    }
+                }
+                Err(ReadError::Unbound) => {}
+                Err(error) => return Err(E::unopened(error)),
+            }
+            Box::pin(self.rebind(binding)).await.map_err(E::unopened)?;
+            if attempt > 1 {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+        let what = "the leader hasn't applied the last change of this database's name".to_owned();
+        Err(E::unopened(ReadError::Failed { what }))
+    }
+
+    /// Returns the components for a COMMIT that may be a retry, so that a failure decides nothing.
+    async fn for_commit(&self) -> Result<Arc<DatabaseService>, SessionError> {
+        let found: Result<_, ReadError> = self.call(async |service| Ok(service)).await;
+        found.map_err(|error| SessionError::Ended(End::Unknown(error.to_string())))
+    }
+
+    /// Returns the components for an operation that can't be repeated.
+    async fn current(&self, is_local: bool) -> Result<Arc<DatabaseService>, FileError> {
+        let binding = self.target().binding;
+        let found = async {
+            if !is_local {
+                self.rebind(binding).await?;
+            }
+            self.call(async |service| Ok(service)).await
+        };
+        found.await.map_err(|error| match error {
+            ReadError::Unbound | ReadError::Failed { .. } => FileError::Failed(error.to_string()),
+            _ => FileError::NoLeader,
+        })
+    }
+}
+
+#[async_trait]
+impl NamedDatabase for Named {
+    async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
+        let service = self.current(options.local).await?;
+        service.downloads.stream(options).await
+    }
+
+    async fn load(
+        &self,
+        file: Box<dyn ByteStream>,
+        options: LoadOptions,
+    ) -> Result<Loaded, FileError> {
+        let service = self.current(false).await?;
+        Ok(service.loads.load(file, options).await?.0)
+    }
+}
+
+#[async_trait]
+impl Database for Named {
+    async fn execute(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Response, WriteError> {
+        let (request, options) = (&request, &options);
+        (self.call(|it| async move { it.execute(request.clone(), options.clone()).await })).await
+    }
+
+    async fn execute_with_effect(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Executed, WriteError> {
+        let (request, options) = (&request, &options);
+        self.call(|it| async move {
+            it.execute_with_effect(request.clone(), options.clone())
+                .await
+        })
+        .await
+    }
+
+    async fn execute_batch(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        self.execute_listed(writes, Vec::new()).await
+    }
+
+    fn list_queued(&self, request: &Request) -> Option<Listing> {
+        // The write is about to be acknowledged, for the database that has the name now.
+        self.target().is_fixed = true;
+        self.tenants.default.list_queued(request)
+    }
+
+    async fn execute_listed(
+        &self,
+        writes: Vec<(Request, IdempotencyKey)>,
+        listed: Vec<Option<Listing>>,
+    ) -> Vec<Result<Executed, WriteError>> {
+        let (writes, listed) = (&writes, &listed);
+        let attempt = self.call(|it| async move {
+            let results = it.execute_listed(writes.clone(), listed.clone()).await;
+            match results.first() {
+                Some(Err(WriteError::Unbound)) => Err(WriteError::Unbound),
+                _ => Ok(results),
+            }
+        });
+        attempt.await.unwrap_or_else(|error| vec![Err(error)])
+    }
+
+    fn check_limits(&self, request: &Request) -> Result<(), WriteError> {
+        self.tenants.default.check_limits(request)
+    }
+
+    async fn query(&self, request: Request, options: QueryOptions) -> Result<Response, ReadError> {
+        let (request, options) = (&request, &options);
+        (self.call(|it| async move { it.query(request.clone(), options.clone()).await })).await
+    }
+
+    async fn is_read_only(&self, request: &Request) -> bool {
+        let binding = self.target().binding;
+        // The path of a write also handles reads, and reports why the database is missing.
+        match self.tenants.service(binding).await {
+            Ok(service) => service.is_read_only(request).await,
+            Err(_) => false,
+        }
+    }
+
+    async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
+        Ok(self
+            .tenants
+            .default
+            .router
+            .handle(self.open(options).await?))
+    }
+}
+
+/// An open session knows its database, so most of its calls can take the default one's router.
+#[async_trait]
+impl Sessions for Named {
+    async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        let options = &options;
+        (self.call(|it| async move { it.open(options.clone()).await })).await
+    }
+
+    async fn open_writer(
+        &self,
+        options: SessionOptions,
+        wait: WriterWait,
+    ) -> Result<SessionId, SessionError> {
+        let (options, wait) = (&options, &wait);
+        (self.call(|it| async move { it.open_writer(options.clone(), wait.clone()).await })).await
+    }
+
+    fn connection_defaults(&self) -> ConnectionDefaults {
+        self.tenants.default.connection_defaults()
+    }
+
+    async fn open_private(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
+        let options = &options;
+        (self.call(|it| async move { it.open_private(options.clone()).await })).await
+    }
+
+    async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
+        self.tenants.default.run(session, request).await
+    }
+
+    async fn run_once(
+        &self,
+        session: SessionId,
+        number: CallNumber,
+        request: Request,
+    ) -> Result<Reply, SessionError> {
+        self.tenants
+            .default
+            .run_once(session, number, request)
+            .await
+    }
+
+    async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
+        self.tenants.default.commit(session).await
+    }
+
+    async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
+        self.for_commit().await?.commit_once(session).await
+    }
+
+    async fn find_commit(&self, name: u128) -> Result<FoundCommit, SessionError> {
+        self.call(|it| async move { it.find_commit(name).await })
+            .await
+    }
+
+    async fn commit_named(
+        &self,
+        session: SessionId,
+        name: CommitName,
+    ) -> Result<Committed, SessionError> {
+        self.for_commit().await?.commit_named(session, name).await
+    }
+
+    async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
+        self.tenants.default.rollback(session).await
+    }
+}

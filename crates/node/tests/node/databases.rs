@@ -1,0 +1,97 @@
+//! The backups, loads and large VACUUMs of further databases, which need real files.
+
+use crate::files::Upload;
+use crate::maintenance::{builder, start};
+use sqlrep_node::{Mode, Node};
+use sqlrep_service::{BackupFormat, BackupOptions, LoadOptions, QueryOptions, WriteOptions};
+use sqlrep_sql::{Outcome, Request, Value};
+use std::path::Path;
+use std::time::Duration;
+
+/// Starts a leader and a read replica, with a limit that a VACUUM exceeds.
+async fn start_two(directory: &Path, mode: Mode) -> [Node; 2] {
+    let node = |name| builder(&directory.join(name), mode, ("transaction_pages_max", "64"));
+    let leader = start(node("1")).await;
+    let replica = start(node("2").join([leader.raft_address()]).non_voter()).await;
+    [leader, replica]
+}
+
+async fn execute(node: &Node, name: &str, sql: &str) {
+    let database = node.catalog().open(name).await.unwrap();
+    let response = database.execute(Request::execute(sql), WriteOptions::default());
+    let reply = response.await.unwrap().reply;
+    assert!(!reply.all_failed(), "{reply:?}");
+}
+
+async fn assert_number(nodes: &[Node], name: &str, sql: &str, expected: i64) {
+    for node in nodes {
+        let database = node.catalog().open(name).await.unwrap();
+        let response = database.query(Request::query(sql), QueryOptions::linearizable());
+        let reply = response.await.unwrap().reply;
+        let [Outcome::Rows(rows)] = &reply.outcomes[..] else {
+            panic!("{reply:?}");
+        };
+        assert_eq!(rows.values, [[Value::Integer(expected)]], "{name}: {sql}");
+    }
+}
+
+async fn create(node: &Node, names: &[&str]) {
+    node.catalog().enable().await.unwrap();
+    execute(node, "default", "CREATE TABLE t (x)").await;
+    for name in names {
+        node.catalog().fork("default", name).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_load_replaces_one_database_and_keeps_the_others_across_a_crash() {
+    const SUM: &str = "SELECT sum(x) FROM t";
+    for mode in [Mode::Statement, Mode::Page] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut nodes = start_two(directory.path(), mode).await;
+        create(&nodes[0], &["a", "b", "source"]).await;
+        execute(&nodes[0], "source", "INSERT INTO t VALUES (1000)").await;
+        for (loaded, other) in [("a", "default"), ("default", "b")] {
+            let options = BackupOptions {
+                format: BackupFormat::Sqlite,
+                tables: Vec::new(),
+                vacuum: false,
+                compress: false,
+                local: false,
+                wait_max: Duration::from_secs(60),
+            };
+            let source = nodes[0].catalog().open("source").await.unwrap();
+            let file = source.backup(options).await.unwrap().pieces;
+            execute(&nodes[0], other, "INSERT INTO t VALUES (1)").await;
+            let target = nodes[1].catalog().open(loaded).await.unwrap();
+            target.load(file, LoadOptions::default()).await.unwrap();
+            let script = Box::new(Upload(Some("INSERT INTO t VALUES (20);".into())));
+            target.load(script, LoadOptions::default()).await.unwrap();
+            drop(nodes);
+            nodes = start_two(directory.path(), mode).await;
+            assert_number(&nodes, loaded, SUM, 1020).await;
+            assert_number(&nodes, other, SUM, 1).await;
+        }
+        assert_number(&nodes, "source", SUM, 1000).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_vacuum_compacts_only_its_own_database() {
+    const FREE: &str = "SELECT freelist_count > 0 FROM pragma_freelist_count";
+    for mode in [Mode::Statement, Mode::Page] {
+        let directory = tempfile::tempdir().unwrap();
+        let nodes = start_two(directory.path(), mode).await;
+        create(&nodes[0], &["a"]).await;
+        for name in ["default", "a"] {
+            for _ in 0..4 {
+                execute(&nodes[0], name, "INSERT INTO t VALUES (randomblob(200000))").await;
+            }
+            execute(&nodes[0], name, "DELETE FROM t WHERE rowid = 1").await;
+        }
+        execute(&nodes[1], "a", "VACUUM").await;
+        assert_number(&nodes, "a", FREE, 0).await;
+        assert_number(&nodes, "a", "SELECT count(*) FROM t", 3).await;
+        assert_number(&nodes, "default", FREE, 1).await;
+    }
+}

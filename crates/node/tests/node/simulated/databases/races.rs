@@ -1,0 +1,255 @@
+//! Races writes and changes of the catalog with power losses, partitions, checkpoints and snapshots.
+
+use super::{assert_equal, at_level, catalog, open, start, write};
+use crate::simulated::mode::test_in_both_modes;
+use crate::simulated::sessions::{integers, request_of};
+use crate::simulated::world::{LIMIT, World, simulated};
+use futures_util::future::join_all;
+use sqlrep_core::{IdempotencyKey, ReadLevel, Retry, WriteError};
+use sqlrep_disk::Loss;
+use sqlrep_env::{Entropy, SimulatedEntropy};
+use sqlrep_node::Node;
+use sqlrep_service::{Admin, SessionOptions, WriteOptions};
+use sqlrep_sql::{Begin, Request};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const NAMES: [&str; 5] = ["default", "a", "b", "c", "d"];
+
+#[derive(Default)]
+struct Ledger {
+    /// The acknowledged writes by their numbers, with the name to which each was sent.
+    acknowledged: BTreeMap<i64, &'static str>,
+    rejected: BTreeSet<i64>,
+}
+
+struct Race {
+    random: SimulatedEntropy,
+    admins: RefCell<Vec<Arc<dyn Admin>>>,
+    ledger: RefCell<Ledger>,
+    next: Cell<i64>,
+    is_over: Cell<bool>,
+}
+
+impl Race {
+    fn below(&self, limit: usize) -> usize {
+        usize::try_from(self.random.next() % limit as u64).unwrap()
+    }
+
+    fn admin(&self) -> Arc<dyn Admin> {
+        self.admins.borrow()[self.below(3)].clone()
+    }
+
+    async fn pause(&self, millis_max: usize) {
+        sleep(Duration::from_millis(1 + self.below(millis_max) as u64)).await;
+    }
+
+    /// Returns whether the write is known to have taken effect, or known not to.
+    async fn write(&self, name: &str, x: i64) -> Option<bool> {
+        let Ok(database) = self.admin().catalog()?.open(name).await else {
+            return Some(false);
+        };
+        let insert = request_of(&[&format!(
+            "INSERT INTO t VALUES ({x}, randomblob({}))",
+            x % 7 * 900
+        )]);
+        if x % 5 == 0 {
+            let session = database
+                .open(SessionOptions::new(Begin::Immediate))
+                .await
+                .ok()?;
+            let reply = database.run(session, insert).await.ok()?;
+            database.commit_once(session).await.ok()?;
+            return Some(!reply.all_failed());
+        }
+        let options = WriteOptions {
+            wait_max: Some(Duration::from_secs(2)),
+            key: (x % 2 == 0).then(|| IdempotencyKey::new(&x.to_string()).unwrap()),
+        };
+        let mut result = database.execute(insert.clone(), options.clone()).await;
+        let is_unknown = |error: &WriteError| error.retry() == Retry::Ambiguous;
+        if options.key.is_some() && result.as_ref().is_err_and(is_unknown) {
+            result = Ok(database.execute(insert, options).await.ok()?);
+        }
+        match result {
+            Ok(response) => Some(!response.reply.all_failed()),
+            Err(error) => error.is_rejection().then_some(false),
+        }
+    }
+
+    async fn run_client(&self) {
+        while !self.is_over.get() {
+            let (name, x) = (
+                NAMES[self.below(NAMES.len())],
+                self.next.replace(self.next.get() + 1),
+            );
+            match timeout(LIMIT, self.write(name, x)).await.ok().flatten() {
+                Some(true) => drop(self.ledger.borrow_mut().acknowledged.insert(x, name)),
+                Some(false) => drop(self.ledger.borrow_mut().rejected.insert(x)),
+                None => {}
+            }
+            self.pause(60).await;
+        }
+    }
+
+    /// Gives a name to a new database. Only this task changes that name, and nothing is purged that
+    /// had a write, so each write must end up in a database whose last name starts with it.
+    async fn replace(&self, name: &str, number: usize) -> Option<()> {
+        let admin = self.admin();
+        let catalog = admin.catalog()?;
+        match self.below(4) {
+            0 => catalog
+                .rename(name, &format!("{name} {number}"))
+                .await
+                .ok()?,
+            1 => drop(catalog.delete(name).await.ok()?),
+            2 => {
+                let scratch = format!("scratch {name} {number}");
+                catalog.fork(name, &scratch).await.ok()?;
+                catalog
+                    .purge(catalog.delete(&scratch).await.ok()?)
+                    .await
+                    .ok()?;
+            }
+            _ => {}
+        }
+        catalog.fork("template", name).await.ok().map(drop)
+    }
+
+    async fn run_operator(&self, name: &str) {
+        for number in (0..).take_while(|_| !self.is_over.get()) {
+            self.pause(2500).await;
+            timeout(LIMIT, self.replace(name, number)).await.ok();
+        }
+    }
+
+    async fn run_faults(&self, world: &mut World, nodes: &mut Vec<Node>) {
+        for _ in 0..8 {
+            self.pause(1500).await;
+            let at = self.below(3);
+            let status = nodes[at].status();
+            assert_eq!(
+                (status.metrics["state_repairs_total"], status.out_of_service),
+                (0.0, None)
+            );
+            match self.below(4) {
+                0 => drop(
+                    nodes[at]
+                        .admin()
+                        .step_down(None, Duration::from_secs(2))
+                        .await,
+                ),
+                1 => {
+                    world.network.isolate(nodes[at].id());
+                    self.pause(4000).await;
+                    world.network.heal();
+                }
+                _ => {
+                    drop(nodes.remove(at));
+                    world.power_loss(
+                        at,
+                        Loss::Random {
+                            seed: self.random.next(),
+                        },
+                    );
+                    self.pause(3000).await;
+                    nodes.insert(at, world.start_one(at).await.unwrap());
+                    self.admins.borrow_mut()[at] = nodes[at].admin();
+                }
+            }
+        }
+        self.is_over.set(true);
+    }
+
+    async fn check(&self, nodes: &[Node]) {
+        let (catalog, mut found) = (catalog(&nodes[0]), BTreeMap::new());
+        for database in catalog.list().await.unwrap() {
+            let mut name = database.name;
+            if name.starts_with("scratch") {
+                continue;
+            }
+            if database.deleted_ms.is_some() {
+                name = format!("{name} {}", database.id);
+                catalog.undelete(database.id, &name).await.unwrap();
+            }
+            let (select, level) = (
+                Request::query("SELECT x FROM t"),
+                at_level(ReadLevel::Linearizable),
+            );
+            let rows = open(&nodes[1], &name)
+                .await
+                .query(select, level)
+                .await
+                .unwrap();
+            for row in integers(&rows.reply) {
+                let first_name = name.split(' ').next().unwrap().to_owned();
+                assert_eq!(
+                    found.insert(row[0], first_name),
+                    None,
+                    "{row:?} was written twice"
+                );
+            }
+        }
+        let ledger = self.ledger.take();
+        assert!(
+            ledger.acknowledged.len() > 100,
+            "{}",
+            ledger.acknowledged.len()
+        );
+        for (x, name) in &ledger.acknowledged {
+            assert_eq!(found.get(x).map(String::as_str), Some(*name), "write {x}");
+        }
+        assert_eq!(ledger.rejected.iter().find(|x| found.contains_key(x)), None);
+    }
+}
+
+async fn race(seed: u64) {
+    let mut world = World::new(seed);
+    world.log_retention_entries = if seed.is_multiple_of(2) { 1 } else { 1000 };
+    world.configure = |id, options| {
+        options.checkpoint.age_max = Duration::from_millis(300 * id);
+        // The nodes differ in what they spill.
+        options.version_bytes_max = (128 << 10) << (2 * id);
+    };
+    let mut nodes = start(&mut world, &["default", "template"]).await;
+    write(&nodes[0], "template", "CREATE INDEX i ON t (x)").await;
+    for name in &NAMES[1..] {
+        catalog(&nodes[0]).fork("template", name).await.unwrap();
+    }
+    let race = Race {
+        random: SimulatedEntropy::new(seed),
+        admins: RefCell::new(nodes.iter().map(Node::admin).collect()),
+        ledger: RefCell::default(),
+        next: Cell::new(1),
+        is_over: Cell::new(false),
+    };
+    tokio::join!(
+        biased;
+        join_all((0..5).map(|_| race.run_client())),
+        join_all(NAMES[2..].iter().map(|name| race.run_operator(name))),
+        race.run_faults(&mut world, &mut nodes),
+    );
+    for node in &nodes {
+        Box::pin(node.ready(LIMIT)).await.unwrap();
+    }
+    race.check(&nodes).await;
+    assert_equal(&nodes).await;
+}
+
+/// `SQLREP_DATABASE_SEEDS` selects more seeds than the usual six.
+#[expect(
+    clippy::print_stdout,
+    reason = "the output of a failure names its seed"
+)]
+fn every_acknowledged_write_is_in_a_database_that_had_its_name() {
+    let count = std::env::var("SQLREP_DATABASE_SEEDS").map_or(6, |it| it.parse().unwrap());
+    for seed in 0..count {
+        println!("seed {seed}");
+        simulated(async || Box::pin(race(seed)).await);
+    }
+}
+
+test_in_both_modes!(every_acknowledged_write_is_in_a_database_that_had_its_name);
