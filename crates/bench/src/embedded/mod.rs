@@ -7,10 +7,14 @@
 //! | gathering | the benefit of group commit on three nodes |
 //! | readers | read latency on three nodes while 64 clients write |
 
+mod databases;
 mod group_commit;
 mod machines;
 mod node;
 mod readers;
+
+#[doc(hidden)]
+pub use databases::databases;
 
 use crate::{BenchError, Report};
 use sqlrep_env::Env;

@@ -142,23 +142,28 @@ impl EmbeddedCluster {
     }
 }
 
-async fn start_nodes(
+/// Returns the options of the node with the addresses at index `at`.
+pub(crate) fn node_options(start: &ClusterSpec, addresses: &[Addresses], at: usize) -> NodeOptions {
+    let mut options = NodeOptions::new(start.folder.join(format!("node-{}", at + 1)));
+    options.mode = Some(start.mode);
+    options.sync_floor = start.sync_floor;
+    if start.group_commit == GroupCommit::Disabled {
+        (options.gather_requests_max, options.in_flight_entries_max) = (1, 1);
+    }
+    options.raft_address.clone_from(&addresses[at].listens);
+    options.raft_advertised = Some(addresses[at].raft.clone());
+    options.join = addresses.iter().map(|node| node.raft.clone()).collect();
+    options.bootstrap_expect = u32::try_from(NODES).ok();
+    options
+}
+
+pub(crate) async fn start_nodes(
     start: &ClusterSpec,
     addresses: &[Addresses],
 ) -> Result<Vec<Node>, BenchError> {
     let mut nodes = Vec::new();
-    for (at, own) in addresses.iter().enumerate() {
-        let mut options = NodeOptions::new(start.folder.join(format!("node-{}", at + 1)));
-        options.mode = Some(start.mode);
-        options.sync_floor = start.sync_floor;
-        if start.group_commit == GroupCommit::Disabled {
-            (options.gather_requests_max, options.in_flight_entries_max) = (1, 1);
-        }
-        options.raft_address.clone_from(&own.listens);
-        options.raft_advertised = Some(own.raft.clone());
-        options.join = addresses.iter().map(|node| node.raft.clone()).collect();
-        options.bootstrap_expect = u32::try_from(NODES).ok();
-        nodes.push(Box::pin(Node::start(options)).await?);
+    for at in 0..addresses.len() {
+        nodes.push(Box::pin(Node::start(node_options(start, addresses, at))).await?);
     }
     for node in &nodes {
         Box::pin(node.ready(READY_TIMEOUT)).await?;
@@ -210,7 +215,10 @@ async fn run(database: &dyn Database, job: Job) -> Result<(), BenchError> {
 }
 
 /// Executes idempotent SQL, retrying while the cluster rejects it with a retryable error.
-async fn execute_with_retries(database: &dyn Database, sql: &str) -> Result<(), BenchError> {
+pub(crate) async fn execute_with_retries(
+    database: &dyn Database,
+    sql: &str,
+) -> Result<(), BenchError> {
     loop {
         match write(database, Request::execute(sql)).await {
             Err(BenchError::Write(error)) if error.retry() == Retry::Safe => {
@@ -221,7 +229,7 @@ async fn execute_with_retries(database: &dyn Database, sql: &str) -> Result<(), 
     }
 }
 
-async fn write(database: &dyn Database, request: Request) -> Result<(), BenchError> {
+pub(crate) async fn write(database: &dyn Database, request: Request) -> Result<(), BenchError> {
     let statements = request.statements.len();
     let response = database.execute(request, WriteOptions::default()).await?;
     let written = |outcome: &&Outcome| matches!(outcome, Outcome::Written(_));

@@ -50,6 +50,9 @@ pub(crate) enum Benchmark {
     /// Measure throughput and memory use as the number and size of rows grow, on three and five
     /// nodes
     Growth(GrowthArguments),
+    /// Measure the cost of further databases on three embedded nodes
+    #[command(hide = true)]
+    Databases(DatabasesArguments),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -206,6 +209,25 @@ pub(crate) struct ChangesArguments {
 
     #[command(flatten)]
     pub(crate) mode: ModeFlag,
+}
+
+/// Flags of `sqlrep bench databases`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DatabasesArguments {
+    #[command(flatten)]
+    pub(crate) measure: MeasureArguments,
+
+    #[command(flatten)]
+    pub(crate) mode: ModeFlag,
+
+    /// Number of further databases, at least 64. Default: 1000
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1000,
+        hide_default_value = true
+    )]
+    pub(crate) databases: usize,
 }
 
 /// Flags of `sqlrep bench modes`.

@@ -135,18 +135,15 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
             mode,
             only,
         }) => {
-            let bench = EmbeddedBench {
-                folder: directory.to_owned(),
-                env,
-                mode: mode.get(),
-                rounds: measure.rounds.or(ROUNDS),
-                slice: measure.slice.get(),
-                sync_floor: measure.floor(),
-            };
+            let bench = embedded_bench(measure, mode.get(), directory);
             let parts: Vec<_> = only.iter().map(|one| one.to_library()).collect();
             for part in select(&embedded::Part::ALL, &parts) {
                 on_report(embedded::embedded(&bench, part)?);
             }
+        }
+        Benchmark::Databases(arguments) => {
+            let bench = embedded_bench(&arguments.measure, arguments.mode.get(), directory);
+            on_report(embedded::databases(&bench, arguments.databases)?);
         }
         Benchmark::Large(arguments) => on_report(large(&LargeBench {
             program: std::env::current_exe().map_err(BenchError::Runtime)?,
@@ -179,6 +176,21 @@ fn run_benchmark(bench: &Bench, directory: &Path, printer: &mut Printer) -> Resu
         Benchmark::Modes(modes) => run_modes(modes, directory, printer)?,
     }
     Ok(())
+}
+
+fn embedded_bench(
+    measure: &MeasureArguments,
+    mode: sqlrep_node::Mode,
+    directory: &Path,
+) -> EmbeddedBench {
+    EmbeddedBench {
+        folder: directory.to_owned(),
+        env: Env::real(),
+        mode,
+        rounds: measure.rounds.or(ROUNDS),
+        slice: measure.slice.get(),
+        sync_floor: measure.floor(),
+    }
 }
 
 fn http_bench(
