@@ -11,8 +11,8 @@ mod slow_log;
 mod statistics;
 mod texts;
 
-pub(crate) use queued::{Progress, QueuedWrite};
-pub(crate) use running::{Running, Tracker};
+pub(crate) use queued::QueuedWrite;
+pub(crate) use running::{Progress, Running, Tracker};
 pub(crate) use texts::Texts;
 
 use sqlrep_service::SessionId;

@@ -3,26 +3,13 @@
 //! Invariant: a write becomes [`Progress::Canceled`] only if no attempt can execute it, and only
 //! that state keeps it from being submitted again.
 
-use super::running::{Running, Tracker};
+use super::running::{Progress, Running, Tracker};
 use super::texts::Texts;
 use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, WriteError};
 use sqlrep_service::Executed;
 use sqlrep_service::monitor::ActivityKind;
 use sqlrep_sql::Request;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// What may have happened to a queued write so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
-    /// No attempt is in progress, and none can execute the write.
-    Waiting,
-    /// Only the current attempt can execute the write.
-    Submitted,
-    /// An earlier attempt may have executed the write.
-    InDoubt,
-    /// The write was not executed, and never will be.
-    Canceled,
-}
 
 /// Lists a queued write until it has a result, or until it is dropped.
 pub(crate) struct QueuedWrite {

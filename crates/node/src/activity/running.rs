@@ -1,6 +1,5 @@
 //! The requests that this node's clients are waiting for.
 
-use super::queued::Progress;
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use super::texts::Texts;
@@ -31,6 +30,19 @@ pub(crate) struct Running {
     pub(crate) queued: Option<Mutex<Progress>>,
     /// Set when the request ends, to whether it was canceled.
     pub(crate) ended: OnceLock<bool>,
+}
+
+/// What may have happened to a queued write so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// No attempt is in progress, and none can execute the write.
+    Waiting,
+    /// Only the current attempt can execute the write.
+    Submitted,
+    /// An earlier attempt may have executed the write.
+    InDoubt,
+    /// The write was not executed, and never will be.
+    Canceled,
 }
 
 /// The execution time of a request, and the statement that took most of it.
