@@ -36,6 +36,9 @@ const DELAY: Duration = Duration::from_millis(2);
 /// Number of samples for the time of a restart, and for each latency of a round.
 const SAMPLES: usize = 5;
 
+/// Longer than the ten seconds for which jemalloc keeps freed pages.
+const SETTLE: Duration = Duration::from_secs(12);
+
 const MIB: f64 = 1024.0 * 1024.0;
 
 fn failed(error: impl Display) -> BenchError {
@@ -76,7 +79,8 @@ struct Usage {
 
 impl Usage {
     #[expect(clippy::cast_precision_loss, reason = "the numbers are small")]
-    fn now() -> Self {
+    async fn settled() -> Self {
+        tokio::time::sleep(SETTLE).await;
         let each = |all: Option<f64>| all.map_or(f64::NAN, |all| all / NODES as f64);
         let count = |path| each(std::fs::read_dir(path).ok().map(|it| it.count() as f64));
         Self {
@@ -246,9 +250,9 @@ impl Nodes {
 /// Returns the rows for `count` idle databases.
 async fn idle_rows(nodes: &mut Nodes, count: usize) -> Result<Vec<Row>, BenchError> {
     let few = nodes.outages_ms(DEFAULT_DATABASE).await?;
-    let before = Usage::now();
+    let before = Usage::settled().await;
     nodes.populate(count).await?;
-    let after = Usage::now();
+    let after = Usage::settled().await;
     let many = nodes.outages_ms(&name_of(0)).await?;
     let row = |name: &str, unit, value| Row::of(name, REPLICATED, unit, &[value]);
     let mut rows = vec![
