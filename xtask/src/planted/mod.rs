@@ -59,7 +59,55 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-const BUGS: [(&str, Test); 27] = [
+const BUGS: [(&str, Test); 36] = [
+    (
+        "database-written-under-a-lost-name",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::catalog::page::an_outdated_node_never_reaches_the_database_that_had_the_name",
+        ),
+    ),
+    (
+        "database-read-under-a-lost-name",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::catalog::page::an_outdated_node_never_reaches_the_database_that_had_the_name",
+        ),
+    ),
+    (
+        "database-shares-its-keys",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::catalog::page::a_key_belongs_to_one_database",
+        ),
+    ),
+    (
+        "database-deleted-during-a-transaction",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::writers::page::a_deletion_rolls_back_the_transaction_and_rejects_the_waiting_writes",
+        ),
+    ),
+    (
+        "database-cut-between-parts",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::writers::page::a_slow_split_set_is_not_interrupted_by_a_cut",
+        ),
+    ),
+    (
+        "database-closed-between-resets",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::storage::statement::busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing",
+        ),
+    ),
     (
         "lease-outlasted-by-a-pin",
         within(
@@ -266,6 +314,30 @@ const BUGS: [(&str, Test); 27] = [
             "sqlrep-store",
             "store",
             "slices::concurrent_work_and_crashes_are_safe_between_any_two_slices",
+        ),
+    ),
+    (
+        "database-unsettled-in-a-checkpoint",
+        within(
+            "sqlrep-store",
+            "store",
+            "tenants::a_crash_at_any_call_leaves_all_databases_at_one_anchor",
+        ),
+    ),
+    (
+        "database-files-deleted-early",
+        within(
+            "sqlrep-store",
+            "store",
+            "tenants::a_crash_at_any_call_leaves_all_databases_at_one_anchor",
+        ),
+    ),
+    (
+        "database-directory-not-synced",
+        within(
+            "sqlrep-store",
+            "store",
+            "tenants::a_crash_at_any_call_leaves_all_databases_at_one_anchor",
         ),
     ),
 ];

@@ -108,16 +108,19 @@ fn an_outdated_node_never_reaches_the_database_that_had_the_name() {
         catalog(current).rename("a", "old").await.unwrap();
         catalog(current).rename("new", "a").await.unwrap();
         let (writer, reader) = (open(outdated, "a").await, open(outdated, "a").await);
+        let local = open(outdated, "a").await;
         world.network.heal();
         let insert = "INSERT INTO t (x) VALUES (1)";
-        let (rejected, followed, seen) = tokio::join!(
+        let (seen_locally, rejected, followed, seen) = tokio::join!(
+            biased;
+            sum_at(&local, ReadLevel::Linearizable),
             try_write(&used, insert),
             try_write(&writer, insert),
             sum_at(&reader, ReadLevel::Weak)
         );
         assert_eq!(rejected.unwrap_err().retry(), Retry::Useless);
         followed.unwrap();
-        assert!(seen >= 100);
+        assert!(seen >= 100 && seen_locally >= 100, "{seen}, {seen_locally}");
         let read = used
             .query(request_of(&["SELECT 1"]), at_level(ReadLevel::None))
             .await;

@@ -1,4 +1,5 @@
-//! Races writes and changes of the catalog with power losses, partitions, checkpoints and snapshots.
+//! Races writes and changes of the catalog with power losses, partitions, checkpoints and
+//! snapshots.
 
 use super::{assert_equal, at_level, catalog, open, start, write};
 use crate::simulated::mode::test_in_both_modes;
@@ -239,13 +240,13 @@ async fn race(seed: u64) {
     assert_equal(&nodes).await;
 }
 
-/// `SQLREP_DATABASE_SEEDS` selects more seeds than the usual six.
+/// `SQLREP_TEST_SEEDS` selects more seeds than the usual six.
 #[expect(
     clippy::print_stdout,
     reason = "the output of a failure names its seed"
 )]
 fn every_acknowledged_write_is_in_a_database_that_had_its_name() {
-    let count = std::env::var("SQLREP_DATABASE_SEEDS").map_or(6, |it| it.parse().unwrap());
+    let count = std::env::var("SQLREP_TEST_SEEDS").map_or(6, |it| it.parse().unwrap());
     for seed in 0..count {
         println!("seed {seed}");
         simulated(async || Box::pin(race(seed)).await);

@@ -193,7 +193,19 @@ fn large_writes_to_several_databases_survive_a_restart() {
     });
 }
 
+/// In page mode, the first part makes a cut necessary, and the others take longer than it may wait.
+fn a_slow_split_set_is_not_interrupted_by_a_cut() {
+    simulated(async || {
+        let mut world = World::new(8);
+        world.cost = |worker| Duration::from_micros(if worker == "writer" { 700_000 } else { 50 });
+        let nodes = start(&mut world, &["a"]).await;
+        fill(&nodes[0], "a", 260).await;
+        assert_eq!(sum(&nodes, "a").await, 260);
+    });
+}
+
 test_in_both_modes!(
+    a_slow_split_set_is_not_interrupted_by_a_cut,
     an_open_transaction_blocks_only_its_own_database,
     a_deletion_rolls_back_the_transaction_and_rejects_the_waiting_writes,
     a_commit_is_found_in_its_database_after_the_leader_is_lost,
