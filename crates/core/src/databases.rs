@@ -147,7 +147,8 @@ pub struct DatabaseSummary {
 /// 3. A settled machine can be dropped and opened again without any effect on later entries.
 pub trait Databases<M>: Send + Sync {
     /// Returns the machine of a database, which is empty until it has finished an entry. While that
-    /// machine is in use, every call returns it, unless a snapshot is installed. The call may block.
+    /// machine is in use, every call returns it, unless a snapshot is installed. The call may
+    /// block.
     ///
     /// # Errors
     ///

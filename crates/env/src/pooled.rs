@@ -4,7 +4,8 @@ use crate::{Executor, Pool, Turn, Wake, Worker};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Runs workers on a fixed number of another executor's workers, so that an idle worker has no
-/// thread. The workers must not return [`Turn::After`], which an [`Actor`](crate::Actor) never does.
+/// thread. The workers must not return [`Turn::After`], which an [`Actor`](crate::Actor) never
+/// does.
 #[doc(hidden)]
 pub struct PooledExecutor(Arc<Pool>);
 

@@ -15,8 +15,8 @@ pub const DEFAULT_DATABASE: &str = "default";
 /// Maximum length of a name in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
-/// A client of libSQL drops the last segment of a URL without a trailing slash, so that its protocol
-/// version takes the place of the name.
+/// A client of libSQL drops the last segment of a URL without a trailing slash, so that its
+/// protocol version takes the place of the name.
 const PROTOCOL_VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
 
 /// An error from finding or changing a database.
@@ -115,7 +115,8 @@ pub trait Catalog: Send + Sync {
     /// Allows further databases, provided that all members support them. This can't be undone.
     async fn enable(&self) -> Result<(), AdminError>;
 
-    /// Returns the live databases by name, beginning with the default one, and then the deleted ones.
+    /// Returns the live databases by name, beginning with the default one, and then the deleted
+    /// ones.
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError>;
 
     /// Returns the live database with this name. An unknown name never means the default database.

@@ -76,8 +76,8 @@ impl<M: StateMachine> Member<M> {
         .await
     }
 
-    /// Withdraws the writes in this node's queues that have this [name](Cancellation::name). Returns
-    /// whether there was such a write, and no earlier attempt has executed it.
+    /// Withdraws the writes in this node's queues that have this [name](Cancellation::name).
+    /// Returns whether there was such a write, and no earlier attempt has executed it.
     #[doc(hidden)]
     #[must_use]
     pub fn cancel_queued(&self, name: u64) -> bool {

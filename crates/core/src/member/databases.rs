@@ -23,9 +23,9 @@ impl<M: StateMachine> Member<M> {
         self.inner.state.catalog.subscribe()
     }
 
-    /// Changes the catalog exactly once, through the leader. Returns the database's new binding, and
-    /// the entry of the change, which this node may not have applied yet. An open transaction of the
-    /// database is rolled back. All members must run a release that supports such entries.
+    /// Changes the catalog exactly once, through the leader. Returns the database's new binding,
+    /// and the entry of the change, which this node may not have applied yet. An open transaction
+    /// of the database is rolled back. All members must run a release that supports such entries.
     ///
     /// # Errors
     ///

@@ -11,8 +11,9 @@
 //! Invariant 3: a database is registered before its first epoch begins, and until its last epoch
 //! has been dropped.
 //!
-//! Invariant 4: sequence numbers and epoch numbers never repeat within a process, even if a database
-//! is closed and opened again. An entry can commit after its clients have been told "unknown".
+//! Invariant 4: sequence numbers and epoch numbers never repeat within a process, even if a
+//! database is closed and opened again. An entry can commit after its clients have been told
+//! "unknown".
 
 use crate::state::epochs::{Admission, lock};
 use crate::state::{Epochs, InFlight, Keyed, Origin};

@@ -2,8 +2,8 @@
 //! catalog, and cuts. `state::tenants` applies them.
 //!
 //! Invariant: a database's queue is paused, and none of its entries is in flight, from before a
-//! change of its binding is proposed until the outcome is known. The binding that a request has when
-//! it leaves the queue is therefore the one at its entry.
+//! change of its binding is proposed until the outcome is known. The binding that a request has
+//! when it leaves the queue is therefore the one at its entry.
 
 use crate::deadline::after;
 use crate::peers::{PeerError, PeerRequest, PeerResponse};

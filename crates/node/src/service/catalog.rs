@@ -86,8 +86,8 @@ impl Tenants {
         self.change(change).await
     }
 
-    /// Loads a copy of `source` into a database that counts as deleted until it is complete. If this
-    /// node stops before that, the copy is purged like any deleted database.
+    /// Loads a copy of `source` into a database that counts as deleted until it is complete. If
+    /// this node stops before that, the copy is purged like any deleted database.
     async fn fork_by_load(&self, source: Binding, name: &str) -> Result<Binding, DatabaseError> {
         let database = self.create(name, None, Some(self.now_ms())).await?;
         let copied = async {

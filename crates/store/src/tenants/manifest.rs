@@ -1,7 +1,7 @@
 //! The manifest, which lists the tenants at a durable position and names their files.
 //!
-//! `main.tenants.<index>` is a table file (see `table`) with the magic `SRTENANT`. Its table has one
-//! row for each tenant, in ascending order of their IDs:
+//! `main.tenants.<index>` is a table file (see `table`) with the magic `SRTENANT`. Its table has
+//! one row for each tenant, in ascending order of their IDs:
 //!
 //! | offset | size | field, little-endian |
 //! | ---: | ---: | --- |

@@ -17,8 +17,8 @@
 //!    them.
 //! 3. A generation stays open while its files lack one of its applied states. Whether any other
 //!    generation is open has no effect on its contents.
-//! 4. A tenant that has never finished an entry is empty, and has neither a row nor files. Any other
-//!    missing file is damage.
+//! 4. A tenant that has never finished an entry is empty, and has neither a row nor files. Any
+//!    other missing file is damage.
 
 mod descriptors;
 mod files;
@@ -147,7 +147,8 @@ pub(crate) struct Tenants {
 }
 
 impl Tenants {
-    /// Reads the manifest of `root`, and removes the files that it doesn't list. No tenant is opened.
+    /// Reads the manifest of `root`, and removes the files that it doesn't list. No tenant is
+    /// opened.
     pub(crate) fn open(disk: &Arc<dyn Disk>, root: &Generation) -> Result<Arc<Self>, StoreError> {
         let listed = manifest::read(&**disk, &root.directory().path, root.state().manifest)?;
         let names: BTreeSet<_> = listed.iter().map(|row| row.name).collect();

@@ -122,7 +122,8 @@ impl crate::Cancellation {
 }
 
 impl Key {
-    /// Returns the [name](crate::Cancellation::name) of the writes to `database` that have this key.
+    /// Returns the [name](crate::Cancellation::name) of the writes to `database` that have this
+    /// key.
     pub(crate) fn short_name(&self, database: DatabaseId) -> u64 {
         xxh3_64(&self.name) ^ database.0
     }
