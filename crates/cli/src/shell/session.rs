@@ -315,8 +315,8 @@ impl<N: Node> Session<'_, N> {
         }
     }
 
-    /// Prints the first column of each row as plain text, regardless of the output format.
-    /// Runs a query on [`OBJECTS`].
+    /// Runs a query on [`OBJECTS`], and prints the first column of each row as plain text,
+    /// regardless of the output format.
     fn print_first_column(&mut self, sql: &str, parameters: &[&str]) -> Result<(), ShellError> {
         let sql = format!("{OBJECTS} {sql}");
         for row in self.node.execute(&sql, parameters, self.level)?.values {

@@ -10,7 +10,7 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use crate::peer::Peers;
-use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, switch_rules};
+use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, is_switch, switch_rules};
 use sqlrep_service::AdminError;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl SettingsChanges {
             )));
         }
         let names = differences.iter().map(|one| &*one.name);
-        let switches = names.filter(|name| SWITCHES.contains(name));
+        let switches = names.filter(|name| is_switch(name));
         // While an added switch is on, the handshake admits no node that lacks support.
         if let Some(switch) = switches.min_by_key(|name| Reverse(switch_rules(name)))
             && !current.requires(switch_rules(switch))

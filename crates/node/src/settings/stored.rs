@@ -31,15 +31,19 @@ pub(crate) const TENANT_RULES: Rules = Rules::V8;
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 7] = [
+pub(crate) const SWITCHES: [&str; 6] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
     PIPELINED,
     CHANGE_FEED,
     VOTERS,
-    DATABASES,
 ];
+
+/// Returns whether `name` is one of the [`SWITCHES`], or the switch that can't be set by name.
+pub(crate) fn is_switch(name: &str) -> bool {
+    SWITCHES.contains(&name) || name == DATABASES
+}
 
 /// Returns the rules that every member must support before `name`, which is one of the
 /// [`SWITCHES`], can change.
