@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod certificates;
+mod databases;
 mod deprecated;
 mod error;
 mod expiry;

@@ -367,7 +367,7 @@ pub(crate) fn is_snapshot_overdue(
 }
 
 /// Returns whether `file` is from an earlier interval, or a wrong clock has put it in a later one.
-fn is_outdated(file: &StoredFile, every: Duration, now_ms: i64) -> bool {
+pub(crate) fn is_outdated(file: &StoredFile, every: Duration, now_ms: i64) -> bool {
     is_due(every, file.unix_ms, now_ms)
         || is_due(every, now_ms.saturating_add(SKEW_MAX_MS), file.unix_ms)
 }

@@ -26,6 +26,8 @@ mod clock_steps;
 mod compactor;
 #[cfg(feature = "places")]
 mod credentials;
+#[doc(hidden)]
+pub mod databases;
 mod deprecated;
 #[cfg(feature = "places")]
 mod destination;

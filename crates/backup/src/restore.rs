@@ -45,6 +45,19 @@ pub struct Restored {
 }
 
 impl Restored {
+    /// Returns a database without pages, which is to be moved to `to`.
+    #[doc(hidden)]
+    pub fn empty(to: PathBuf) -> Result<Self, BackupError> {
+        let file = crate::store::create_temp_file(parent_directory(&to), "empty");
+        Ok(Self {
+            file: file.map_err(local(&to))?,
+            to,
+            txid: Txid(0),
+            unix_ms: 0,
+            bytes: 0,
+        })
+    }
+
     /// Returns the path of the temporary file, so that the caller can inspect the database.
     #[must_use]
     pub fn path(&self) -> &Path {

@@ -8,8 +8,10 @@
 //!    never takes the destination, not even after the owner has stopped.
 
 use crate::error::BackupError;
+use crate::stamp::Stamp;
 use crate::store::Store;
 use serde_json::{Value, json};
+use sqlrep_ltx::Txid;
 use std::fmt;
 use std::sync::Arc;
 
@@ -62,6 +64,16 @@ impl RestoreRecord {
             checksum,
             is_fork: false,
         }
+    }
+
+    /// Extends the state by the further databases, given the newest file of their manifest.
+    #[must_use]
+    pub fn with_manifest(mut self, manifest: Option<(Txid, Stamp)>) -> Self {
+        if let Some((txid, stamp)) = manifest {
+            self.state = format!("{} {txid}", self.state);
+            self.checksum = self.checksum.map(|checksum| checksum ^ stamp.checksum);
+        }
+        self
     }
 
     /// Checks whether the database may continue a backup whose newest state is `state`. An equal

@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
 use crate::store::{FileId, Store, StoredFile};
 use roaring::RoaringBitmap;
-use sqlrep_env::Clock;
+use sqlrep_env::{Clock, Retry};
 use sqlrep_ltx::{Decoder, Header, LtxError, is_lock_page};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -30,6 +30,19 @@ pub struct VerifyError {
     /// The underlying error.
     #[source]
     pub error: BackupError,
+}
+
+impl VerifyError {
+    /// Returns whether the error indicates damage rather than a transient failure. A wrong key
+    /// counts only for the files that are read after the key has fitted the newest one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self.error {
+            BackupError::Key { .. } => self.file.is_some(),
+            _ => self.error.retry() != Retry::Safe,
+        }
+    }
 }
 
 impl From<BackupError> for VerifyError {

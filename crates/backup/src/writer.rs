@@ -88,11 +88,18 @@ impl Writer {
             Some(file) => Some(header(&*store, file).await?),
             None => None,
         };
-        Ok(Self {
+        Ok(Self::after(store, last))
+    }
+
+    /// Opens a backup whose newest transaction is known to be `last`, without a request.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn after(store: Arc<dyn Store>, last: Option<Header>) -> Self {
+        Self {
             store,
             last,
             damage: None,
-        })
+        }
     }
 
     /// Like [`open`](Self::open), but also checks that the backup has a base and no gap, and

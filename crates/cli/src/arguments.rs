@@ -68,6 +68,8 @@ pub(crate) enum Command {
     Nodes(NodesArguments),
     /// Show the settings of a cluster, or change them at runtime
     Settings(SettingsArguments),
+    /// List, create, copy, rename or delete the databases of a cluster
+    Db(crate::db::DbArguments),
     /// Hash a password for the --auth file. Prompts for the password, or reads it from standard
     /// input
     Password,

@@ -138,6 +138,8 @@ pub(crate) struct Client {
     current: Arc<AtomicUsize>,
     credentials: Option<Credentials>,
     cancel_key: Option<String>,
+    /// The start of every path, which selects a database.
+    prefix: String,
     limit: TimeLimit,
 }
 
@@ -149,6 +151,7 @@ impl Client {
             current: Arc::default(),
             credentials: auth.credentials,
             cancel_key: None,
+            prefix: String::new(),
             limit: TimeLimit::Total(REQUEST_TIMEOUT),
         }
     }
@@ -174,6 +177,12 @@ impl Client {
             }
         }
         self.current = Arc::new(responding.unwrap_or(0).into());
+        self
+    }
+
+    /// Selects a database for all requests.
+    pub(crate) fn with_database(mut self, name: &str) -> Self {
+        self.prefix = format!("/dbs/{}", path_segment(name));
         self
     }
 
@@ -241,7 +250,7 @@ impl Client {
 
     fn prepare<B>(&self, head: Builder, path: &str, body: B) -> Result<Request<B>, ClientError> {
         let mut head = head
-            .uri(format!("{}{path}", self.target()))
+            .uri(format!("{}{}{path}", self.target(), self.prefix))
             .header(USER_AGENT, concat!("sqlrep/", env!("CARGO_PKG_VERSION")));
         if let Some(credentials) = &self.credentials {
             let header = HeaderValue::try_from(credentials.header());
@@ -295,7 +304,12 @@ impl Client {
         self.send("POST", path, body)
     }
 
-    fn send(&self, method: &str, path: &str, body: &Value) -> Result<RawResponse, ClientError> {
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<RawResponse, ClientError> {
         let body = match body {
             Value::Null => String::new(),
             body => body.to_string(),
@@ -417,6 +431,13 @@ impl Client {
     fn get(&self, path: &str) -> Result<(StatusCode, String), ClientError> {
         read(self.start_get(path)?).map_err(ClientError::Malformed)
     }
+}
+
+/// Escapes a name for use in a path.
+pub(crate) fn path_segment(name: &str) -> String {
+    let escaped: String = url::form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    // A plus sign in the name has been escaped, so this one stands for a space.
+    escaped.replace('+', "%20")
 }
 
 /// Replaces the TLS library's names for the two usual mistakes.

@@ -15,6 +15,7 @@
 //! | `sqlrep activity`, `cancel`, `statistics` | List, cancel and sum up statements |
 //! | `sqlrep nodes` | Lists or changes the members of a cluster |
 //! | `sqlrep settings` | Shows or changes the settings of a cluster |
+//! | `sqlrep db` | Lists, creates and changes the databases of a cluster |
 //! | `sqlrep password` | Hashes a password for the users file |
 //! | `sqlrep backup`, `sqlrep load` | Download and upload a whole database |
 //! | `sqlrep replicate` | Continuously backs up a SQLite file that another program writes |
@@ -37,6 +38,7 @@ mod changes;
 mod check;
 mod client;
 mod cluster;
+mod db;
 mod exit;
 mod files;
 mod init;
@@ -115,6 +117,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Statistics(arguments) => activity::statistics(&arguments),
         Command::Nodes(arguments) => nodes::run(&arguments),
         Command::Settings(arguments) => settings::run(&arguments),
+        Command::Db(arguments) => db::run(&arguments),
         Command::Password => password::run(),
         Command::Backup(arguments) => files::backup(&arguments),
         Command::Load(arguments) => files::load(&arguments),

@@ -184,3 +184,34 @@ impl NodeAddress {
             .ok_or_else(|| "invalid user name".to_owned())
     }
 }
+
+/// The address of a node, and one of its databases.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DatabaseAddress {
+    /// Name of the database. Default: the user's own database, or else the default database
+    #[arg(long, env = "SQLREP_DATABASE", value_name = "NAME")]
+    pub(crate) database: Option<String>,
+
+    #[command(flatten)]
+    node: NodeAddress,
+}
+
+impl DatabaseAddress {
+    /// See [`NodeAddress::client`].
+    pub(crate) fn client(&self) -> Result<Client, Exit> {
+        let client = self.node.client()?;
+        Ok(match &self.database {
+            Some(name) => client.with_database(name),
+            None => client,
+        })
+    }
+
+    /// See [`NodeAddress::flags`].
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let own = self
+            .database
+            .iter()
+            .map(|name| format!("--database={}", terminal::quote_word(name)));
+        self.node.flags().into_iter().chain(own).collect()
+    }
+}

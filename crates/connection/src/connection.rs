@@ -4,6 +4,7 @@ use crate::retry::{Deduplication, Retryable};
 use crate::state::State;
 use sqlrep_core::{EntryId, LogIndex, ReadBound, ReadLevel};
 use sqlrep_service::{Admin, ConnectionDefaults, Database, QueryOptions, Role};
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,7 @@ pub struct Options {
 }
 
 /// Opens connections to a node's database.
+#[derive(Clone)]
 pub struct Connector {
     pub(crate) database: Arc<dyn Database>,
     pub(crate) admin: Arc<dyn Admin>,
@@ -68,7 +70,7 @@ pub struct Connector {
 /// Dropping a connection rolls back its open transaction, unless a retry of the current request
 /// would continue that transaction.
 pub struct Connection<'a> {
-    pub(crate) connector: &'a Connector,
+    pub(crate) connector: Cow<'a, Connector>,
     pub(crate) options: Options,
     pub(crate) state: State,
     /// Whether the client has permission to write.
@@ -92,6 +94,13 @@ impl Connector {
         }
     }
 
+    /// Returns a connector for another database of the same node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_database(&self, database: Arc<dyn Database>) -> Self {
+        Self::new(database, self.admin.clone(), self.limits.clone())
+    }
+
     /// Returns the cluster's current defaults for new connections.
     #[must_use]
     pub fn defaults(&self) -> ConnectionDefaults {
@@ -103,7 +112,7 @@ impl Connector {
     #[must_use]
     pub fn connect(&self, state: State, options: Options) -> Connection<'_> {
         Connection {
-            connector: self,
+            connector: Cow::Borrowed(self),
             options,
             state,
             may_write: false,
@@ -185,6 +194,13 @@ impl Connection<'_> {
         }
         self.state.temp_tables = crate::temp_dump::TempTables::default();
         self.state.temp_tables_lost = false;
+    }
+
+    /// [Resets](Self::reset) the connection, and makes it use another database of the same node.
+    #[doc(hidden)]
+    pub async fn switch_to(&mut self, database: Arc<dyn Database>) {
+        self.reset().await;
+        self.connector = Cow::Owned(self.connector.for_database(database));
     }
 
     /// Makes later reads reflect at least the log entry at `index`.

@@ -4,6 +4,7 @@
 //! the log, the idempotency keys, the checkpoints and the snapshots of the default one.
 
 use crate::{EntryId, LogIndex, MachineError, Retry, WriteError};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -43,6 +44,20 @@ pub struct DatabaseRow {
     pub name: String,
     /// The time of the deletion in Unix milliseconds, or `None` for a live database.
     pub deleted_ms: Option<u64>,
+    /// The size in bytes beyond which the database can't grow, or 0 for no limit.
+    pub bytes_max: u64,
+}
+
+/// What a new database starts with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Contents {
+    /// No pages.
+    #[default]
+    Empty,
+    /// The pages of another database, of at most [`FORK_BYTES_MAX`].
+    CopyOf(Binding),
+    /// A file that the mode has validated.
+    File(Bytes),
 }
 
 /// A change of the catalog.
@@ -52,8 +67,12 @@ pub enum CatalogChange {
     Create {
         /// Its name.
         name: String,
-        /// The database whose contents it starts with, of at most [`FORK_BYTES_MAX`].
-        source: Option<Binding>,
+        /// The ID that it had in the cluster from whose backup it is restored.
+        id: Option<DatabaseId>,
+        /// Its contents.
+        contents: Contents,
+        /// See [`DatabaseRow::bytes_max`].
+        bytes_max: u64,
         /// If present, the database starts as deleted, so that it can be filled out of sight.
         deleted_ms: Option<u64>,
         /// The number of databases, including deleted ones, at which this change fails.
@@ -78,16 +97,23 @@ pub enum CatalogChange {
         /// The database.
         database: Binding,
     },
+    /// Changes the size limit of a database, which keeps its binding.
+    Limit {
+        /// The database.
+        database: Binding,
+        /// See [`DatabaseRow::bytes_max`].
+        bytes_max: u64,
+    },
 }
 
 /// Maximum size of a database that one entry copies. All other databases wait meanwhile.
 pub const FORK_BYTES_MAX: u64 = 4 << 20;
 
 impl CatalogChange {
-    /// Returns the existing database that this change concerns.
+    /// Returns the database whose binding this change ends.
     pub(crate) const fn target(&self) -> Option<Binding> {
         match self {
-            Self::Create { .. } => None,
+            Self::Create { .. } | Self::Limit { .. } => None,
             Self::Name { database, .. }
             | Self::Delete { database, .. }
             | Self::Purge { database } => Some(*database),
@@ -162,6 +188,16 @@ pub trait Databases<M>: Send + Sync {
     /// Errors are local to this node, and leave `target` empty.
     fn fork(&self, source: DatabaseId, target: DatabaseId, at: EntryId)
     -> Result<(), MachineError>;
+
+    /// Like [`fork`](Self::fork), with the contents of `file`.
+    ///
+    /// # Errors
+    ///
+    /// Errors are local to this node, and leave `target` empty.
+    fn fill(&self, file: &Bytes, target: DatabaseId, at: EntryId) -> Result<(), MachineError>;
+
+    /// Sets the size limit of each database for all later entries, with 0 for no limit.
+    fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>);
 
     /// Removes the contents of a database with the entry that is finished next.
     fn remove(&self, id: DatabaseId);

@@ -65,8 +65,8 @@ pub use cluster::{
 };
 #[doc(hidden)]
 pub use databases::{
-    Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, DatabaseSummary, Databases,
-    FORK_BYTES_MAX,
+    Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, DatabaseSummary,
+    Databases, FORK_BYTES_MAX,
 };
 #[allow(deprecated, reason = "the former names remain available")]
 pub use deprecated::{

@@ -12,7 +12,8 @@
 
 use crate::request::DecodeError;
 use sqlrep_connection::{ConnectionError, LOCKED_MESSAGE};
-use sqlrep_core::{ReadError, Retry, WriteError};
+use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
+use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{AdminError, End, SessionError};
 
 /// SQLite's result codes (<https://sqlite.org/rescode.html>) and dqlite's additions.
@@ -47,6 +48,10 @@ impl Failure {
         Self { code, message }
     }
 
+    pub(crate) fn no_database() -> Self {
+        Self::new(code::NO_DATABASE, "database does not exists")
+    }
+
     pub(crate) fn not_leader() -> Self {
         Self::new(code::NOT_LEADER, "not leader")
     }
@@ -77,6 +82,18 @@ impl From<ConnectionError> for Failure {
             _ => code::ERROR,
         };
         Self::new(code, text)
+    }
+}
+
+impl From<DatabaseError> for Failure {
+    fn from(error: DatabaseError) -> Self {
+        let code = match &error {
+            DatabaseError::NotFound => return Self::no_database(),
+            DatabaseError::Read(error) => read_error_code(error),
+            DatabaseError::Change(CatalogError::Write(error)) => write_error_code(error),
+            _ => code::ERROR,
+        };
+        Self::new(code, error.to_string())
     }
 }
 

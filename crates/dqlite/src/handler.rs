@@ -1,6 +1,7 @@
 //! Handles the requests of one connection, using an emulated SQLite connection and the additional
 //! state that dqlite keeps per client.
 
+use crate::databases::Opened;
 use crate::failure::{Failure, code};
 use crate::members::Leader;
 use crate::prepared::Prepared;
@@ -28,6 +29,10 @@ pub(crate) struct RequestHandler<'a> {
     dqlite: &'a Dqlite,
     sqlite: Connection<'a>,
     is_open: bool,
+    /// The open database, unless that is the default one.
+    further: Option<Opened>,
+    /// Whether the open transaction deletes the database when it commits.
+    deletes_database: bool,
     /// Whether this node acts as the leader, because the real leader has no dqlite port.
     acts_as_leader: bool,
     prepared: Prepared,
@@ -50,6 +55,8 @@ impl<'a> RequestHandler<'a> {
             dqlite,
             sqlite: dqlite.connector.connect(state, options),
             is_open: false,
+            further: None,
+            deletes_database: false,
             acts_as_leader: false,
             prepared: Prepared::default(),
             counts: Counts::default(),
@@ -80,7 +87,7 @@ impl<'a> RequestHandler<'a> {
         }
         if !self.acts_as_leader && self.is_open {
             self.sqlite.reset().await;
-            self.is_open = false;
+            (self.is_open, self.deletes_database) = (false, false);
             self.prepared = Prepared::default();
         }
         self.acts_as_leader
@@ -96,7 +103,7 @@ impl<'a> RequestHandler<'a> {
                 Leader::Unknown => response::server(None, self.has_node_ids),
             },
             Request::Client => response::welcome(),
-            Request::Open { name } => self.open(&name)?,
+            Request::Open { name } => self.open(&name).await?,
             Request::Prepare {
                 database,
                 sql,
@@ -170,7 +177,7 @@ impl<'a> RequestHandler<'a> {
         Ok(Response::Whole(response))
     }
 
-    fn open(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
+    async fn open(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
         if self.is_open {
             let text = "a database for this connection is already open";
             return Err(Failure::new(code::BUSY, text));
@@ -182,21 +189,64 @@ impl<'a> RequestHandler<'a> {
             );
             return Err(Failure::new(code::ERROR, text));
         }
-        if let Some(other) = self.dqlite.names.add(name) {
-            tracing::warn!(
-                ?name,
-                ?other,
-                "a dqlite client opened another database name; all names refer to the same database"
-            );
-        }
+        self.select(name).await?;
         self.is_open = true;
         Ok(response::database())
+    }
+
+    async fn select(&mut self, name: &str) -> Result<(), Failure> {
+        let opened = Box::pin(self.dqlite.open(name)).await?;
+        let database = match &opened {
+            Some(opened) => opened.database.clone(),
+            None => self.dqlite.database.clone(),
+        };
+        self.sqlite.switch_to(database).await;
+        self.further = opened;
+        Ok(())
     }
 
     fn check(&self, database: u64) -> Result<(), Failure> {
         let is_known = self.is_open && database == DATABASE;
         let unknown = || Failure::new(code::NOT_FOUND, "no database opened");
         is_known.then_some(()).ok_or_else(unknown)
+    }
+
+    /// Opens the name again if its database was deleted or renamed, because pools keep their
+    /// connections. In dqlite, such a connection sees an empty database.
+    async fn follow_name(&mut self) -> Result<(), Failure> {
+        let lost = self.further.as_ref().filter(|it| !it.database.has_name());
+        match lost.filter(|_| self.sqlite.is_autocommit()) {
+            Some(lost) => Box::pin(self.select(&lost.name.clone())).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Handles `PRAGMA delete_database`, which takes effect at the transaction's COMMIT.
+    fn request_deletion(&mut self) -> Result<Output, Failure> {
+        if self.sqlite.is_autocommit() {
+            let text = "PRAGMA delete_database must be run in a write transaction";
+            return Err(Failure::new(code::ERROR, text));
+        }
+        self.deletes_database = true;
+        Ok(Output::default())
+    }
+
+    async fn finish_deletion(&mut self, has_committed: bool) -> Result<(), Failure> {
+        if !self.sqlite.is_autocommit() || !std::mem::take(&mut self.deletes_database) {
+            return Ok(());
+        }
+        let opened = self
+            .further
+            .as_ref()
+            .filter(|it| has_committed && it.database.has_name());
+        match (opened, self.dqlite.admin.catalog()) {
+            (Some(opened), Some(catalog)) => Ok(catalog.delete(&opened.name).await.map(drop)?),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_deletion(&self, sql: &str) -> bool {
+        self.further.is_some() && pragmas::deletes_database(sql)
     }
 
     async fn prepare(
@@ -207,8 +257,11 @@ impl<'a> RequestHandler<'a> {
     ) -> Result<Vec<u8>, Failure> {
         self.check(database)?;
         let first = first(sql, takes_tail)?;
+        self.follow_name().await?;
         self.sqlite.start_request(true);
-        self.sqlite.describe(first).await?;
+        if !self.is_deletion(first) {
+            self.sqlite.describe(first).await?;
+        }
         let number = self.prepared.insert(first, &self.dqlite.options)?;
         let tail = first.as_ptr().addr() - sql.as_ptr().addr() + first.len();
         let tail = takes_tail.then_some(tail as u64);
@@ -250,6 +303,10 @@ impl<'a> RequestHandler<'a> {
         if pragmas::is_rejected(sql) {
             return Err(Failure::new(code::AUTH, "not authorized"));
         }
+        self.follow_name().await?;
+        if self.is_deletion(sql) {
+            return self.request_deletion();
+        }
         // Parameters without a value are NULL.
         values.resize(parameters(sql), Value::Null);
         let parameters = values.into_iter().map(Parameter::Positional).collect();
@@ -269,6 +326,7 @@ impl<'a> RequestHandler<'a> {
         {
             self.failed_commit = Some(failure.clone());
         }
+        self.finish_deletion(result.is_ok() && commits(sql)).await?;
         let result = result?;
         if result.changes_rows {
             self.counts.rows = result.affected;

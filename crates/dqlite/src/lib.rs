@@ -25,11 +25,13 @@
 //! 3. Client input never causes a panic, and memory use stays within the limits in [`Options`].
 //! 4. A disconnect cancels the client's request and rolls back its transaction.
 //!
-//! There is only one database, and any name opens it. The protocol has no authentication, so TLS
-//! client certificates are the only access control.
+//! Unless the cluster setting `databases` is on, any name opens the default database. The protocol
+//! has no authentication, so TLS client certificates are the only access control, and a client
+//! reaches every database.
 #![forbid(unsafe_code)]
 
 mod connection;
+mod databases;
 mod failure;
 mod handler;
 mod input;
@@ -96,6 +98,7 @@ impl Default for Options {
 /// A node's handler for the dqlite protocol.
 pub struct Dqlite {
     connector: Connector,
+    database: Arc<dyn Database>,
     admin: Arc<dyn Admin>,
     names: Names,
     /// The value set by the WEIGHT request, which cluster management tools use to choose leaders.
@@ -118,7 +121,8 @@ impl Dqlite {
         let mut limits = Limits::default();
         limits.rows_bytes_max = options.rows_bytes_max;
         Self {
-            connector: Connector::new(database, admin.clone(), limits),
+            connector: Connector::new(database.clone(), admin.clone(), limits),
+            database,
             admin,
             names: Names::default(),
             weight: AtomicU64::new(0),

@@ -1,5 +1,6 @@
 //! Cluster requests: leader discovery, membership changes, leadership transfer and dumps.
 
+use crate::databases::Meaning;
 use crate::failure::{Failure, code};
 use crate::request::VOTER;
 use crate::response::Server;
@@ -170,9 +171,13 @@ impl Dqlite {
 
     /// Returns this node's database as a SQLite file, and the file's size.
     pub(crate) async fn dump(&self, name: &str) -> Result<(Backup, u64), Failure> {
-        if name.len() > names::BYTES_MAX || !self.names.is_known(name) {
-            return Err(Failure::new(code::NO_DATABASE, "database does not exists"));
-        }
+        let named = match self.meaning(name) {
+            _ if name.len() > names::BYTES_MAX => return Err(Failure::no_database()),
+            Meaning::Further(catalog) => Some(catalog.open(name).await?),
+            Meaning::Default => None,
+            Meaning::OnlyDatabase if self.names.is_known(name) => None,
+            Meaning::OnlyDatabase => return Err(Failure::no_database()),
+        };
         let options = BackupOptions {
             format: BackupFormat::Sqlite,
             tables: Vec::new(),
@@ -182,7 +187,10 @@ impl Dqlite {
             wait_max: MEMBERSHIP_TIMEOUT,
         };
         let failed = |error: FileError| Failure::new(code::IO, error.to_string());
-        let backup = self.admin.backup(options).await.map_err(failed)?;
+        let backup = match named {
+            Some(database) => database.backup(options).await.map_err(failed)?,
+            None => self.admin.backup(options).await.map_err(failed)?,
+        };
         let unknown = || Failure::new(code::IO, "failed to dump the database: its size is unknown");
         let bytes = backup.bytes.ok_or_else(unknown)?;
         Ok((backup, bytes))

@@ -114,6 +114,17 @@ impl Hrana {
             limits,
         }
     }
+
+    /// Returns a handler for another database of the same node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_database(&self, database: Arc<dyn Database>) -> Self {
+        Self {
+            connector: self.connector.for_database(database),
+            entropy: self.entropy.clone(),
+            limits: self.limits.clone(),
+        }
+    }
 }
 
 impl std::fmt::Debug for Hrana {

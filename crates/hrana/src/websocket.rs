@@ -48,6 +48,13 @@ pub trait Authenticator: Send + Sync {
     async fn authenticate(&self, token: Option<&str>) -> Result<Rights, HranaError> {
         self.rights(token).await.ok_or_else(auth_error)
     }
+
+    /// Returns the handler for the database that the first accepted token has selected, unless that
+    /// is the default one.
+    #[doc(hidden)]
+    fn selected(&self) -> Option<&Hrana> {
+        None
+    }
 }
 
 /// Computes the `Sec-WebSocket-Accept` value for a `Sec-WebSocket-Key`.
@@ -235,12 +242,12 @@ impl Hrana {
         }
     }
 
-    async fn handle_message(
+    async fn handle_message<'a>(
         &self,
-        session: &mut WsSession<'_>,
+        session: &mut WsSession<'a>,
         login: &mut Option<Login>,
         message: Message,
-        authenticator: &dyn Authenticator,
+        authenticator: &'a dyn Authenticator,
     ) -> Result<Option<Vec<u8>>, CloseReason> {
         let text = match message {
             Message::Text(text) => text,
@@ -258,6 +265,9 @@ impl Hrana {
                 let token = received.jwt.filter(|token| !token.is_empty());
                 let rights = login.insert(Login { token }).authorize(authenticator).await;
                 session.set_rights(rights.map_err(CloseReason::Unauthorized)?);
+                if let Some(hrana) = authenticator.selected() {
+                    session.set_handler(hrana);
+                }
                 Ok(Some(b"{\"type\":\"hello_ok\"}".to_vec()))
             }
             (MessageKind::Request, Some(id), Some(request)) => {

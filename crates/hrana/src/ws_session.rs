@@ -181,6 +181,11 @@ impl<'a> WsSession<'a> {
         }
     }
 
+    /// Sets the handler, and thus the database, of the streams that are opened later.
+    pub(crate) const fn set_handler(&mut self, hrana: &'a Hrana) {
+        self.hrana = hrana;
+    }
+
     /// Sets the rights that apply to subsequent requests.
     pub(crate) const fn set_rights(&mut self, rights: Rights) {
         self.rights = Some(rights);

@@ -1,7 +1,9 @@
 //! The request pipeline. As in rqlite, a request is checked in this order: origin, OPTIONS, query
 //! parameters, route, authorization and method. The route's handler runs after that, and every
-//! response gets the common headers.
+//! response gets the common headers. Only the handler looks a database up, so a client without
+//! access can't learn whether it exists.
 
+use crate::access::auth::Login;
 use crate::access::client_limits::ConnectionPermit;
 use crate::options::{API_VERSION, RELEASE};
 use crate::request::Call;
@@ -9,6 +11,7 @@ use crate::request::params::Params;
 use crate::response::{ApiError, Response, empty, error_response};
 use crate::router::Router;
 use crate::routes::Route;
+use crate::sql::hrana;
 use bytes::Bytes;
 use hyper::body::Body;
 use hyper::header::{
@@ -16,7 +19,9 @@ use hyper::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, HeaderName, HeaderValue, WWW_AUTHENTICATE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_service::monitor::Caller;
+use std::sync::OnceLock;
 
 const VERSION: HeaderName = HeaderName::from_static("x-rqlite-version");
 const OWN_VERSION: HeaderName = HeaderName::from_static("x-sqlrep-version");
@@ -47,16 +52,20 @@ impl Router {
             match Params::parse(raw_query.unwrap_or_default()) {
                 Err(text) => error_response(&ApiError::BadRequest(text), false),
                 Ok(params) => {
-                    let call = Call {
+                    let mut call = Call {
                         method: &head.method,
                         path: head.uri.path(),
+                        full_path: head.uri.path(),
+                        database: DEFAULT_DATABASE.into(),
+                        handle: OnceLock::new(),
                         raw_query,
                         headers: &head.headers,
                         params,
                     };
-                    match self.dispatch(&call, body, permit).await {
+                    match self.dispatch(&mut call, body, permit).await {
                         Ok(response) => response,
-                        Err(api_error) => error_response(&api_error, call.pretty()),
+                        Err(error) if hrana::is_for_driver(&call) => hrana::reject(&error),
+                        Err(error) => error_response(&error, call.pretty()),
                     }
                 }
             }
@@ -67,7 +76,7 @@ impl Router {
 
     async fn dispatch<B>(
         &self,
-        call: &Call<'_>,
+        call: &mut Call<'_>,
         body: B,
         permit: &ConnectionPermit,
     ) -> Result<Response, ApiError>
@@ -78,7 +87,12 @@ impl Router {
         if !permit.check_rate_limit() {
             return Err(ApiError::RateLimited);
         }
-        let route = Route::find(call.path).ok_or(ApiError::NoSuchPath)?;
+        let (selector, path) = self.selector(call.full_path, call.headers)?;
+        call.path = path;
+        let route = Route::find(path).ok_or(ApiError::NoSuchPath)?;
+        if route.concerns_database() {
+            call.database = self.select(&selector, Login::from_call(call)).await?;
+        }
         Caller::set_cancel_key(call.cancel_key()?);
         if let Some(needs) = route.permissions(call.method) {
             let cache = &permit.auth_cache;

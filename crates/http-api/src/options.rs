@@ -136,6 +136,9 @@ pub struct AccessOptions {
     /// Keys that verify libSQL's JSON Web Tokens. With keys, clients must authenticate even if the
     /// server has no users. Default: `None`.
     pub jwt_keys: Option<Arc<JwtKeys>>,
+    /// The domain below which a request's host name selects a database. Default: `None`.
+    #[doc(hidden)]
+    pub database_domain: Option<String>,
 }
 
 /// The services that the HTTP server exposes, and its options.

@@ -1,17 +1,21 @@
 //! The state that the handlers share. `dispatch` passes requests to the handlers.
 
-use crate::access::auth::Authorizer;
+use crate::access::auth::{Authorizer, Login};
 use crate::access::browser::BrowserPolicy;
 use crate::access::client_limits::ClientLimiter;
 use crate::access::stream_limits::Streams;
 use crate::queue::Queue;
 use crate::request::Call;
+use crate::request::selector::Selector;
 use crate::response::{ApiError, Response};
 use crate::{AccessOptions, Api};
+use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use sqlrep_env::{Env, MemoryBudget};
 use sqlrep_hrana::{Hrana, Limits};
-use sqlrep_service::Role;
+use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, NamedDatabase};
+use sqlrep_service::{Database, Role};
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +43,7 @@ pub(crate) struct Router {
     /// This node's advertised HTTP address.
     served_by: Option<HeaderValue>,
     pub(crate) allow_origin: Option<HeaderValue>,
+    database_domain: Option<String>,
 }
 
 impl Router {
@@ -48,6 +53,8 @@ impl Router {
         let traffic = MemoryBudget::new(api.options.traffic_bytes_max);
         let (database, queued) = (api.database.clone(), api.options.queue.clone());
         Self {
+            database_domain: (access.database_domain.as_ref())
+                .map(|domain| domain.trim_matches('.').to_ascii_lowercase()),
             served_by: header(&status.http_address),
             queue: Queue::new(database, queued, status.started_unix_ms),
             allow_origin: api.options.allow_origin.as_deref().and_then(header),
@@ -65,6 +72,73 @@ impl Router {
             api,
             local_addr,
         }
+    }
+
+    /// Returns a request's selector, and the path that the route table has to match.
+    pub(crate) fn selector<'p>(
+        &self,
+        path: &'p str,
+        headers: &HeaderMap,
+    ) -> Result<(Selector, &'p str), ApiError> {
+        Selector::parse(path, headers, self.database_domain.as_deref())
+    }
+
+    /// Returns the name of the database that a client means.
+    pub(crate) async fn select(
+        &self,
+        selector: &Selector,
+        login: Login<'_>,
+    ) -> Result<Cow<'static, str>, ApiError> {
+        let name = match (selector, self.api.admin.catalog()) {
+            (Selector::Name(name), _) => Some(name.clone()),
+            (Selector::Header(name), _) if name == DEFAULT_DATABASE => Some(name.clone()),
+            (Selector::Header(name), Some(catalog)) if catalog.is_enabled().await? => {
+                Some(name.clone())
+            }
+            _ => self.authorizer.database_of(login),
+        };
+        Ok(name.map_or(DEFAULT_DATABASE.into(), Cow::Owned))
+    }
+
+    pub(crate) fn catalog(&self) -> Result<&dyn Catalog, ApiError> {
+        Ok(self.api.admin.catalog().ok_or(DatabaseError::Disabled)?)
+    }
+
+    /// Looks up a database. Returns `None` for the default one.
+    pub(crate) async fn open(
+        &self,
+        name: &str,
+    ) -> Result<Option<Arc<dyn NamedDatabase>>, ApiError> {
+        if name == DEFAULT_DATABASE {
+            return Ok(None);
+        }
+        let opened = self.catalog()?.open(name).await;
+        opened
+            .map(Some)
+            .map_err(|error| ApiError::of_database(name, error))
+    }
+
+    /// Returns the further database of an authorized request, or `None` for the default one.
+    pub(crate) async fn named<'c>(
+        &self,
+        call: &'c Call<'_>,
+    ) -> Result<Option<&'c Arc<dyn NamedDatabase>>, ApiError> {
+        if let Some(handle) = call.handle.get() {
+            return Ok(Some(handle));
+        }
+        let opened = self.open(&call.database).await?;
+        Ok(opened.map(|handle| call.handle.get_or_init(|| handle)))
+    }
+
+    /// Returns the database of an authorized request.
+    pub(crate) async fn database<'c>(
+        &'c self,
+        call: &'c Call<'_>,
+    ) -> Result<&'c dyn Database, ApiError> {
+        Ok(match self.named(call).await? {
+            Some(named) => &**named,
+            None => &*self.api.database,
+        })
     }
 
     /// Sets `X-Rqlite-Served-By` to the leader's Raft address if the request was forwarded, or else
@@ -99,7 +173,7 @@ impl Router {
         Err(ApiError::Redirect(format!(
             "{}{address}{}{mark}{query}",
             self.scheme(),
-            call.path
+            call.full_path
         )))
     }
 

@@ -4,7 +4,7 @@
 //! pointers would require a boxed future, and thus an allocation, for every request.
 
 use crate::access::client_limits::ConnectionPermit;
-use crate::admin::{backup, checkpoint, members, rewind, settings};
+use crate::admin::{backup, checkpoint, databases, members, rewind, settings};
 use crate::changes;
 use crate::monitoring::{activity, check, console, metrics, problems, status, vars};
 use crate::options::RELEASE;
@@ -44,6 +44,7 @@ const DELETE: Methods = Some(&[Method::DELETE]);
 const GET_HEAD: Methods = Some(&[Method::GET, Method::HEAD]);
 const GET_POST: Methods = Some(&[Method::GET, Method::POST]);
 const GET_DELETE: Methods = Some(&[Method::GET, Method::DELETE]);
+const GET_POST_DELETE: Methods = Some(&[Method::GET, Method::POST, Method::DELETE]);
 const POST_DELETE: Methods = Some(&[Method::POST, Method::DELETE]);
 
 /// The permissions that a route requires.
@@ -217,6 +218,9 @@ routes! {
         Settings(
             Exact("/settings"), GET_POST, NeedsByMethod { post: &[LeaderOps], other: &[Status] }
         ) => settings::handle(router, call, &body).await,
+        // libSQL's admin API has its own form of credentials, and a user manages only some names.
+        Databases(Prefix(databases::PATH), GET_POST_DELETE, CheckedByHandler) =>
+            Box::pin(databases::handle(router, call, &body)).await,
         Snapshot(Exact("/snapshot"), POST, Needs(&[Snapshot])) =>
             checkpoint::snapshot(router).await,
         Reap(Exact("/reap"), POST, Needs(&[Snapshot])) =>
@@ -258,6 +262,40 @@ impl Route {
         }
     }
 
+    /// Returns whether the route concerns one database. Any other route ignores the selected name.
+    pub(crate) const fn concerns_database(&self) -> bool {
+        use Buffered::{
+            Backup, Changes, Dump, Execute, Query, Request, Rewind, Sessions, Split, Sql,
+        };
+        matches!(
+            self.handler,
+            Handler::Buffered(
+                Execute
+                    | Query
+                    | Request
+                    | Sessions
+                    | Sql
+                    | Split
+                    | Backup
+                    | Dump
+                    | Rewind
+                    | Changes
+            ) | Handler::Streaming(Streaming::Hrana | Streaming::Load | Streaming::Boot)
+        )
+    }
+
+    /// Returns each path of the table with its route.
+    #[cfg(test)]
+    pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static Self)> {
+        ROUTES.iter().flat_map(|route| {
+            let paths = match &route.path {
+                Prefix(path) | Exact(path) => std::slice::from_ref(path),
+                OneOf(paths) => *paths,
+            };
+            paths.iter().map(move |path| (*path, route))
+        })
+    }
+
     pub(crate) fn accepts(&self, method: &Method) -> bool {
         self.methods.is_none_or(|methods| methods.contains(method))
     }
@@ -279,15 +317,9 @@ mod tests {
 
     #[test]
     fn no_path_matches_two_routes() {
-        for route in ROUTES {
-            let paths = match &route.path {
-                Prefix(path) | Exact(path) => std::slice::from_ref(path),
-                OneOf(paths) => *paths,
-            };
-            for path in paths {
-                let matching = ROUTES.iter().filter(|route| route.matches(path));
-                assert_eq!(matching.count(), 1, "{path}");
-            }
+        for (path, _) in Route::all() {
+            let matching = ROUTES.iter().filter(|route| route.matches(path));
+            assert_eq!(matching.count(), 1, "{path}");
         }
     }
 }

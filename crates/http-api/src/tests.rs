@@ -4,6 +4,7 @@
 mod auth;
 mod browser;
 mod changes;
+mod databases;
 mod fixture;
 mod hrana;
 mod jwt;

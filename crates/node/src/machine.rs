@@ -3,6 +3,7 @@
 
 use crate::settings::{SharedSettings, StoredSettings, TENANT_RULES};
 use crate::{Mode, NodeError};
+use bytes::Bytes;
 use sqlrep_core::{
     Applied, AppliedState, Committed, DatabaseId, DatabaseSummary, Databases, EntryId, Epoch,
     EpochEnd, EpochId, Interactive, Interrupt, MachineError, Mismatch, Retry, Sealed, StateMachine,
@@ -145,6 +146,15 @@ impl Databases<Self> for Machine {
     ) -> Result<(), MachineError> {
         let source = (source != DatabaseId::DEFAULT).then_some(source.0);
         Ok(self.replica().fork(source, target.0, at)?)
+    }
+
+    fn fill(&self, file: &Bytes, target: DatabaseId, at: EntryId) -> Result<(), MachineError> {
+        Ok(self.replica().fill(file, target.0, at)?)
+    }
+
+    fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>) {
+        let limits = Box::new(move |id| bytes_max(DatabaseId(id)));
+        self.replica().store().limit_tenants(limits);
     }
 
     fn remove(&self, id: DatabaseId) {

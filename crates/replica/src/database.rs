@@ -181,6 +181,24 @@ impl DatabaseChunks {
         self.checksum.0
     }
 
+    /// Returns the whole file, unless it has more than `bytes_max` bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    #[doc(hidden)]
+    pub fn file_up_to(&self, bytes_max: usize) -> Result<Option<Bytes>, ReplicaError> {
+        let page_bytes = self.page_size.bytes() as usize;
+        if self.pages.0 as usize > bytes_max / page_bytes {
+            return Ok(None);
+        }
+        let mut file = vec![0; self.pages.0 as usize * page_bytes];
+        for (page, image) in self.from(1).zip(file.chunks_exact_mut(page_bytes)) {
+            self.read(page, image)?;
+        }
+        Ok(Some(file.into()))
+    }
+
     /// Returns the total number of pages and the number of pages converted so far.
     #[must_use]
     pub fn progress(&self) -> (u32, u32) {

@@ -14,7 +14,8 @@ use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind}
 use sqlrep_env::{Env, LatencyCounts, Moment};
 use sqlrep_sql::{Functions, SqlSettings};
 use sqlrep_store::{
-    Checkpoint, Finish, Metadata, PageNumber, PinKind, Progress, Store, StoreError, Version,
+    Checkpoint, Finish, Image, Metadata, PageCount, PageNumber, PinKind, Progress, Store,
+    StoreError, Version,
 };
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -137,13 +138,18 @@ impl Replica {
         };
         let pages = (1..=count.0).filter_map(PageNumber::new);
         let pages = pages.filter(|page| *page != page_size.lock_page());
-        target.finish(Finish {
-            position: position(at),
-            version: target.publish_pages(count, pages.map(copy))?,
-            side: Metadata::default(),
-            anchor: true,
-        })?;
-        Ok(())
+        begin_with(&target, count, pages.map(copy), at)
+    }
+
+    /// Like [`fork`](Self::fork), with the pages of a small SQLite file.
+    #[doc(hidden)]
+    pub fn fill(&self, file: &Bytes, target: u64, at: EntryId) -> Result<(), ReplicaError> {
+        let images = file.chunks_exact(self.store.page_size().bytes() as usize);
+        let count = PageCount(u32::try_from(images.len()).unwrap_or(u32::MAX));
+        let pages = (1..).filter_map(PageNumber::new).zip(images);
+        // A slice would keep the whole entry in memory.
+        let pages = pages.map(|(page, image)| Ok((page, Image::copy_from_slice(image))));
+        begin_with(&*self.store.tenant(target)?, count, pages, at)
     }
 
     /// Passes the events of the change feed to `sink`, starting with a call of
@@ -565,4 +571,20 @@ impl Replica {
         accumulated.last_checkpoint = self.env.clock.now();
         Ok(())
     }
+}
+
+/// Gives an empty tenant its first state.
+fn begin_with(
+    tenant: &Store,
+    count: PageCount,
+    pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
+    at: EntryId,
+) -> Result<(), ReplicaError> {
+    tenant.finish(Finish {
+        position: position(at),
+        version: tenant.publish_pages(count, pages)?,
+        side: Metadata::default(),
+        anchor: true,
+    })?;
+    Ok(())
 }

@@ -55,6 +55,9 @@ pub struct ServerOptions {
     /// Host names, other than `localhost`, through which browsers may call a server that listens on
     /// a loopback address and has no users. `*` allows all names.
     pub browser_hosts: Vec<String>,
+    /// The domain below which the host name of an HTTP request selects a database.
+    #[doc(hidden)]
+    pub database_domain: Option<String>,
     /// The keys that verify the JSON Web Tokens of libSQL's drivers. With keys, the HTTP API
     /// requires authentication even if it has no users. Default: none.
     pub jwt_keys: Option<Arc<JwtKeys>>,
@@ -105,6 +108,7 @@ impl ServerOptions {
             http_address: "127.0.0.1:0".to_owned(),
             http: sqlrep_http_api::Options::default(),
             browser_hosts: Vec::new(),
+            database_domain: None,
             jwt_keys: None,
             join_as: None,
             peers_are_authenticated: false,

@@ -11,9 +11,10 @@ use crate::server::LEAVE_TIMEOUT;
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
+use sqlrep_backup::databases::Manifest;
 use sqlrep_backup::{
-    BackupError, BackupKey, Destination, Goal, Owner, Plan, Provenance, Restored, create_temp_file,
-    decrypt_if_encrypted, is_encrypted, restore_goal,
+    BackupError, BackupKey, Destination, Goal, Owner, Plan, Provenance, Restored, Store,
+    create_temp_file, decrypt_if_encrypted, is_encrypted, restore_goal,
 };
 use sqlrep_core::ClusterId;
 use sqlrep_node::Node;
@@ -68,7 +69,7 @@ enum Fetched<'a> {
     File(&'a Path),
     /// An encrypted file, and its contents.
     Decrypted(&'a Path, NamedTempFile),
-    Backup(Restored, RestoredBackup),
+    Backup(Restored, Box<RestoredBackup>),
     Upload(NamedTempFile),
 }
 
@@ -170,7 +171,7 @@ async fn restore_newest(
     let to = directory.join(RESTORED);
     let restored = restore_goal(store, plan, Goal::Newest, to).await?;
     let backup = backup.at(restored.txid);
-    Ok(Some(Fetched::Backup(restored, backup)))
+    Ok(Some(Fetched::Backup(restored, Box::new(backup))))
 }
 
 /// Returns the cluster that wrote the backup, if the seed is a cluster's backup.
@@ -257,6 +258,13 @@ impl Source for SeedSource<'_> {
         let path = fetched.path().to_owned();
         let opened = tokio::task::spawn_blocking(move || LocalFile::open_in(&path, &scratch));
         Ok(Some(Box::new(FileChunks(Some(opened.await??)))))
+    }
+
+    fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+        match self.fetched.as_ref()? {
+            Fetched::Backup(_, backup) => backup.further_databases(),
+            _ => None,
+        }
     }
 
     fn origin(&self) -> Option<ClusterId> {

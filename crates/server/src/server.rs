@@ -129,6 +129,7 @@ impl Server {
         };
         let mut access = sqlrep_http_api::AccessOptions::default();
         access.browser_hosts.clone_from(&options.browser_hosts);
+        access.database_domain.clone_from(&options.database_domain);
         access.jwt_keys.clone_from(&options.jwt_keys);
         Self {
             webhook: webhook::start(&node, options),

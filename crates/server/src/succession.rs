@@ -3,8 +3,12 @@
 
 use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
-use sqlrep_backup::{BackupError, Level, Provenance, RestoreFile, Store, Txid};
+use sqlrep_backup::databases::{Manifest, manifest_stamp, read_manifest};
+use sqlrep_backup::{
+    BackupError, Level, Provenance, RestoreFile, RestoreRecord, Stamp, Store, Txid,
+};
 use sqlrep_core::ClusterId;
+use sqlrep_env::Env;
 use sqlrep_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,16 +70,32 @@ pub(crate) struct RestoredBackup {
     provenance: Provenance,
     /// The last restored transaction.
     txid: Txid,
+    /// The newest file of the manifest of the further databases.
+    manifest_stamp: Option<(Txid, Stamp)>,
+    manifest: Option<Manifest>,
 }
 
 impl RestoredBackup {
     pub(crate) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let provenance = Provenance::read(&store).await?;
         Ok(Self {
+            // A manifest that is stored in between only makes the restore count as stale.
+            manifest_stamp: manifest_stamp(&*store).await?,
+            manifest: read_manifest(&*store, None, Env::real().clock).await?,
             store,
             provenance,
             txid: Txid(0),
         })
+    }
+
+    pub(crate) fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+        Some((&*self.store, self.manifest.as_ref()?))
+    }
+
+    fn record(&self) -> RestoreRecord {
+        self.provenance
+            .restore_of(self.txid)
+            .with_manifest(self.manifest_stamp)
     }
 
     /// Sets the last transaction that was restored.
@@ -86,7 +106,7 @@ impl RestoredBackup {
     /// Returns whether `cluster` was restored from the same state, and may continue this backup.
     pub(crate) async fn has_successor(&self, cluster: ClusterId) -> Result<bool, BackupError> {
         let file = RestoreFile::new(self.store.clone(), cluster.0);
-        let (record, own) = (file.read().await?, self.provenance.restore_of(self.txid));
+        let (record, own) = (file.read().await?, self.record());
         Ok(record.is_some_and(|record| record.check(&own.state, own.checksum).is_ok()))
     }
 
@@ -99,7 +119,7 @@ impl RestoredBackup {
             && self.is_same_backup(&backup.store).await?
         {
             let file = RestoreFile::new(backup.store.clone(), cluster.0);
-            file.create(&self.provenance.restore_of(self.txid)).await?;
+            file.create(&self.record()).await?;
         }
         if let (Some(uploads), Some((txid, stamp))) = (&options.auto_backup, self.provenance.stamp)
             && txid <= self.txid

@@ -3,10 +3,12 @@
 //! This module is internal to sqlrep.
 
 use crate::{
-    AdminError, Backup, BackupOptions, ByteStream, Database, FileError, LoadOptions, Loaded,
+    Backup, BackupOptions, ByteStream, Database, FileError, LoadOptions, Loaded, RewindOptions,
+    Rewound,
 };
 use async_trait::async_trait;
-use sqlrep_core::{CatalogError, DatabaseId, ReadError, Retry};
+use sqlrep_core::{Binding, CatalogError, DatabaseId, ReadError, Retry};
+use sqlrep_sql::Counters;
 use std::sync::Arc;
 
 /// The name of the database that every cluster has.
@@ -24,7 +26,7 @@ const PROTOCOL_VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
 #[non_exhaustive]
 pub enum DatabaseError {
     /// The cluster has only its default database.
-    #[error("this cluster has a single database")]
+    #[error("this cluster has a single database; run `sqlrep settings databases=true` first")]
     Disabled,
     /// The name can't be given to a database.
     #[error("invalid database name: {0}")]
@@ -33,7 +35,7 @@ pub enum DatabaseError {
     #[error("no such database")]
     NotFound,
     /// The operation isn't possible for the default database.
-    #[error("the default database can't be renamed or deleted")]
+    #[error("the default database can't be renamed, deleted or limited")]
     Default,
     /// The catalog wasn't changed, or the outcome is unknown.
     #[error(transparent)]
@@ -41,7 +43,7 @@ pub enum DatabaseError {
     /// The catalog or the database couldn't be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Copying a large database failed, and no database was created.
+    /// Copying a database failed, and no database was created.
     #[error("failed to copy the database: {0}")]
     Copy(FileError),
 }
@@ -56,6 +58,7 @@ impl DatabaseError {
             }
             Self::Change(error) => error.retry(),
             Self::Read(error) => error.retry(),
+            Self::Copy(FileError::Input(_)) => Retry::Useless,
             Self::Copy(_) => Retry::Safe,
         }
     }
@@ -83,50 +86,104 @@ pub fn check_name(name: &str) -> Result<(), DatabaseError> {
 /// A row of the list of databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseInfo {
-    /// The ID, which survives a renaming and is never reused.
+    /// The ID, which survives a renaming and a restore, and is never given to another database.
     pub id: DatabaseId,
     /// The name, which several deleted databases can share.
     pub name: String,
     /// The size in bytes.
     pub bytes: u64,
+    /// The size in bytes beyond which the database can't grow, or 0 for no limit.
+    pub bytes_max: u64,
     /// The time of the deletion in Unix milliseconds, or `None` for a live database.
     pub deleted_ms: Option<u64>,
+}
+
+/// The contents and the limit of a new database. The default is an empty database without a limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NewDatabase<'a> {
+    /// The database to copy, which stays writable meanwhile.
+    pub source: Option<&'a str>,
+    /// If present, the copy is that of the continuous backup's last state before this time, in Unix
+    /// milliseconds.
+    pub before_ms: Option<i64>,
+    /// The size limit, if it isn't that of the source.
+    pub bytes_max: Option<u64>,
 }
 
 /// One database. Once a call has reached it, the handle never reaches another one, even if the
 /// database loses its name. Calls then fail.
 #[async_trait]
 pub trait NamedDatabase: Database {
+    /// Returns the database that the next call reaches, unless this node's catalog is outdated.
+    fn binding(&self) -> Binding;
+
+    /// Returns false once this node knows that the database has lost its name.
+    fn has_name(&self) -> bool;
+
     /// See [`Admin::backup`](crate::Admin::backup).
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError>;
 
-    /// See [`Admin::load`](crate::Admin::load).
+    /// See [`Admin::load_with_counters`](crate::Admin::load_with_counters).
     async fn load(
         &self,
         file: Box<dyn ByteStream>,
         options: LoadOptions,
-    ) -> Result<Loaded, FileError>;
+    ) -> Result<(Loaded, Counters), FileError>;
+
+    /// See [`Admin::missing_parts`](crate::Admin::missing_parts).
+    async fn missing_parts(&self) -> Result<Vec<String>, FileError>;
+
+    /// See [`Admin::rewind`](crate::Admin::rewind).
+    async fn rewind(&self, options: RewindOptions) -> Result<Rewound, FileError>;
 }
 
 /// Finds and changes the databases of a cluster. Every call sees the changes that had completed
 /// before it began, on any node.
 #[async_trait]
 pub trait Catalog: Send + Sync {
-    /// Allows further databases, provided that all members support them. This can't be undone.
-    async fn enable(&self) -> Result<(), AdminError>;
+    /// Returns whether the cluster setting `databases` is on. Only a negative answer needs the
+    /// leader.
+    async fn is_enabled(&self) -> Result<bool, DatabaseError>;
+
+    /// Like [`is_enabled`](Self::is_enabled), as far as this node has applied the log.
+    fn is_enabled_here(&self) -> bool;
+
+    /// Returns the names under which dqlite's clients reach the default database.
+    fn default_aliases(&self) -> Vec<String>;
 
     /// Returns the live databases by name, beginning with the default one, and then the deleted
-    /// ones.
+    /// ones in the order of their deletion.
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError>;
+
+    /// Describes the live database with this name.
+    async fn describe(&self, name: &str) -> Result<DatabaseInfo, DatabaseError>;
 
     /// Returns the live database with this name. An unknown name never means the default database.
     async fn open(&self, name: &str) -> Result<Arc<dyn NamedDatabase>, DatabaseError>;
 
-    /// Creates an empty database.
-    async fn create(&self, name: &str) -> Result<DatabaseId, DatabaseError>;
+    /// Creates a database.
+    async fn create_with(
+        &self,
+        name: &str,
+        new: NewDatabase<'_>,
+    ) -> Result<DatabaseId, DatabaseError>;
 
-    /// Creates a copy of `source`, which stays writable meanwhile.
-    async fn fork(&self, source: &str, name: &str) -> Result<DatabaseId, DatabaseError>;
+    /// Creates an empty database.
+    async fn create(&self, name: &str) -> Result<DatabaseId, DatabaseError> {
+        self.create_with(name, NewDatabase::default()).await
+    }
+
+    /// Creates a copy of `source`.
+    async fn fork(&self, source: &str, name: &str) -> Result<DatabaseId, DatabaseError> {
+        let new = NewDatabase {
+            source: Some(source),
+            ..NewDatabase::default()
+        };
+        self.create_with(name, new).await
+    }
+
+    /// Sets the size limit of a database, or removes it with 0.
+    async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError>;
 
     /// Renames a database, and ends its open transactions.
     async fn rename(&self, from: &str, to: &str) -> Result<(), DatabaseError>;

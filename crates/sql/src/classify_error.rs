@@ -65,6 +65,9 @@ pub(crate) fn classify(connection: &Connection, guard: &Guard, error: rusqlite::
         Some(Refusal::TooLarge { pages_max, .. }) => {
             return reject(ffi::SQLITE_FULL, too_large(pages_max));
         }
+        Some(refusal @ Refusal::DatabaseFull { .. }) => {
+            return reject(ffi::SQLITE_FULL, refusal.to_string());
+        }
         Some(refusal) => return SqlFailure::Commit { refusal }.into(),
         None => {}
     }

@@ -26,7 +26,7 @@ use crate::pin_registry::Pins;
 use crate::position::Record;
 use crate::slots::Slots;
 use crate::table::TableFile;
-use crate::tenants::TenantFiles;
+use crate::tenants::{TenantFiles, TenantObserver};
 use crate::{
     Checksum, Delta, EntryEnd, Finish, Image, Metadata, PageCount, PageNumber, PageSize,
     StoreError, Table, Version, page_hash,
@@ -480,6 +480,7 @@ impl Generation {
         &self,
         finish: Finish,
         may_anchor: bool,
+        observer: Option<(u64, &dyn TenantObserver)>,
     ) -> Result<Arc<EntryEnd>, StoreError> {
         let bytes = finish.side.bytes();
         let limit_bytes = crate::position::METADATA_BYTES_MAX;
@@ -518,6 +519,9 @@ impl Generation {
             side: finish.side,
             anchor: finish.anchor,
         });
+        if let Some((id, observer)) = observer.filter(|_| !changed.is_empty()) {
+            observer.changed(id, &last, &end, &changed);
+        }
         state.committed = end.clone();
         if finish.anchor && may_anchor {
             state.anchor = end.clone();

@@ -80,7 +80,7 @@ pub use scratch::ScratchFile;
 pub use store::{Change, CheckpointBacklog, Delta, Finish, Options, Stats, Store};
 pub use table::{EncodeTable, Table, TableChunks};
 #[doc(hidden)]
-pub use tenants::{TenantPins, TenantState};
+pub use tenants::{TenantLimits, TenantObserver, TenantPins, TenantState};
 
 /// Locks `mutex` despite poisoning. A panic on a worker aborts the process anyway.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -86,6 +86,13 @@ pub enum Refusal {
     /// [`take_store_error`](crate::Connection::take_store_error) returns the cause. SQLite reports
     /// `SQLITE_IOERR`.
     StoreFailed,
+    /// The transaction would grow the database beyond its size limit. SQLite reports
+    /// `SQLITE_FULL`.
+    #[doc(hidden)]
+    DatabaseFull {
+        /// The limit in bytes.
+        bytes_max: u64,
+    },
 }
 
 impl fmt::Display for Refusal {
@@ -99,6 +106,11 @@ impl fmt::Display for Refusal {
                 f,
                 "the transaction started on version {}, but another writer published version {}",
                 began_on.0, newest.0
+            ),
+            // This message is part of replies, so it must never change.
+            Self::DatabaseFull { bytes_max } => write!(
+                f,
+                "database or disk is full: the size limit of this database is {bytes_max} bytes"
             ),
             Self::StoreFailed => f.write_str("the page store failed to publish the transaction"),
         }

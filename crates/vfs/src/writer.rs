@@ -15,7 +15,7 @@ use crate::images::{Images, StoredImage};
 use crate::layer::{Layer, Location};
 use crate::observer::Commit;
 use crate::reader::read_pinned;
-use sqlrep_file_format::header::{CHANGE_COUNTER, SQLITE_VERSION};
+use sqlrep_file_format::header::{CHANGE_COUNTER, PAGE_COUNT, SQLITE_VERSION};
 use sqlrep_file_format::page::set_u32;
 use sqlrep_store::{Image, PageCount, PageNumber, Pin, StoreError, Version};
 use std::sync::Arc;
@@ -191,14 +191,32 @@ impl Writer {
         layer.resize(images, count);
     }
 
-    /// Checks the page limit at `FCNTL_SYNC`, the last point at which SQLite rolls back cleanly.
+    /// Checks the limits at `FCNTL_SYNC`, the last point at which SQLite rolls back cleanly.
     pub(crate) fn check_page_limit(&self, context: &Context) -> Result<(), Code> {
-        let pages_max = context.transaction_pages_max();
-        let pages = self.pages_changed();
-        if pages <= u64::from(pages_max) || !self.is_commit(context)? {
-            return Ok(());
+        let (pages, pages_max) = (self.pages_changed(), context.transaction_pages_max());
+        let refusal = match pages > u64::from(pages_max) {
+            true => Some(Refusal::TooLarge { pages, pages_max }),
+            false => self.exceeded_size(context)?,
+        };
+        match refusal {
+            Some(refusal) if self.is_commit(context)? => {
+                Err(context.record_refusal(refusal, Code::FULL))
+            }
+            _ => Ok(()),
         }
-        Err(context.record_refusal(Refusal::TooLarge { pages, pages_max }, Code::FULL))
+    }
+
+    fn exceeded_size(&self, context: &Context) -> Result<Option<Refusal>, Code> {
+        let (store, before) = (context.store(), self.base_count(context));
+        if store.exceeded_limit(before, self.count(context)).is_none() {
+            return Ok(None);
+        }
+        // The file may still have pages that were spilled and then rolled back to a savepoint,
+        // which depends on the cache. The header has the size that the commit leaves.
+        let (first, mut count) = (PageNumber::new(1).expect("1 is not 0"), [0; 4]);
+        self.read(context, first, PAGE_COUNT, &mut count)?;
+        let exceeded = store.exceeded_limit(before, PageCount(u32::from_be_bytes(count)));
+        Ok(exceeded.map(|bytes_max| Refusal::DatabaseFull { bytes_max }))
     }
 
     fn pages_changed(&self) -> u64 {

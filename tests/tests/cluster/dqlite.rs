@@ -46,10 +46,15 @@ impl Client {
     }
 
     pub(crate) fn open(address: &str) -> Self {
+        Self::open_named(address, "app").unwrap()
+    }
+
+    pub(crate) fn open_named(address: &str, name: &str) -> Result<Self, String> {
         let mut client = Self::new(address);
-        let opened = client.round_trip(OPEN, &[text("app"), text(""), text("")].concat());
-        assert_eq!(opened[0], 4, "{opened:?}");
-        client
+        match client.call(OPEN, &[text(name), text(""), text("")].concat()) {
+            (4, ..) => Ok(client),
+            (.., message) => Err(message),
+        }
     }
 
     /// Sends a request, and returns the type byte of the response followed by its body.
@@ -84,7 +89,7 @@ impl Client {
     }
 
     /// Runs a query that returns a single integer.
-    fn number(&mut self, sql: &str) -> i64 {
+    pub(crate) fn number(&mut self, sql: &str) -> i64 {
         let rows = self.round_trip(QUERY_SQL, &[vec![0; 8], text(sql)].concat());
         assert_eq!(rows[0], 7, "{sql}");
         let (_, ends) = rows.split_at(rows.len() - 16);

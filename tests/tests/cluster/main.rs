@@ -17,6 +17,7 @@ mod cluster;
 mod command;
 mod compatible;
 mod connections;
+mod databases;
 mod descriptors;
 mod determinism;
 mod directories;

@@ -1,16 +1,14 @@
 //! The claims of libSQL's tokens, and the access that they grant.
 //!
-//! Invariant: each of libSQL's claims can only restrict a token. If a token has both the older
-//! claims `a` and `id` and the newer claim `p`, all of them apply.
+//! Invariant: a token that names no database is valid only for the default one. If it has several
+//! of the claims `a`, `id`, `p` and `sqlrep_databases`, all of them apply.
 
 use super::{JwtAccess, JwtRejection};
+use crate::databases::{DEFAULT_DATABASE, matches_any};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use sqlrep_env::UnixMillis;
 use std::time::Duration;
-
-/// The name that libSQL gives to the only database of a server without namespaces.
-const NAMESPACE: &str = "default";
 
 /// How far the issuer's clock may be ahead of this node's. Issuers often set `nbf` to their current
 /// time, and the token is used immediately.
@@ -28,6 +26,8 @@ pub(super) struct Claims {
     aud: Option<IgnoredAny>,
     /// Grants the change feed. Read access doesn't imply it, because the feed has deleted rows too.
     sqlrep_changes: Option<bool>,
+    /// Patterns for the databases that the token is valid for.
+    sqlrep_databases: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -54,15 +54,15 @@ struct Scope {
 }
 
 impl Scopes {
-    fn access(self) -> Option<JwtAccess> {
-        let names_database = |scope: Option<Scope>| {
-            let names = scope.and_then(|scope| scope.ns).unwrap_or_default();
-            names.iter().any(|name| name == NAMESPACE)
+    fn access(&self, database: &str) -> Option<JwtAccess> {
+        let names_database = |scope: &Option<Scope>| {
+            let mut names = scope.iter().flat_map(|scope| scope.ns.iter().flatten());
+            names.any(|name| name == database)
         };
-        let writes = [self.rw, self.rwa, self.ddl]
+        let writes = [&self.rw, &self.rwa, &self.ddl]
             .into_iter()
             .any(names_database);
-        let reads = [self.ro, self.roa].into_iter().any(names_database);
+        let reads = [&self.ro, &self.roa].into_iter().any(names_database);
         match writes {
             true => Some(JwtAccess::ReadWrite),
             false => reads.then_some(JwtAccess::ReadOnly),
@@ -71,47 +71,49 @@ impl Scopes {
 }
 
 impl Claims {
-    pub(super) fn grant(self) -> Result<Grant, JwtRejection> {
+    /// Returns the access to `database` at the time `now`.
+    pub(super) fn access(
+        &self,
+        database: &str,
+        now: UnixMillis,
+    ) -> Result<JwtAccess, JwtRejection> {
         if self.aud.is_some() {
             return Err(JwtRejection::Audience);
         }
-        if self.id.is_some_and(|id| id != NAMESPACE) {
-            return Err(JwtRejection::OtherNamespace);
-        }
-        let scoped = self.p.map_or(Some(JwtAccess::ReadWrite), Scopes::access);
+        let scoped = self
+            .p
+            .as_ref()
+            .map_or(Some(JwtAccess::ReadWrite), |p| p.access(database));
+        let scoped = scoped.filter(|_| self.names(database));
         let scoped = scoped.ok_or(JwtRejection::OtherNamespace)?;
-        Ok(Grant {
-            access: match self.a {
-                Some(Level::Ro) => JwtAccess::ReadOnly,
-                Some(Level::Rw) | None => scoped,
-            },
-            allows_changes: self.sqlrep_changes == Some(true),
-            not_before: self.nbf,
-            expires: self.exp,
-        })
-    }
-}
-
-/// The access of a verified token, and its period of validity in seconds since the Unix epoch.
-#[derive(Clone, Copy)]
-pub(super) struct Grant {
-    access: JwtAccess,
-    pub(super) allows_changes: bool,
-    not_before: Option<f64>,
-    expires: Option<f64>,
-}
-
-impl Grant {
-    /// Returns the access at the time `now`.
-    pub(super) fn at(self, now: UnixMillis) -> Result<JwtAccess, JwtRejection> {
         let now = Duration::from_millis(now.0).as_secs_f64();
-        if self.expires.is_some_and(|end| now >= end) {
+        if self.exp.is_some_and(|end| now >= end) {
             return Err(JwtRejection::Expired);
         }
-        let is_early = |start| now + CLOCK_SKEW_SECONDS < start;
-        if self.not_before.is_some_and(is_early) {
+        if self
+            .nbf
+            .is_some_and(|start| now + CLOCK_SKEW_SECONDS < start)
+        {
             return Err(JwtRejection::Immature);
         }
-        Ok(self.access)
+        Ok(match self.a {
+            Some(Level::Ro) => JwtAccess::ReadOnly,
+            Some(Level::Rw) | None => scoped,
+        })
+    }
+
+    /// A libSQL server accepts a token without a scope for every namespace. Here it would give the
+    /// tokens of a single database access to all later ones.
+    fn names(&self, database: &str) -> bool {
+        let is_scoped = self.id.is_some() || self.p.is_some();
+        let matches = match &self.sqlrep_databases {
+            Some(patterns) => matches_any(patterns, database),
+            None => is_scoped || database == DEFAULT_DATABASE,
+        };
+        matches && self.id.as_ref().is_none_or(|id| id == database)
+    }
+
+    pub(super) fn allows_changes(&self) -> bool {
+        self.sqlrep_changes == Some(true)
     }
 }

@@ -9,9 +9,10 @@
 mod claims;
 mod keys;
 
+use crate::databases::DEFAULT_DATABASE;
 use crate::watched::Watched;
 use crate::{AccessError, Permission};
-use claims::{Claims, Grant};
+use claims::Claims;
 use jsonwebtoken::crypto::{CryptoProvider, rust_crypto};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use ring::digest::{SHA256, digest};
@@ -57,8 +58,10 @@ pub enum JwtRejection {
     /// The time in the `nbf` claim is in the future.
     #[error("The JWT is immature (not valid yet)")]
     Immature,
-    /// The `id` or `p` claim doesn't name this database.
-    #[error("the JWT grants no access to this database, whose namespace is \"default\"")]
+    /// The claims don't name this database.
+    #[error(
+        "the JWT grants no access to this database, according to its id, p and sqlrep_databases claims"
+    )]
     OtherNamespace,
     /// The token has an `aud` claim, so it was issued for another service.
     #[error("the JWT has an aud claim, which is not supported")]
@@ -134,13 +137,22 @@ impl JwtKeys {
         token.contains('.') && !token.contains(':')
     }
 
-    /// Returns the access that `token` grants at this moment.
+    /// Returns the access to the default database that `token` grants at this moment.
     ///
     /// # Errors
     ///
     /// Returns the reason why the token grants no access.
     pub fn verify(&self, token: &str) -> Result<JwtAccess, JwtRejection> {
-        self.keys.get().grant(token)?.at(self.clock.wall())
+        self.verify_in(token, DEFAULT_DATABASE)
+    }
+
+    /// Like [`verify`](Self::verify), for any database.
+    #[doc(hidden)]
+    pub fn verify_in(&self, token: &str, database: &str) -> Result<JwtAccess, JwtRejection> {
+        self.keys
+            .get()
+            .claims(token)?
+            .access(database, self.clock.wall())
     }
 
     /// Checks that `token` grants the change feed at this moment.
@@ -149,9 +161,15 @@ impl JwtKeys {
     ///
     /// Returns the reason why the token doesn't grant the change feed.
     pub fn verify_changes(&self, token: &str) -> Result<(), JwtRejection> {
-        let grant = self.keys.get().grant(token)?;
-        grant.at(self.clock.wall())?;
-        let allowed = grant.allows_changes.then_some(());
+        self.verify_changes_in(token, DEFAULT_DATABASE)
+    }
+
+    /// Like [`verify_changes`](Self::verify_changes), for any database.
+    #[doc(hidden)]
+    pub fn verify_changes_in(&self, token: &str, database: &str) -> Result<(), JwtRejection> {
+        let claims = self.keys.get().claims(token)?;
+        claims.access(database, self.clock.wall())?;
+        let allowed = claims.allows_changes().then_some(());
         allowed.ok_or(JwtRejection::NoChanges)
     }
 }
@@ -161,32 +179,32 @@ struct KeySet {
     keys: Vec<DecodingKey>,
     /// The tokens that these keys have verified. They are identified by their SHA-256 digests, so
     /// that the duration of a lookup reveals nothing about a token.
-    verified: Mutex<BTreeMap<Vec<u8>, Grant>>,
+    verified: Mutex<BTreeMap<Vec<u8>, Arc<Claims>>>,
 }
 
 impl KeySet {
-    fn verified(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Grant>> {
+    fn verified(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, Arc<Claims>>> {
         // Poisoning is harmless: every entry is valid on its own.
         self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn grant(&self, token: &str) -> Result<Grant, JwtRejection> {
+    fn claims(&self, token: &str) -> Result<Arc<Claims>, JwtRejection> {
         let name = digest(&SHA256, token.as_bytes());
-        if let Some(grant) = self.verified().get(name.as_ref()) {
-            return Ok(*grant);
+        if let Some(claims) = self.verified().get(name.as_ref()) {
+            return Ok(claims.clone());
         }
-        let grant = self.decode(token)?.grant()?;
+        let claims = Arc::new(self.decode(token)?);
         let mut verified = self.verified();
         if verified.len() >= CACHED_TOKENS_MAX {
             verified.clear();
         }
-        verified.insert(name.as_ref().to_vec(), grant);
-        Ok(grant)
+        verified.insert(name.as_ref().to_vec(), claims.clone());
+        Ok(claims)
     }
 
     /// Verifies the signature and parses the claims.
     fn decode(&self, token: &str) -> Result<Claims, JwtRejection> {
-        // `Claims` and `Grant` check the claims, because a cached token can expire too.
+        // `Claims` checks the claims, because a cached token can expire too.
         let mut validation = Validation::new(Algorithm::EdDSA);
         validation.required_spec_claims.clear();
         validation.validate_exp = false;

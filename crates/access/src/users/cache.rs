@@ -1,11 +1,12 @@
 //! Caches a connection's last successful authorization. Most connections repeat the same
 //! credentials for the same kind of request.
 //!
-//! Invariant: a cached decision is reused only for the same header, the same permissions and the
-//! same version of the users file. Rejections aren't cached.
+//! Invariant: a cached decision is reused only for the same header, permissions and database, and
+//! the same version of the users file. Rejections aren't cached.
 
 use super::file::{ACTIVITY, CHANGES, UserTable};
 use super::{Credentials, Permission, Users};
+use crate::databases::DEFAULT_DATABASE;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use subtle::ConstantTimeEq;
 
@@ -19,6 +20,7 @@ struct CachedGrant {
     table: Weak<UserTable>,
     header: Box<[u8]>,
     needs: Needs,
+    database: Option<Box<str>>,
 }
 
 /// What a request must be allowed to do.
@@ -37,41 +39,83 @@ impl AuthCache {
     /// Returns whether the credentials in an `Authorization` header grant all of `needs`. This is a
     /// cached form of [`Users::allow`].
     pub async fn allows(&self, users: &Users, header: &[u8], needs: &'static [Permission]) -> bool {
-        self.check(users, header, Needs::Permissions(needs)).await
+        self.allows_in(users, header, needs, DEFAULT_DATABASE).await
+    }
+
+    /// Like [`allows`](Self::allows), for any database.
+    #[doc(hidden)]
+    pub async fn allows_in(
+        &self,
+        users: &Users,
+        header: &[u8],
+        needs: &'static [Permission],
+        database: &str,
+    ) -> bool {
+        self.check(users, header, Needs::Permissions(needs), Some(database))
+            .await
     }
 
     /// Returns whether the credentials in an `Authorization` header grant the permission `changes`,
     /// which allows reading the change feed.
     pub async fn allows_changes(&self, users: &Users, header: &[u8]) -> bool {
-        self.check(users, header, Needs::Added(CHANGES)).await
+        self.allows_changes_in(users, header, DEFAULT_DATABASE)
+            .await
+    }
+
+    /// Like [`allows_changes`](Self::allows_changes), for any database.
+    #[doc(hidden)]
+    pub async fn allows_changes_in(&self, users: &Users, header: &[u8], database: &str) -> bool {
+        self.check(users, header, Needs::Added(CHANGES), Some(database))
+            .await
     }
 
     /// Like [`allows_changes`](Self::allows_changes), for the permission `activity`.
     #[doc(hidden)]
     pub async fn allows_activity(&self, users: &Users, header: &[u8]) -> bool {
-        self.check(users, header, Needs::Added(ACTIVITY)).await
+        self.check(users, header, Needs::Added(ACTIVITY), None)
+            .await
     }
 
-    async fn check(&self, users: &Users, header: &[u8], needs: Needs) -> bool {
+    async fn check(
+        &self,
+        users: &Users,
+        header: &[u8],
+        needs: Needs,
+        database: Option<&str>,
+    ) -> bool {
         let table = Arc::downgrade(&users.table.get());
         let is_same = |last: &CachedGrant| {
             // Compare in constant time, because a proxy sends the requests of many users over one
             // connection.
             let is_same_header: bool = last.header.ct_eq(header).into();
-            is_same_header && last.needs == needs && last.table.ptr_eq(&table)
+            is_same_header
+                && last.needs == needs
+                && last.database.as_deref() == database
+                && last.table.ptr_eq(&table)
         };
         if self.last().as_ref().is_some_and(is_same) {
             return true;
         }
         let credentials = Credentials::from_basic_header(header);
         let allowed = match needs {
-            Needs::Permissions(needs) => users.allow(credentials.as_ref(), needs).await,
-            Needs::Added(need) => users.allow_added(credentials.as_ref(), need).await,
+            Needs::Permissions(needs) => {
+                let database = database.unwrap_or(DEFAULT_DATABASE);
+                users
+                    .allowed_in(credentials.as_ref(), needs, &[], database)
+                    .await
+                    .is_some()
+            }
+            Needs::Added(need) => {
+                users
+                    .allow_added(credentials.as_ref(), need, database)
+                    .await
+            }
         };
         *self.last() = allowed.then(|| CachedGrant {
             table,
             header: header.into(),
             needs,
+            database: database.map(Box::from),
         });
         allowed
     }

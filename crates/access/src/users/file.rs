@@ -1,5 +1,6 @@
 //! The users file: user names, passwords and permissions.
 
+use crate::databases::{DEFAULT_DATABASE, matches_any};
 use crate::{AccessError, text};
 use argon2::PasswordHash;
 use ring::hmac;
@@ -16,9 +17,12 @@ pub(super) const CHANGES: &str = "changes";
 /// The permission to list and cancel the statements of all users.
 pub(super) const ACTIVITY: &str = "activity";
 
+/// The permission to list, create, rename and delete databases.
+pub(super) const MANAGE_DATABASES: &str = "manage-databases";
+
 /// The permissions that aren't a [`Permission`], because a new variant would break programs that
 /// match on that enum.
-const ADDED: [&str; 2] = [CHANGES, ACTIVITY];
+const ADDED: [&str; 3] = [CHANGES, ACTIVITY, MANAGE_DATABASES];
 
 /// A permission, as defined by rqlite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +75,13 @@ impl Permission {
         ("ui", Self::Ui),
     ];
 
+    const fn concerns_database(self) -> bool {
+        matches!(
+            self,
+            Self::Execute | Self::Query | Self::Backup | Self::Load
+        )
+    }
+
     fn from_name(name: &str) -> Option<Self> {
         let found = Self::NAMES.iter().find(|(known, _)| *known == name);
         found.map(|(_, permission)| *permission)
@@ -85,6 +96,8 @@ struct Entry {
     password: String,
     #[serde(default)]
     perms: Vec<String>,
+    database: Option<String>,
+    databases: Option<Vec<String>>,
 }
 
 pub(super) struct User {
@@ -93,6 +106,27 @@ pub(super) struct User {
     permissions: BTreeSet<Permission>,
     /// The user's permissions among [`ADDED`], in that order.
     added: Vec<&'static str>,
+    /// The database that the user's requests concern unless they select another one.
+    database: Option<String>,
+    /// Patterns for the other databases that the permissions apply to.
+    databases: Option<Vec<String>>,
+}
+
+impl User {
+    fn has_all(&self) -> bool {
+        self.permissions.contains(&Permission::All)
+    }
+
+    fn reaches(&self, database: &str) -> bool {
+        let is_administrator = self.has_all() || self.added.contains(&MANAGE_DATABASES);
+        match (self.database.as_deref(), &self.databases) {
+            (None, None) => is_administrator || database == DEFAULT_DATABASE,
+            (own, patterns) => {
+                own == Some(database)
+                    || matches_any(patterns.as_deref().unwrap_or_default(), database)
+            }
+        }
+    }
 }
 
 pub(super) struct UserTable {
@@ -100,6 +134,8 @@ pub(super) struct UserTable {
     /// An HMAC key derived from all names, passwords and permissions. It doesn't depend on the
     /// file's formatting or order.
     pub(super) key: hmac::Key,
+    /// Whether any user has a `database`.
+    pub(super) has_own_databases: bool,
 }
 
 fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
@@ -109,7 +145,11 @@ fn derive_key(users: &BTreeMap<String, User>) -> hmac::Key {
             .filter(|(_, one)| user.permissions.contains(one));
         let mut granted: Vec<&str> = granted.map(|(name, _)| *name).collect();
         granted.extend(&user.added);
-        serde_json::json!([name, user.password, granted])
+        match (&user.database, &user.databases) {
+            // Earlier releases derive the same key.
+            (None, None) => serde_json::json!([name, user.password, granted]),
+            scope => serde_json::json!([name, user.password, granted, scope]),
+        }
     };
     let canonical: serde_json::Value = users.iter().map(fields).collect();
     hmac::Key::new(hmac::HMAC_SHA256, canonical.to_string().as_bytes())
@@ -187,7 +227,7 @@ impl UserTable {
                     let all = Permission::NAMES.map(|(known, _)| known).join(", ");
                     format!(
                         "user {name:?} has the unknown permission {word:?}; valid permissions \
-                         are {all}, {CHANGES}, {ACTIVITY}"
+                         are {all}, {CHANGES}, {ACTIVITY}, {MANAGE_DATABASES}"
                     )
                 })
             });
@@ -200,6 +240,8 @@ impl UserTable {
                         password,
                         permissions,
                         added,
+                        database: entry.database,
+                        databases: entry.databases,
                     },
                 )
                 .is_some()
@@ -208,32 +250,56 @@ impl UserTable {
             }
         }
         let key = derive_key(&users);
-        Ok(Self { users, key })
+        let has_own_databases = users.values().any(|user| user.database.is_some());
+        Ok(Self {
+            users,
+            key,
+            has_own_databases,
+        })
     }
 
-    /// Returns whether all clients have this permission.
-    pub(super) fn allows_anyone(&self, need: Permission) -> bool {
-        self.allows(WILDCARD_USER, need)
+    /// Returns whether all clients have this permission for `database`.
+    pub(super) fn allows_anyone(&self, need: Permission, database: &str) -> bool {
+        self.allows(WILDCARD_USER, need, database)
     }
 
-    /// Returns whether the authenticated `user` has this permission.
-    pub(super) fn allows(&self, user: &str, need: Permission) -> bool {
-        let has = |name: &str| {
-            let user = self.users.get(name);
-            user.is_some_and(|user| {
-                user.permissions.contains(&need) || user.permissions.contains(&Permission::All)
-            })
-        };
-        has(user) || has(WILDCARD_USER)
+    /// Returns whether the authenticated `user` has this permission. `database` matters only if the
+    /// permission concerns a database.
+    pub(super) fn allows(&self, user: &str, need: Permission, database: &str) -> bool {
+        self.with_wildcard(user).any(|user| {
+            (user.permissions.contains(&need) || user.has_all())
+                && (!need.concerns_database() || user.reaches(database))
+        })
     }
 
     /// Returns whether the authenticated `user`, or without a user any client, has one of the
-    /// [`ADDED`] permissions.
-    pub(super) fn allows_added(&self, user: Option<&str>, need: &'static str) -> bool {
-        let user = user.unwrap_or(WILDCARD_USER);
-        let has =
-            |name: &str| (self.users.get(name)).is_some_and(|user| user.added.contains(&need));
-        has(user) || has(WILDCARD_USER) || self.allows(user, Permission::All)
+    /// [`ADDED`] permissions, for `database` if there is one.
+    pub(super) fn allows_added(
+        &self,
+        user: Option<&str>,
+        need: &'static str,
+        database: Option<&str>,
+    ) -> bool {
+        self.with_wildcard(user.unwrap_or(WILDCARD_USER))
+            .any(|user| {
+                (user.added.contains(&need) || user.has_all())
+                    && database.is_none_or(|database| user.reaches(database))
+            })
+    }
+
+    fn with_wildcard(&self, name: &str) -> impl Iterator<Item = &User> {
+        [name, WILDCARD_USER]
+            .map(|name| self.users.get(name))
+            .into_iter()
+            .flatten()
+    }
+
+    /// Returns the database of a client that selects none.
+    pub(super) fn database_of(&self, user: Option<&str>) -> Option<&str> {
+        let user = user.and_then(|name| self.users.get(name));
+        user.or_else(|| self.users.get(WILDCARD_USER))?
+            .database
+            .as_deref()
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {
@@ -318,16 +384,59 @@ mod tests {
     }
 
     #[test]
+    fn permissions_for_data_apply_only_to_the_users_databases() {
+        let text = r#"[{"username":"root","perms":["all"]},
+            {"username":"old","perms":["query","changes"]},
+            {"username":"one","perms":["all"],"database":"a"},
+            {"username":"some","perms":["query","manage-databases"],"databases":["b*"]},
+            {"username":"*","perms":["query"],"databases":["public"]}]"#;
+        let table = UserTable::parse(text).unwrap();
+        let all = ["default", "a", "b1", "public"];
+        for (user, reads, has_changes, manages) in [
+            ("root", &all[..], &all[..], &all[..]),
+            ("old", &["default", "public"], &["default"], &[]),
+            ("one", &["a", "public"], &["a"], &["a"]),
+            ("some", &["b1", "public"], &[], &["b1"]),
+            ("nobody", &["public"], &[], &[]),
+        ] {
+            for name in all {
+                let added = |need| table.allows_added(Some(user), need, Some(name));
+                let found = [
+                    table.allows(user, Permission::Query, name),
+                    added(CHANGES),
+                    added(MANAGE_DATABASES),
+                ];
+                assert_eq!(
+                    found,
+                    [reads, has_changes, manages].map(|it| it.contains(&name)),
+                    "{user} {name}"
+                );
+            }
+        }
+        assert_eq!(
+            [Some("one"), Some("old"), None].map(|it| table.database_of(it)),
+            [Some("a"), None, None]
+        );
+    }
+
+    #[test]
     fn user_has_own_and_wildcard_permissions() {
         let text = r#"[{"username":"root","password":"x","perms":["all"]},
             {"username":"ann","password":"x","perms":["query"]}, {"username":"*","perms":["ready"]}]"#;
         let table = UserTable::parse(text).unwrap();
-        assert!(table.allows("root", Permission::Remove));
-        assert!(table.allows("ann", Permission::Query) && table.allows("ann", Permission::Ready));
+        assert!(table.allows("root", Permission::Remove, "default"));
         assert!(
-            !table.allows("ann", Permission::Execute) && !table.allows("bob", Permission::Query)
+            table.allows("ann", Permission::Query, "default")
+                && table.allows("ann", Permission::Ready, "default")
         );
-        assert!(table.allows_anyone(Permission::Ready) && !table.allows_anyone(Permission::Status));
+        assert!(
+            !table.allows("ann", Permission::Execute, "default")
+                && !table.allows("bob", Permission::Query, "default")
+        );
+        assert!(
+            table.allows_anyone(Permission::Ready, "default")
+                && !table.allows_anyone(Permission::Status, "default")
+        );
         assert!(
             table.user("*").is_none(),
             "the wildcard is not a user that can log in"

@@ -20,12 +20,13 @@ pub use file::Permission;
 pub use password::hash_password;
 
 use crate::AccessError;
+use crate::databases::DEFAULT_DATABASE;
 use crate::watched::Watched;
 use base64::Engine;
 use base64::alphabet;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use file::UserTable;
+use file::{MANAGE_DATABASES, UserTable};
 use password::PasswordChecker;
 use ring::hmac;
 use sqlrep_env::Entropy;
@@ -185,7 +186,10 @@ impl Users {
                 Permission::JoinReadReplica,
             ],
         };
-        if needs.iter().any(|need| table.allows_anyone(*need)) {
+        if needs
+            .iter()
+            .any(|need| table.allows_anyone(*need, DEFAULT_DATABASE))
+        {
             return true;
         }
         let Some(credentials) = credentials else {
@@ -202,14 +206,15 @@ impl Users {
         let admitted = is_known
             && needs
                 .iter()
-                .any(|need| table.allows(&credentials.user, *need));
+                .any(|need| table.allows(&credentials.user, *need, DEFAULT_DATABASE));
         if !admitted {
             tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }
         admitted
     }
 
-    /// Returns whether the client has all permissions in `needs`. An empty list is always allowed.
+    /// Returns whether the client has all permissions in `needs`, for the default database. An empty
+    /// list is always allowed.
     pub async fn allow(&self, credentials: Option<&Credentials>, needs: &[Permission]) -> bool {
         self.allowed(credentials, needs, &[]).await.is_some()
     }
@@ -217,9 +222,45 @@ impl Users {
     /// Returns whether every client has all of `needs`, so that no password is verified for them.
     #[doc(hidden)]
     #[must_use]
-    pub fn allows_anyone(&self, needs: &[Permission]) -> bool {
+    pub fn allows_anyone(&self, needs: &[Permission], database: &str) -> bool {
         let table = self.table.get();
-        needs.iter().all(|need| table.allows_anyone(*need))
+        needs
+            .iter()
+            .all(|need| table.allows_anyone(*need, database))
+    }
+
+    /// Returns the database of a client that selects none, if the file names one. The password
+    /// isn't verified, because selecting a database grants nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn database_of(&self, credentials: impl FnOnce() -> Option<Credentials>) -> Option<String> {
+        let table = self.table.get();
+        let credentials = table.has_own_databases.then(credentials)?;
+        let user = credentials.as_ref().map(Credentials::user);
+        table.database_of(user).map(str::to_owned)
+    }
+
+    /// Returns a test for the names of the databases that the client may manage, or `None` if the
+    /// client lacks the permission `manage-databases`.
+    #[doc(hidden)]
+    pub async fn manageable(
+        &self,
+        credentials: Option<&Credentials>,
+    ) -> Option<impl Fn(&str) -> bool + Send + Sync + use<>> {
+        let table = self.table.get();
+        let is_allowed = self.allow_added(credentials, MANAGE_DATABASES, None).await;
+        // If anyone has the permission, the password hasn't been verified yet.
+        let user = match credentials.filter(|_| is_allowed) {
+            Some(Credentials { user, password }) => self
+                .checker
+                .verify(&table, user, password)
+                .await
+                .then(|| user.clone()),
+            None => None,
+        };
+        is_allowed.then_some(move |name: &str| {
+            table.allows_added(user.as_deref(), MANAGE_DATABASES, Some(name))
+        })
     }
 
     /// Returns a message if the file has changed and is invalid.
@@ -230,15 +271,20 @@ impl Users {
     }
 
     /// Returns whether the client has a permission that isn't rqlite's. `all` includes it.
-    async fn allow_added(&self, credentials: Option<&Credentials>, need: &'static str) -> bool {
+    async fn allow_added(
+        &self,
+        credentials: Option<&Credentials>,
+        need: &'static str,
+        database: Option<&str>,
+    ) -> bool {
         let table = self.table.get();
-        let is_public = table.allows_added(None, need);
+        let is_public = table.allows_added(None, need, database);
         let Some(Credentials { user, password }) = credentials.filter(|_| !is_public) else {
             return is_public;
         };
         let started = Instant::now();
         let is_known = self.checker.verify(&table, user, password).await;
-        let allowed = is_known && table.allows_added(Some(user), need);
+        let allowed = is_known && table.allows_added(Some(user), need, database);
         if !allowed {
             tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }
@@ -253,6 +299,19 @@ impl Users {
         needs: &[Permission],
         more: &[Permission],
     ) -> Option<BTreeSet<Permission>> {
+        self.allowed_in(credentials, needs, more, DEFAULT_DATABASE)
+            .await
+    }
+
+    /// Like [`allowed`](Self::allowed), for any database.
+    #[doc(hidden)]
+    pub async fn allowed_in(
+        &self,
+        credentials: Option<&Credentials>,
+        needs: &[Permission],
+        more: &[Permission],
+        database: &str,
+    ) -> Option<BTreeSet<Permission>> {
         let table = self.table.get();
         let granted = |allows: &dyn Fn(Permission) -> bool| {
             let all = needs.iter().all(|need| allows(*need));
@@ -263,7 +322,7 @@ impl Users {
                     .collect::<BTreeSet<_>>()
             })
         };
-        let granted_to_anyone = granted(&|need| table.allows_anyone(need));
+        let granted_to_anyone = granted(&|need| table.allows_anyone(need, database));
         if granted_to_anyone
             .as_ref()
             .is_some_and(|granted| granted.len() == more.len())
@@ -278,7 +337,7 @@ impl Users {
             .checker
             .verify(&table, &credentials.user, &credentials.password)
             .await;
-        let granted = granted(&|need| is_known && table.allows(&credentials.user, need));
+        let granted = granted(&|need| is_known && table.allows(&credentials.user, need, database));
         if granted.is_none() {
             tokio::time::sleep_until(started + REJECTION_DELAY).await;
         }

@@ -108,6 +108,10 @@ impl Store for EncryptedStore {
         self.inner.is_inline()
     }
 
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        Some(self.key.wrap(self.inner.below(path)?))
+    }
+
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         let files = self.inner.list(level).await?;
         let mut sizes = self.sizes();

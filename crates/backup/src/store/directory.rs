@@ -52,6 +52,10 @@ impl Store for DirectoryStore {
         self.directory.display().to_string()
     }
 
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(Self::new(self.directory.join(path))))
+    }
+
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
         self.blocking(move |this| {
             let path = this.level(level);

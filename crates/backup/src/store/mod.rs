@@ -51,6 +51,7 @@ use bytes::Bytes;
 use sqlrep_ltx::Txid;
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Age at which an incomplete upload counts as abandoned. A younger one may belong to a writer that
 /// is still running.
@@ -200,6 +201,13 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Fails if the destination can't be read.
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
         Ok(None)
+    }
+
+    /// Returns the store at a relative `path` of this destination, without sending a request, or
+    /// `None` if this kind of store holds only one backup. A wrapper must forward this method.
+    #[doc(hidden)]
+    fn below(&self, _path: &str) -> Option<Arc<dyn Store>> {
+        None
     }
 
     /// Returns whether the last byte of a listed file can be read, without a listing.

@@ -27,6 +27,7 @@ pub(crate) enum KeyLayout {
 }
 
 /// A store that keeps its files below a path in a bucket.
+#[derive(Clone)]
 pub(crate) struct ObjectStorage {
     pub(crate) bucket: Arc<Bucket>,
     /// Name of the destination for display.
@@ -131,6 +132,16 @@ fn without_timestamp(name: &str) -> &str {
 impl Store for ObjectStorage {
     fn name(&self) -> String {
         self.name.clone()
+    }
+
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        let join = |parent: &str| format!("{}/{path}", parent.trim_end_matches('/'));
+        Some(Arc::new(Self {
+            name: join(&self.name),
+            path: join(&self.path),
+            spelling: join(&self.spelling),
+            ..self.clone()
+        }))
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {

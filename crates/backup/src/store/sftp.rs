@@ -30,18 +30,23 @@ const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const NOTE_BYTES_MAX: u64 = 32 << 10;
 
 /// A store that keeps its files below a directory on an SFTP server.
+#[derive(Clone)]
 pub(crate) struct Sftp {
     login: Login,
     /// The configured directory. A relative path starts at the login directory.
     directory: String,
-    session: Mutex<Option<Arc<Session>>>,
+    /// The path of this backup within that directory. It is empty, or begins with a slash.
+    subdirectory: String,
+    /// The session for the configured directory, which all backups below it share.
+    session: Arc<Mutex<Option<Session>>>,
 }
 
+#[derive(Clone)]
 struct Session {
-    sftp: SftpSession,
+    sftp: Arc<SftpSession>,
     /// The directory that contains the backup.
     directory: String,
-    connection: Handle<HostKey>,
+    connection: Arc<Handle<HostKey>>,
 }
 
 impl std::fmt::Debug for Sftp {
@@ -65,9 +70,9 @@ impl Session {
             }
         }
         Ok(Self {
-            sftp,
+            sftp: Arc::new(sftp),
             directory,
-            connection,
+            connection: Arc::new(connection),
         })
     }
 
@@ -158,11 +163,26 @@ impl Sftp {
         Self {
             login,
             directory,
-            session: Mutex::new(None),
+            subdirectory: String::new(),
+            session: Arc::default(),
         }
     }
 
-    async fn session(&self) -> Result<Arc<Session>, BackupError> {
+    /// Returns the path of this backup, given that of the configured directory.
+    fn within(&self, directory: &str) -> String {
+        match &*self.subdirectory {
+            "" => directory.to_owned(),
+            path => format!("{}{path}", directory.trim_end_matches('/')),
+        }
+    }
+
+    async fn session(&self) -> Result<Session, BackupError> {
+        let mut session = self.shared_session().await?;
+        session.directory = self.within(&session.directory);
+        Ok(session)
+    }
+
+    async fn shared_session(&self) -> Result<Session, BackupError> {
         let mut cached = self.session.lock().await;
         if let Some(session) = cached
             .as_ref()
@@ -173,7 +193,7 @@ impl Sftp {
         let opened = timeout(CONNECT_TIMEOUT, Session::open(&self.login, &self.directory)).await;
         let session = opened.unwrap_or_else(|_| Err("connection timed out".into()));
         let session = session.map_err(|source| self.store_error(&self.directory, source))?;
-        Ok(cached.insert(Arc::new(session)).clone())
+        Ok(cached.insert(session).clone())
     }
 
     fn store_error(&self, path: &str, source: Failure) -> BackupError {
@@ -223,7 +243,14 @@ fn is_missing(error: &SftpError) -> bool {
 #[async_trait]
 impl Store for Sftp {
     fn name(&self) -> String {
-        self.login.url(&self.directory)
+        self.login.url(&self.within(&self.directory))
+    }
+
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(Self {
+            subdirectory: format!("{}/{path}", self.subdirectory),
+            ..self.clone()
+        }))
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
@@ -312,6 +339,9 @@ impl Store for Sftp {
     }
 
     async fn find_unsupported(&self) -> Result<Option<String>, BackupError> {
+        if !self.subdirectory.is_empty() {
+            return Ok(None);
+        }
         // The user may have meant a path in the login directory, which a URL makes absolute.
         let relative = format!("./{}", self.directory.trim_start_matches('/'));
         for directory in [&self.directory, &relative] {

@@ -116,7 +116,12 @@ impl Nodes {
         let (addresses, relays) = allocate_addresses(NODES, delay)?;
         let nodes = Box::pin(start_nodes(&spec, &addresses)).await?;
         execute_with_retries(&*nodes[0].database(), CREATE).await?;
-        nodes[0].catalog().enable().await.map_err(failed)?;
+        let (admin, on) = (
+            nodes[0].admin(),
+            [("databases".to_owned(), "true".to_owned())],
+        );
+        let enabled = admin.change_settings(on.into(), Duration::from_secs(30));
+        enabled.await.map_err(failed)?;
         Ok(Self {
             nodes,
             spec,

@@ -7,7 +7,7 @@ mod messages;
 
 use crate::client::{Client, ClientError, Target, check_status};
 use crate::exit::Exit;
-use crate::remote::NodeAddress;
+use crate::remote::DatabaseAddress;
 use crate::terminal;
 use clap::Args;
 use messages::{Message, read_message};
@@ -54,7 +54,7 @@ pub(crate) struct ChangesArguments {
     positions: bool,
 
     #[command(flatten)]
-    node: NodeAddress,
+    node: DatabaseAddress,
 
     /// URLs of the nodes to use if --addr fails, separated by commas. Default: the members of the
     /// cluster, if the user has the status permission

@@ -11,7 +11,7 @@ pub(crate) use progress::Progress;
 
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
-use crate::remote::NodeAddress;
+use crate::remote::DatabaseAddress;
 use crate::replicas::KeyArgument;
 use crate::terminal;
 use clap::Args;
@@ -34,7 +34,7 @@ pub(crate) struct BackupArguments {
     pub(crate) file: PathBuf,
 
     #[command(flatten)]
-    pub(crate) node: NodeAddress,
+    pub(crate) node: DatabaseAddress,
 
     /// Omit free pages, as VACUUM does. Default: copy all pages, which is faster
     #[arg(long)]
@@ -58,7 +58,7 @@ pub(crate) struct LoadArguments {
     pub(crate) file: PathBuf,
 
     #[command(flatten)]
-    pub(crate) node: NodeAddress,
+    pub(crate) node: DatabaseAddress,
 
     #[command(flatten)]
     pub(crate) key: KeyArgument,

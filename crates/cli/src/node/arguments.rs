@@ -564,6 +564,17 @@ pub(crate) struct NodeArguments {
           help_heading = CLUSTER)]
     pub(crate) setting: Vec<Setting>,
 
+    /// Allow further databases next to the default one. This is a cluster setting, and can't be
+    /// turned off again. Default: false
+    #[arg(long, env = "SQLREP_DATABASES", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = CLUSTER)]
+    pub(crate) databases: Option<bool>,
+
+    /// Let the host name NAME.DOMAIN of an HTTP request select the database NAME, as libSQL's server
+    /// does. Default: the host name selects no database
+    #[arg(long, env = "SQLREP_DATABASE_DOMAIN", value_name = "DOMAIN", help_heading = CLUSTER)]
+    pub(crate) database_domain: Option<String>,
+
     /// Record every committed change in the change feed. This is a cluster setting. Default: false;
     /// true with --cdc-config
     #[arg(long, env = "SQLREP_CHANGE_FEED", num_args = 0..=1, require_equals = true,

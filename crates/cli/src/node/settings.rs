@@ -302,6 +302,9 @@ fn configure_ports(
     }
     let own_hosts = [&http.address, &http.advertised].map(ToString::to_string);
     server.browser_hosts.extend(own_hosts);
+    server
+        .database_domain
+        .clone_from(&arguments.database_domain);
 
     let raft = or_loopback(&arguments.raft_addr, RAFT_PORT);
     let raft = Port::new(RAFT, raft, arguments.raft_adv_addr.as_ref())?;
@@ -384,6 +387,7 @@ fn cluster_settings(arguments: &NodeArguments) -> Result<BTreeMap<String, String
         ("writers_wait", arguments.writers_wait),
         ("pipelined_transactions", arguments.pipelined_transactions),
         ("change_feed", arguments.change_feed),
+        ("databases", arguments.databases),
     ];
     let switches = switches.map(|(name, on)| (name, on.map(|on| on.to_string())));
     let local_time = [("local_time", arguments.local_time.clone())];

@@ -45,6 +45,10 @@ pub(crate) struct ReplicaAddress {
     #[arg(value_name = "URL|DB")]
     pub(crate) replica: SecretUrl,
 
+    /// Name of a database in a cluster's backup. Default: the default database
+    #[arg(long, value_name = "NAME")]
+    pub(crate) database: Option<String>,
+
     #[command(flatten)]
     pub(crate) config: ConfigArguments,
 
@@ -62,6 +66,10 @@ pub(crate) struct BackupsArguments {
     #[arg(long, value_name = "LEVEL", default_value = "all", hide_default_value = true,
           value_parser = level)]
     pub(crate) level: ChosenLevel,
+
+    /// List the databases in a cluster's backup instead of the files
+    #[arg(long, conflicts_with_all = ["database", "level"])]
+    pub(crate) list_databases: bool,
 
     /// Print JSON. Default: one line for each file
     #[arg(long)]

@@ -1,7 +1,7 @@
 //! `sqlrep backups`: lists the files of a continuous backup.
 
 use super::arguments::BackupsArguments;
-use super::{block_on, report_error, resolve};
+use super::{block_on, further, report_error, resolve};
 use crate::exit::Exit;
 use crate::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
@@ -15,8 +15,15 @@ pub(crate) fn run(arguments: &BackupsArguments) -> Exit {
         Ok(location) => location.place,
         Err(error) => return report_error(&error),
     };
+    if arguments.list_databases {
+        return match block_on(further::list(&place, arguments.json)) {
+            Ok(text) => terminal::print_result(Ok::<_, String>(text)),
+            Err(exit) => exit,
+        };
+    }
     let listed = block_on(async {
-        let mut files = list_files(&*place.open()?).await?;
+        let selected = further::select(&place, &arguments.address, None).await?;
+        let mut files = list_files(&*selected.store).await?;
         files.retain(|file| arguments.level.has(file.id.level.0));
         Ok(files)
     });
@@ -79,7 +86,7 @@ pub(super) fn table(files: &[StoredFile]) -> String {
 }
 
 /// Renders a table without the padding at the start and end of each line.
-pub(super) fn plain(table: &Table) -> String {
+pub(crate) fn plain(table: &Table) -> String {
     let lines = table.lines().map(|line| {
         let line = line.trim_end();
         format!("{}\n", line.strip_prefix(' ').unwrap_or(line))

@@ -7,6 +7,7 @@ mod arguments;
 mod databases;
 mod discovery;
 mod follow;
+mod further;
 mod health;
 mod key;
 mod list;
@@ -23,11 +24,12 @@ pub(crate) use arguments::{
 };
 pub(crate) use databases::{run as databases, status};
 pub(crate) use key::{KeyArgument, read_key};
-pub(crate) use list::run as backups;
+pub(crate) use list::{plain as plain_table, run as backups};
 pub(crate) use replicate::run as replicate;
 pub(crate) use resolve::variable;
 pub(crate) use restore::run as restore;
 pub(crate) use rewind::{RewindArguments, run as rewind};
+pub(crate) use time::parse_time;
 
 use crate::exit::Exit;
 use crate::terminal;

@@ -1,16 +1,17 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
 use super::arguments::{Check, RestoreArguments};
-use super::{block_on, follow, list, local_error, os_error, report_error, resolve};
+use super::{block_on, follow, further, list, local_error, os_error, report_error, resolve};
 use crate::exit::Exit;
 use crate::logging::{self, LogFormat};
 use crate::signals::Signals;
 use crate::terminal::{self, escape_control};
 use clap::ValueEnum;
+use jiff::Timestamp;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::json;
 use sqlrep_backup::{
-    BackupError, Database, Destination, Goal, Owner, Plan, Provenance, Store, Txid,
+    BackupError, Database, Destination, Goal, Owner, Plan, Provenance, Restored, Store, Txid,
     log_index_warning, record_empty_restore, record_restore, redact_url, restore_goal,
 };
 use sqlrep_env::Env;
@@ -84,7 +85,10 @@ async fn follow_until_signal(
 ) -> Result<(), BackupError> {
     let started = logging::start(LogFormat::Text, logging::LEVEL_DEFAULT);
     started.map_err(|what| BackupError::Settings { what })?;
-    let (store, mut signals) = (place.open()?, Signals::listen().map_err(os_error)?);
+    let store = further::select(place, &arguments.address, None)
+        .await?
+        .store;
+    let mut signals = Signals::listen().map_err(os_error)?;
     create_parent(to)?;
     tokio::select! {
         () = signals.stop() => Ok(()),
@@ -98,15 +102,22 @@ async fn restore_once(
     to: &Path,
     arguments: &RestoreArguments,
 ) -> Result<String, BackupError> {
-    let (store, clock) = (place.open()?, Env::real().clock);
+    let (clock, before_ms) = (
+        Env::real().clock,
+        arguments.timestamp.map(Timestamp::as_millisecond),
+    );
     let started = clock.now();
+    let selected = further::select(place, &arguments.address, before_ms).await?;
+    let store = selected.store.clone();
     let goal = match (arguments.raft_index, arguments.txid, arguments.timestamp) {
         (Some(index), ..) => Goal::at_log_index(&*store, index).await?,
         (_, Some(txid), _) => Goal::Txid(txid),
         (.., Some(time)) => Goal::Before(time.as_millisecond()),
         (None, None, None) => Goal::Newest,
     };
-    let plan = Plan::find(&store, goal).await?;
+    let Some(plan) = selected.plan(goal).await? else {
+        return restore_empty(to, arguments);
+    };
     if matches!(goal, Goal::Before(_))
         && let Some(warning) = plan.clock_warning(&*store, clock.wall().0).await?
     {
@@ -138,10 +149,13 @@ async fn restore_once(
     let (txid, bytes, time) = (restored.txid, restored.bytes, list::time(restored.unix_ms));
     record_restore(&restored, to)?;
     // The file is complete, so a failed request only leaves its origin unknown.
-    if let Ok(Some(Owner::Cluster(cluster))) = Provenance::read(&store).await.map(|it| it.owner) {
+    if selected.is_default()
+        && let Ok(Some(Owner::Cluster(cluster))) = Provenance::read(&store).await.map(|it| it.owner)
+    {
         Mount::record_origin(restored.path(), cluster);
     }
     restored.persist(arguments.force)?;
+    selected.mention_others(&arguments.address).await;
     if arguments.json {
         let check = arguments.integrity_check.to_possible_value();
         let summary = json!({
@@ -156,6 +170,19 @@ async fn restore_once(
     let name = escape_control(&name);
     Ok(format!(
         "{name}: {bytes} bytes, transaction {txid} from {time}\n"
+    ))
+}
+
+/// Restores a database that was never written to, which SQLite represents as an empty file.
+fn restore_empty(to: &Path, arguments: &RestoreArguments) -> Result<String, BackupError> {
+    if !arguments.dry_run {
+        create_parent(to)?;
+        Restored::empty(to.to_owned())?.persist(arguments.force)?;
+    }
+    let name = escape_control(&to.display().to_string());
+    Ok(skipped(
+        arguments,
+        format!("{name}: the database is empty\n"),
     ))
 }
 

@@ -5,7 +5,7 @@ use super::arguments::txid;
 use super::time::parse_time;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
-use crate::remote::NodeAddress;
+use crate::remote::DatabaseAddress;
 use crate::terminal::{self, escape_control};
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
@@ -34,7 +34,7 @@ pub(crate) struct RewindArguments {
     force: bool,
 
     #[command(flatten)]
-    node: NodeAddress,
+    node: DatabaseAddress,
 }
 
 /// Runs `sqlrep rewind`.
@@ -61,9 +61,13 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
         "its state from {} (transaction {txid})",
         field(&plan, "timestamp")?
     );
+    let subject = match &arguments.node.database {
+        Some(name) => format!("database {name:?}"),
+        None => "cluster".to_owned(),
+    };
     if !arguments.yes {
         confirm(&format!(
-            "This returns the cluster at {target} to {state}, and discards all later writes."
+            "This returns the {subject} at {target} to {state}, and discards all later writes."
         ))?;
     }
     // The transaction selects exactly the confirmed state, even if files were compacted since.
@@ -71,7 +75,7 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
     let mut undo = arguments.node.flags();
     undo.push(format!("--txid {}", field(&done, "replaced_txid")?));
     Ok(format!(
-        "The cluster was returned to {state}.\n\
+        "The {subject} was returned to {state}.\n\
          To undo this: sqlrep rewind {}\n",
         undo.join(" ")
     ))

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use sqlrep_env::{Env, parse_duration};
 
 /// Parses a timestamp with a time zone, or a duration followed by `ago`.
-pub(super) fn parse_time(text: &str) -> Result<Timestamp, String> {
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     parse_at(text, Env::real().clock.wall().0).ok_or_else(|| {
         "expected a time with its zone, such as 2026-01-31T12:00:00Z, or a duration followed by \
          ago, such as '10m ago' or '1h30m ago'"

@@ -21,7 +21,7 @@ mod statements;
 mod words;
 
 use crate::exit::Exit;
-use crate::remote::NodeAddress;
+use crate::remote::DatabaseAddress;
 use crate::terminal;
 use clap::Args;
 use completion::Completion;
@@ -45,7 +45,7 @@ const HISTORY_LINES_MAX: usize = 1000;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ShellArguments {
     #[command(flatten)]
-    pub(crate) node: NodeAddress,
+    pub(crate) node: DatabaseAddress,
 
     /// Run these statements and dot commands, then exit. A dot command extends to the end of its
     /// line. The first error exits with code 1. May be repeated. Default: read standard input

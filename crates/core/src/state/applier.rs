@@ -120,6 +120,7 @@ impl<M: StateMachine> Applier<M> {
             keys,
             catalog,
         } = start;
+        catalog.apply_limits(&*state.machine);
         let replay = Replay::new(state.log.state().last, id);
         Self {
             replay,
@@ -488,6 +489,7 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn publish_catalog(&mut self, catalog: Catalog) {
+        catalog.apply_limits(&*self.state.machine);
         self.state.catalog.send_replace(catalog.clone());
         self.catalog = catalog;
     }

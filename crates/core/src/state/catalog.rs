@@ -9,8 +9,8 @@
 use crate::codec::{self, CodecError};
 use crate::state::Keys;
 use crate::{
-    Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, FORK_BYTES_MAX, KeyTable,
-    LogIndex,
+    Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, FORK_BYTES_MAX,
+    KeyTable, LogIndex, StateMachine,
 };
 use bytes::Bytes;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
@@ -52,6 +52,12 @@ impl Catalog {
         self.deleted.iter().map(|(_, id)| &self.rows[id])
     }
 
+    /// Returns whether `other` is a clone of this catalog, in constant time.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.rows.ptr_eq(&other.rows)
+    }
+
     /// Returns whether `binding` is current. That of the default database always is.
     #[must_use]
     pub fn is_bound(&self, binding: Binding) -> bool {
@@ -71,54 +77,89 @@ impl Catalog {
             let row = self.get(database.id).filter(|row| row.binding == *database);
             row.ok_or(CatalogError::Unbound)
         };
-        let (id, name, deleted_ms) = match change {
+        let rebound = |id| Binding { id, since: at };
+        let row = match change {
             CatalogChange::Create {
                 name,
-                source,
+                contents,
+                bytes_max,
                 deleted_ms,
                 count_max,
+                ..
             } => {
-                if new == DatabaseId::DEFAULT || self.rows.contains_key(&new) {
-                    return Err(crate::WriteError::NotDone.into());
+                self.check_new(new, name, *count_max)?;
+                if let Contents::CopyOf(source) = contents {
+                    if !self.is_bound(*source) {
+                        return Err(CatalogError::Unbound);
+                    }
+                    if bytes_of(source.id) > FORK_BYTES_MAX {
+                        return Err(CatalogError::SourceTooLarge);
+                    }
                 }
-                if self.live.contains_key(name) {
-                    return Err(CatalogError::Exists);
+                DatabaseRow {
+                    binding: rebound(new),
+                    name: name.clone(),
+                    deleted_ms: *deleted_ms,
+                    bytes_max: *bytes_max,
                 }
-                if self.rows.size() >= *count_max as usize {
-                    return Err(CatalogError::TooMany(*count_max));
-                }
-                if source.is_some_and(|source| !self.is_bound(source)) {
-                    return Err(CatalogError::Unbound);
-                }
-                if source.is_some_and(|source| bytes_of(source.id) > FORK_BYTES_MAX) {
-                    return Err(CatalogError::SourceTooLarge);
-                }
-                (new, name.clone(), *deleted_ms)
             }
             CatalogChange::Name { database, name } => {
-                old(database)?;
+                let bytes_max = old(database)?.bytes_max;
                 if self.live.get(name).is_some_and(|id| *id != database.id) {
                     return Err(CatalogError::Exists);
                 }
-                (database.id, name.clone(), None)
+                DatabaseRow {
+                    binding: rebound(database.id),
+                    name: name.clone(),
+                    deleted_ms: None,
+                    bytes_max,
+                }
             }
-            CatalogChange::Delete { database, now_ms } => {
-                (database.id, old(database)?.name.clone(), Some(*now_ms))
-            }
+            CatalogChange::Delete { database, now_ms } => DatabaseRow {
+                binding: rebound(database.id),
+                deleted_ms: Some(*now_ms),
+                ..old(database)?.clone()
+            },
+            CatalogChange::Limit {
+                database,
+                bytes_max,
+            } => DatabaseRow {
+                bytes_max: *bytes_max,
+                ..old(database)?.clone()
+            },
             CatalogChange::Purge { database } => {
                 old(database)?;
                 self.remove(database.id);
                 return Ok(*database);
             }
         };
-        let binding = Binding { id, since: at };
-        self.remove(id);
-        self.insert(DatabaseRow {
-            binding,
-            name,
-            deleted_ms,
-        });
+        let binding = row.binding;
+        self.remove(binding.id);
+        self.insert(row);
         Ok(binding)
+    }
+
+    fn check_new(&self, id: DatabaseId, name: &str, count_max: u32) -> Result<(), CatalogError> {
+        if id == DatabaseId::DEFAULT || self.rows.contains_key(&id) {
+            return Err(crate::WriteError::NotDone.into());
+        }
+        if self.live.contains_key(name) {
+            return Err(CatalogError::Exists);
+        }
+        match self.rows.size() < count_max as usize {
+            true => Ok(()),
+            false => Err(CatalogError::TooMany(count_max)),
+        }
+    }
+
+    /// Passes the size limits to the storage of the databases.
+    pub(crate) fn apply_limits<M: StateMachine>(&self, machine: &M) {
+        if let Some(databases) = machine.databases() {
+            let rows = self.rows.clone();
+            databases.limit(Box::new(move |id| {
+                rows.get(&id).map_or(0, |row| row.bytes_max)
+            }));
+        }
     }
 
     fn insert(&mut self, row: DatabaseRow) {
@@ -196,7 +237,9 @@ mod tests {
     fn create(name: &str, source: Option<Binding>) -> CatalogChange {
         CatalogChange::Create {
             name: name.to_owned(),
-            source,
+            id: None,
+            contents: source.map_or(Contents::Empty, Contents::CopyOf),
+            bytes_max: 0,
             deleted_ms: None,
             count_max: 1000,
         }
@@ -274,7 +317,12 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let catalog = &mut Catalog::default();
-        apply(catalog, &create("ab", None), 7).unwrap();
+        let database = apply(catalog, &create("ab", None), 7).unwrap();
+        let limit = CatalogChange::Limit {
+            database,
+            bytes_max: 6,
+        };
+        assert_eq!(apply(catalog, &limit, 8), Ok(database));
         let database = apply(catalog, &create("c", None), 8).unwrap();
         apply(
             catalog,
@@ -286,6 +334,9 @@ mod tests {
         )
         .unwrap();
         let encoded: Vec<u8> = catalog.clone().into_chunks().flatten().collect();
-        assert_eq!(encoded, b"\x02\x07\x07\x02ab\x00\x08\x09\x01c\x01\x05");
+        assert_eq!(
+            encoded,
+            b"\x02\x07\x07\x02ab\x00\x06\x08\x09\x01c\x01\x05\x00"
+        );
     }
 }

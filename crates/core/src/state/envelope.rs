@@ -265,12 +265,14 @@ mod tests {
         let database = crate::Binding { id, since };
         let create = CatalogChange::Create {
             name: name.clone(),
-            source: Some(database),
+            id: Some(id),
+            contents: crate::Contents::CopyOf(database),
+            bytes_max: 7,
             deleted_ms: None,
             count_max: 9,
         };
         for (change, expected) in [
-            (create, &b"\x00\x01n\x01\x03\x06\x00\x09"[..]),
+            (create, &b"\x00\x01n\x01\x03\x01\x03\x06\x07\x00\x09"[..]),
             (CatalogChange::Name { database, name }, b"\x01\x03\x06\x01n"),
             (
                 CatalogChange::Delete {
@@ -280,6 +282,13 @@ mod tests {
                 b"\x02\x03\x06\x08",
             ),
             (CatalogChange::Purge { database }, b"\x03\x03\x06"),
+            (
+                CatalogChange::Limit {
+                    database,
+                    bytes_max: 7,
+                },
+                b"\x04\x03\x06\x07",
+            ),
         ] {
             let (new, key) = (DatabaseId(4), Key::of_gateway((1, 2, 3), b"", since));
             let expected = [

@@ -9,8 +9,8 @@
 use crate::state::keys::Plan;
 use crate::state::{Applier, Catalog, Item, Key, Keys, LoadEnd};
 use crate::{
-    AppliedState, Binding, CatalogChange, CatalogError, DatabaseId, EntryId, MachineError,
-    StateMachine, codec,
+    AppliedState, Binding, CatalogChange, CatalogError, Contents, DatabaseId, EntryId,
+    MachineError, StateMachine, codec,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,15 +108,11 @@ impl<M: StateMachine> Applier<M> {
         let outcome: Result<Binding, CatalogError> =
             catalog.apply(change, (at.index, new), |id| databases.summary(id).bytes);
         match (change, &outcome) {
-            (
-                CatalogChange::Create {
-                    source: Some(source),
-                    ..
-                },
-                Ok(_),
-            ) => {
-                databases.fork(source.id, new, at)?;
-            }
+            (CatalogChange::Create { contents, .. }, Ok(_)) => match contents {
+                Contents::Empty => {}
+                Contents::CopyOf(source) => databases.fork(source.id, new, at)?,
+                Contents::File(file) => databases.fill(file, new, at)?,
+            },
             (CatalogChange::Purge { database }, Ok(_)) => {
                 if self
                     .staged

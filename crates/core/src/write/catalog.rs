@@ -134,9 +134,13 @@ impl<M: StateMachine> Writes<M> {
                 .await
                 .map_err(expired)?;
         }
+        let new = match change {
+            CatalogChange::Create { id: Some(id), .. } => id,
+            _ => DatabaseId(self.state.env.entropy.next()),
+        };
         let content = Content::Catalog {
             change,
-            new: DatabaseId(self.state.env.entropy.next()),
+            new,
             key: key.clone(),
         };
         self.propose_in(term, content, &[]).await?;

@@ -18,7 +18,11 @@ use sqlrep_service::monitor::Caller;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Returns whether a client may manage the database with this name.
+pub(crate) type NameTest = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// What a libSQL client presents to authenticate.
+#[derive(Clone, Copy)]
 pub(crate) struct Login<'a> {
     /// A JWT, or `user:password`.
     token: Option<&'a str>,
@@ -40,6 +44,16 @@ impl<'a> Login<'a> {
         }
     }
 
+    /// Like [`from_call`](Self::from_call). libSQL's admin API has `basic` before a plain token.
+    pub(crate) fn from_admin_call(call: &Call<'a>) -> Self {
+        let login = Self::from_call(call);
+        let plain = token_after("basic", login.header).filter(|token| token.contains(':'));
+        Self {
+            token: login.token.or(plain),
+            ..login
+        }
+    }
+
     fn credentials(self) -> Option<Credentials> {
         let from_token = self.token.and_then(Credentials::from_token);
         from_token.or_else(|| Credentials::from_basic_header(self.header))
@@ -53,9 +67,13 @@ pub(crate) fn header<'a>(call: &Call<'a>) -> &'a [u8] {
 }
 
 fn bearer_token(header: &[u8]) -> Option<&str> {
+    token_after("bearer", header)
+}
+
+fn token_after<'h>(expected: &str, header: &'h [u8]) -> Option<&'h str> {
     let (scheme, token) = std::str::from_utf8(header).ok()?.split_once(' ')?;
     let token = token.trim();
-    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
+    (scheme.eq_ignore_ascii_case(expected) && !token.is_empty()).then_some(token)
 }
 
 /// Checks requests against the node's users and JWT keys. If it has neither, all requests are
@@ -86,13 +104,29 @@ impl Authorizer {
         self.jwt_keys.is_some()
     }
 
+    /// Returns the database of a client that selects none, unless that is the default one.
+    pub(crate) fn database_of(&self, login: Login<'_>) -> Option<String> {
+        let users = self
+            .users
+            .as_ref()
+            .filter(|_| self.keys_for(login.token).is_none())?;
+        users.database_of(|| login.credentials())
+    }
+
     /// Returns the access that a client's JWT grants, or `None` if the users decide instead. A
     /// rejected JWT is an error, even if anonymous clients have access.
-    fn verify_jwt(&self, token: Option<&str>) -> Result<Option<JwtAccess>, ApiError> {
+    fn verify_jwt(
+        &self,
+        token: Option<&str>,
+        database: &str,
+    ) -> Result<Option<JwtAccess>, ApiError> {
         let Some(keys) = self.keys_for(token) else {
             return Ok(None);
         };
-        Ok(Some(keys.verify(token.ok_or(JwtRejection::Missing)?)?))
+        Ok(Some(keys.verify_in(
+            token.ok_or(JwtRejection::Missing)?,
+            database,
+        )?))
     }
 
     /// Returns the JWT keys, unless the users decide about a client that presents `token`.
@@ -110,14 +144,20 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         let grants = |access: JwtAccess| needs.iter().all(|need| access.allows(*need));
         let is_data = !needs.is_empty() && grants(JwtAccess::ReadWrite);
-        if is_data && let Some(access) = self.verify_jwt(bearer_token(header(call)))? {
+        if is_data
+            && let Some(access) = self.verify_jwt(bearer_token(header(call)), &call.database)?
+        {
             Caller::set_user(None);
             return allow_if(grants(access));
         }
         if let Some(users) = &self.users {
-            allow_if(cache.allows(users, header(call), needs).await)?;
+            allow_if(
+                cache
+                    .allows_in(users, header(call), needs, &call.database)
+                    .await,
+            )?;
             let credentials = Credentials::from_basic_header(header(call));
-            set_user(users, credentials.as_ref(), needs);
+            set_user(users, credentials.as_ref(), needs, &call.database);
             return Ok(());
         }
         if self.has_jwt_keys() {
@@ -135,8 +175,12 @@ impl Authorizer {
     }
 
     /// Returns a client's rights for the libSQL protocol. Fails if the client may not read.
-    pub(crate) async fn driver_rights(&self, login: Login<'_>) -> Result<Rights, ApiError> {
-        if let Some(access) = self.verify_jwt(login.token)? {
+    pub(crate) async fn driver_rights(
+        &self,
+        login: Login<'_>,
+        database: &str,
+    ) -> Result<Rights, ApiError> {
+        if let Some(access) = self.verify_jwt(login.token, database)? {
             Caller::set_user(None);
             let write = access.allows(Execute);
             return Ok(Rights { write });
@@ -145,21 +189,42 @@ impl Authorizer {
             return Ok(Rights { write: true });
         };
         let credentials = login.credentials();
-        let granted = users.allowed(credentials.as_ref(), &[Query], &[Execute]);
+        let granted = users.allowed_in(credentials.as_ref(), &[Query], &[Execute], database);
         let granted = granted.await.ok_or(ApiError::Unauthorized)?;
-        set_user(users, credentials.as_ref(), &[Query, Execute]);
+        set_user(users, credentials.as_ref(), &[Query, Execute], database);
         let write = granted.contains(&Execute);
         Ok(Rights { write })
     }
 
     /// Checks that a client may use `/dump`. Any valid JWT suffices, as on a libSQL server. A user
     /// needs the same permission as for `/db/backup`.
-    pub(crate) async fn authorize_dump(&self, login: Login<'_>) -> Result<(), ApiError> {
-        match (self.verify_jwt(login.token)?, &self.users) {
+    pub(crate) async fn authorize_dump(
+        &self,
+        login: Login<'_>,
+        database: &str,
+    ) -> Result<(), ApiError> {
+        match (self.verify_jwt(login.token, database)?, &self.users) {
             (None, Some(users)) => {
-                allow_if(users.allow(login.credentials().as_ref(), &[Backup]).await)
+                let credentials = login.credentials();
+                let granted = users.allowed_in(credentials.as_ref(), &[Backup], &[], database);
+                allow_if(granted.await.is_some())
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that a client may manage databases, and returns the test for their names.
+    pub(crate) async fn authorize_management(
+        &self,
+        login: Login<'_>,
+    ) -> Result<NameTest, ApiError> {
+        match &self.users {
+            Some(users) => {
+                let test = users.manageable(login.credentials().as_ref()).await;
+                Ok(Box::new(test.ok_or(ApiError::Unauthorized)?))
+            }
+            None if self.has_jwt_keys() => Err(ApiError::UserRequired),
+            None => Ok(Box::new(|_| true)),
         }
     }
 
@@ -190,12 +255,15 @@ impl Authorizer {
     pub(crate) async fn authorize_changes(
         &self,
         header: &[u8],
+        database: &str,
         cache: &AuthCache,
     ) -> Result<(), ApiError> {
         let token = bearer_token(header);
         match (self.keys_for(token), &self.users) {
-            (Some(keys), _) => Ok(keys.verify_changes(token.ok_or(JwtRejection::Missing)?)?),
-            (None, Some(users)) => allow_if(cache.allows_changes(users, header).await),
+            (Some(keys), _) => {
+                Ok(keys.verify_changes_in(token.ok_or(JwtRejection::Missing)?, database)?)
+            }
+            (None, Some(users)) => allow_if(cache.allows_changes_in(users, header, database).await),
             (None, None) => Ok(()),
         }
     }
@@ -203,8 +271,13 @@ impl Authorizer {
 
 /// Records the user of a request that was granted `needs`. If anyone has these permissions, no
 /// password was verified, and the client could claim any name.
-fn set_user(users: &Users, credentials: Option<&Credentials>, needs: &[Permission]) {
-    let verified = credentials.filter(|_| !users.allows_anyone(needs));
+fn set_user(
+    users: &Users,
+    credentials: Option<&Credentials>,
+    needs: &[Permission],
+    database: &str,
+) {
+    let verified = credentials.filter(|_| !users.allows_anyone(needs, database));
     Caller::set_user(verified.map(Credentials::user));
 }
 

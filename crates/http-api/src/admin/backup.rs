@@ -76,13 +76,16 @@ pub(crate) async fn backup(router: &Router, call: &Call<'_>) -> Result<Response,
         local: call.params.has("noleader"),
         wait_max: router.members_timeout(call),
     };
-    download(router, options).await
+    download(router, call, options).await
 }
 
 /// Handles libSQL's `/dump`, which returns the whole database as SQL text.
 pub(crate) async fn dump(router: &Router, call: &Call<'_>) -> Result<Response, ApiError> {
     let login = Login::from_call(call);
-    router.authorizer.authorize_dump(login).await?;
+    router
+        .authorizer
+        .authorize_dump(login, &call.database)
+        .await?;
     // Every dump preserves rowids, which satisfies both values.
     let preserve_row_ids = call.params.get("preserve_row_ids");
     if !matches!(preserve_row_ids, None | Some("true" | "false")) {
@@ -97,12 +100,19 @@ pub(crate) async fn dump(router: &Router, call: &Call<'_>) -> Result<Response, A
         local: false,
         wait_max: router.members_timeout(call),
     };
-    download(router, options).await
+    download(router, call, options).await
 }
 
-async fn download(router: &Router, options: BackupOptions) -> Result<Response, ApiError> {
+async fn download(
+    router: &Router,
+    call: &Call<'_>,
+    options: BackupOptions,
+) -> Result<Response, ApiError> {
     let is_sql = options.format == BackupFormat::Sql;
-    let mut backup = router.api.admin.backup(options).await?;
+    let mut backup = match router.named(call).await? {
+        Some(database) => database.backup(options).await?,
+        None => router.api.admin.backup(options).await?,
+    };
     // A dump can fail because of the schema, and only the status can report that.
     let first = match is_sql {
         true => backup.pieces.next().await.map_err(FileError::Failed)?,
@@ -134,8 +144,11 @@ async fn download(router: &Router, options: BackupOptions) -> Result<Response, A
 
 /// Returns what the loaded schema needs and this node lacks. The load has succeeded, so a failure
 /// to find out is only a warning too.
-async fn load_warnings(router: &Router) -> Vec<String> {
-    let found = router.api.admin.missing_parts().await;
+async fn load_warnings(router: &Router, call: &Call<'_>) -> Vec<String> {
+    let found = match call.handle.get() {
+        Some(database) => database.missing_parts().await,
+        None => router.api.admin.missing_parts().await,
+    };
     found.unwrap_or_else(|error| vec![format!("failed to check the loaded schema: {error}")])
 }
 
@@ -171,7 +184,10 @@ where
         only_file,
         ..LoadOptions::default()
     };
-    let loaded = router.api.admin.load_with_counters(file, options).await;
+    let loaded = match router.named(call).await? {
+        Some(database) => database.load(file, options).await,
+        None => router.api.admin.load_with_counters(file, options).await,
+    };
     let (result, outcome, index) = match loaded {
         Ok((loaded, counters)) => {
             let written = Outcome::Written(Written {
@@ -190,7 +206,7 @@ where
         Err(error) => return Err(error.into()),
     };
     let warnings = match index {
-        Some(_) => load_warnings(router).await,
+        Some(_) => load_warnings(router, call).await,
         None => Vec::new(),
     };
     let mut response = if only_file && warnings.is_empty() {

@@ -46,6 +46,10 @@ pub(crate) async fn handle(
 ) -> Result<Response, ApiError> {
     let consumer = Consumer::new(router.authorizer.clone(), call);
     consumer.authorize().await?;
+    if router.named(call).await?.is_some() {
+        let text = "only the default database has a change feed";
+        return Err(ApiError::BadRequest(text.to_owned()));
+    }
     let request = StreamRequest::parse(call)?;
     let resume_at = request.after.cursor();
     let opened = tokio::select! {

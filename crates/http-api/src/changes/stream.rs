@@ -38,6 +38,7 @@ const END_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Consumer {
     authorizer: Arc<Authorizer>,
     header: Box<[u8]>,
+    database: String,
     cache: AuthCache,
 }
 
@@ -46,6 +47,7 @@ impl Consumer {
         Self {
             authorizer,
             header: header(call).into(),
+            database: call.database.to_string(),
             cache: AuthCache::default(),
         }
     }
@@ -53,7 +55,7 @@ impl Consumer {
     pub(super) async fn authorize(&self) -> Result<(), ApiError> {
         let authorizer = &self.authorizer;
         authorizer
-            .authorize_changes(&self.header, &self.cache)
+            .authorize_changes(&self.header, &self.database, &self.cache)
             .await
     }
 }

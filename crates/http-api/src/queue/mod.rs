@@ -17,15 +17,17 @@ pub(crate) use batch::Queued;
 use crate::QueueOptions;
 use batch::{Batch, Completion};
 use serde_json::{Value, json};
-use sqlrep_core::{LogIndex, WriteError};
+use sqlrep_core::{DatabaseId, LogIndex, WriteError};
+use sqlrep_service::catalog::NamedDatabase;
 use sqlrep_service::{Admin, Database};
+use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Bounds of the exponential backoff between attempts that make no progress.
@@ -39,11 +41,27 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// be a small fraction of the keys that the cluster remembers.
 const BATCH_REQUESTS_MAX: usize = 4096;
 
-enum State {
-    /// Nothing has been queued yet, so the writer task hasn't started.
-    Idle,
-    Running(mpsc::Sender<Queued>, JoinHandle<()>),
-    Closed,
+/// Maximum number of databases that have queued writes at once.
+const LANES_MAX: usize = 1024;
+
+/// Time after which the idle lane of a further database ends.
+const LANE_IDLE: Duration = Duration::from_millis(100);
+
+/// A database under one name. The default database has `None`.
+type LaneKey = Option<(DatabaseId, LogIndex)>;
+
+/// Each database has its own *lane*: a channel and a task that writes. A database whose writer is
+/// busy thus delays no other.
+#[derive(Default)]
+struct State {
+    lanes: BTreeMap<LaneKey, mpsc::Sender<Queued>>,
+    tasks: JoinSet<()>,
+    is_closed: bool,
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    // Poisoning is harmless: no update under this lock can panic halfway.
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Default)]
@@ -56,7 +74,7 @@ struct Counts {
 pub(crate) struct Queue {
     database: Arc<dyn Database>,
     options: QueueOptions,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
     /// The most recent sequence number. It is initialized from the node's start time, so that the
     /// numbers keep increasing across restarts.
     next: Mutex<u64>,
@@ -75,47 +93,56 @@ impl Queue {
         Self {
             database,
             options,
-            state: Mutex::new(State::Idle),
+            state: Arc::default(),
             next: Mutex::new(started_ms.saturating_mul(1_000_000)),
             counts: Arc::default(),
             name: random_id(),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: no update under this lock can panic halfway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the queue's sender, starting the writer task on first use.
-    fn sender(&self, admin: &Arc<dyn Admin>) -> Result<mpsc::Sender<Queued>, WriteError> {
-        let mut state = self.state();
-        if let State::Idle = *state {
-            let (sender, queued) = mpsc::channel(self.options.requests_max);
-            let writer = Writer {
-                database: self.database.clone(),
-                admin: admin.clone(),
-                options: self.options.clone(),
-                counts: self.counts.clone(),
-                name: self.name,
-                committed: LogIndex::default(),
-            };
-            *state = State::Running(sender, tokio::spawn(writer.run(queued)));
+    /// Returns the sender of a database's lane, and starts the lane if there is none.
+    fn sender(
+        &self,
+        admin: &Arc<dyn Admin>,
+        named: Option<&Arc<dyn NamedDatabase>>,
+    ) -> Result<mpsc::Sender<Queued>, WriteError> {
+        let key = named
+            .map(|it| it.binding())
+            .map(|binding| (binding.id, binding.since));
+        let mut state = lock(&self.state);
+        match state.lanes.get(&key) {
+            Some(sender) => return Ok(sender.clone()),
+            None if state.is_closed => return Err(WriteError::Stopped),
+            None if key.is_some() && state.lanes.len() >= LANES_MAX => {
+                return Err(WriteError::Overloaded);
+            }
+            None => {}
         }
-        match &*state {
-            State::Running(sender, _) => Ok(sender.clone()),
-            _ => Err(WriteError::Stopped),
-        }
+        let (sender, queued) = mpsc::channel(self.options.requests_max);
+        let writer = Writer {
+            database: named.map_or_else(|| self.database.clone(), |named| named.clone()),
+            admin: admin.clone(),
+            options: self.options.clone(),
+            counts: self.counts.clone(),
+            name: self.name,
+            committed: LogIndex::default(),
+            lane: (key, Arc::downgrade(&self.state)),
+        };
+        while state.tasks.try_join_next().is_some() {}
+        state.tasks.spawn(writer.run(queued));
+        state.lanes.insert(key, sender.clone());
+        Ok(sender)
     }
 
     /// Waits for a free slot, appends a request, and returns its sequence number.
     pub(crate) async fn push(
         &self,
         admin: &Arc<dyn Admin>,
+        named: Option<&Arc<dyn NamedDatabase>>,
         mut queued: Queued,
         until: Instant,
     ) -> Result<u64, WriteError> {
-        let sender = self.sender(admin)?;
+        let sender = self.sender(admin, named)?;
         let slot = timeout_at(until, sender.reserve()).await;
         let slot = slot.map_err(|_| WriteError::Overloaded)?;
         let slot = slot.map_err(|_| WriteError::Stopped)?;
@@ -129,13 +156,13 @@ impl Queue {
 
     /// Stops accepting requests and writes the queued ones. Gives up after `wait_max`.
     pub(crate) async fn close(&self, wait_max: Duration) {
-        let before = std::mem::replace(&mut *self.state(), State::Closed);
-        let State::Running(sender, mut task) = before else {
-            return;
+        let closed = State {
+            is_closed: true,
+            ..State::default()
         };
-        drop(sender);
-        if timeout(wait_max, &mut task).await.is_err() {
-            task.abort();
+        let mut tasks = std::mem::replace(&mut *lock(&self.state), closed).tasks;
+        let written = async { while tasks.join_next().await.is_some() {} };
+        if timeout(wait_max, written).await.is_err() {
             let lost = self.counts.waiting.load(Ordering::Relaxed);
             tracing::warn!(lost, "failed to flush the write queue before shutdown");
         }
@@ -157,7 +184,7 @@ impl Queue {
     }
 }
 
-/// The task that drains the queue.
+/// The task that drains one lane.
 struct Writer {
     database: Arc<dyn Database>,
     admin: Arc<dyn Admin>,
@@ -166,6 +193,7 @@ struct Writer {
     name: u64,
     /// Index of the newest entry that this queue has written. The node may not have applied it yet.
     committed: LogIndex,
+    lane: (LaneKey, Weak<Mutex<State>>),
 }
 
 impl Writer {
@@ -173,7 +201,7 @@ impl Writer {
         let mut leftover: Option<Queued> = None;
         loop {
             let first = match leftover.take() {
-                None => queued.recv().await,
+                None => self.next(&mut queued).await,
                 leftover => leftover,
             };
             let Some(first) = first else { return };
@@ -181,6 +209,26 @@ impl Writer {
             leftover = self.fill_batch(&mut batch, &mut queued).await;
             self.write(batch).await;
         }
+    }
+
+    /// Returns the next request, or `None` once the lane has ended.
+    async fn next(&self, queued: &mut mpsc::Receiver<Queued>) -> Option<Queued> {
+        let (key, state) = &self.lane;
+        while key.is_some() {
+            if let Ok(next) = timeout(LANE_IDLE, queued.recv()).await {
+                return next;
+            }
+            // Senders are handed out under this lock, so no request can follow.
+            let state = state.upgrade()?;
+            let mut state = lock(&state);
+            if queued.sender_strong_count() == 1
+                && queued.is_empty()
+                && state.lanes.remove(key).is_some()
+            {
+                return None;
+            }
+        }
+        queued.recv().await
     }
 
     /// Adds queued requests to `batch` until it is full or the batching delay expires. Returns a

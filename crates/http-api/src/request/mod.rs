@@ -1,21 +1,31 @@
-//! Parsing of requests: query parameters, bodies and idempotency keys.
+//! Parsing of requests: query parameters, bodies, idempotency keys and the selected database.
 
 pub(crate) mod body;
 pub(crate) mod idempotency;
 pub(crate) mod params;
 pub(crate) mod parse;
+pub(crate) mod selector;
 
 use crate::response::ApiError;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method};
 use params::Params;
+use sqlrep_service::catalog::NamedDatabase;
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
 
 const CANCEL_KEY: HeaderName = HeaderName::from_static("x-sqlrep-cancel-key");
 
 /// An HTTP request without its body.
 pub(crate) struct Call<'a> {
     pub(crate) method: &'a Method,
+    /// The path without the part that selects a database.
     pub(crate) path: &'a str,
+    pub(crate) full_path: &'a str,
+    /// The name of the database that the request concerns.
+    pub(crate) database: Cow<'a, str>,
+    /// The handle of a further database, once the request has been authorized and has needed it.
+    pub(crate) handle: OnceLock<Arc<dyn NamedDatabase>>,
     pub(crate) raw_query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) params: Params<'a>,

@@ -9,7 +9,7 @@
 //! | transaction conflict, can be retried as a whole | 409 | `refused` |
 //! | not executed, a retry would fail too | 400, 409, 413 | `refused` |
 //! | idempotency key belongs to another request | 422 | `refused` |
-//! | unknown session | 404 | `refused` |
+//! | unknown session or database | 404 | `refused` |
 //! | session has ended | 410 | `refused`, `committed` or `unknown` |
 //! | redirect to the leader | 301 | `refused` |
 //!
@@ -27,7 +27,8 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER};
 use sqlrep_access::JwtRejection;
 use sqlrep_changes::Cursor;
-use sqlrep_core::{ReadError, Retry, WriteError};
+use sqlrep_core::{CatalogError, ReadError, Retry, WriteError};
+use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{AdminError, End, FeedError, FileError, SessionError};
 use std::io;
 
@@ -124,6 +125,16 @@ pub(crate) enum ApiError {
     File(#[from] FileError),
     #[error(transparent)]
     Feed(#[from] FeedError),
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The message is that of libSQL's server.
+    #[error("Namespace `{0}` doesn't exist")]
+    NoSuchDatabase(String),
+    /// The message is that of libSQL's server.
+    #[error("Namespace `{0}` already exists")]
+    DatabaseExists(String),
+    #[error("no deleted database was named {0:?}; a deleted database is purged after 24 hours")]
+    NoDeletedDatabase(String),
     /// The server has its maximum number of change streams.
     #[error("this node serves its maximum of {limit} change streams; try again later")]
     TooManyStreams { limit: usize },
@@ -147,6 +158,15 @@ impl From<SessionError> for ApiError {
 }
 
 impl ApiError {
+    /// Converts an error that concerns the database `name`.
+    pub(crate) fn of_database(name: &str, error: DatabaseError) -> Self {
+        match error {
+            DatabaseError::NotFound => Self::NoSuchDatabase(name.to_owned()),
+            DatabaseError::Change(CatalogError::Exists) => Self::DatabaseExists(name.to_owned()),
+            error => error.into(),
+        }
+    }
+
     /// Returns whether the request can be retried.
     pub(crate) fn retry(&self) -> Retry {
         match self {
@@ -155,6 +175,7 @@ impl ApiError {
             Self::Session(error) => error.retry(),
             Self::File(error) => error.retry(),
             Self::Feed(error) => error.retry(),
+            Self::Database(error) => error.retry(),
             Self::Admin { source, .. } => source.retry(),
             Self::BodyTimeout
             | Self::BodyUnreadable(_)
@@ -169,7 +190,10 @@ impl ApiError {
 
     pub(crate) fn status(&self) -> StatusCode {
         match self {
-            Self::NoSuchPath | Self::NotImplemented(_) => StatusCode::NOT_FOUND,
+            Self::NoSuchPath
+            | Self::NotImplemented(_)
+            | Self::NoSuchDatabase(_)
+            | Self::NoDeletedDatabase(_) => StatusCode::NOT_FOUND,
             Self::Unauthorized | Self::Jwt(_) | Self::UserRequired => StatusCode::UNAUTHORIZED,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::BodyTooLarge { .. } | Self::TooManyItems { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -187,7 +211,9 @@ impl ApiError {
             Self::Session(error) => session_error_status(error),
             Self::File(error) => file_error_status(error),
             Self::Admin { source, .. } => admin_error_status(source),
+            Self::Database(error) => database_error_status(error),
             Self::BadRequest(_)
+            | Self::DatabaseExists(_)
             | Self::BadRequestSilent
             | Self::BodyUnreadable(_)
             | Self::ResponseTooLarge { .. } => StatusCode::BAD_REQUEST,
@@ -213,6 +239,7 @@ fn read_error_status(error: &ReadError) -> StatusCode {
         ReadError::Stale => StatusCode::OK,
         ReadError::Overloaded => StatusCode::TOO_MANY_REQUESTS,
         ReadError::OtherCluster { .. } => StatusCode::CONFLICT,
+        ReadError::Unbound => StatusCode::NOT_FOUND,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
@@ -237,6 +264,17 @@ fn file_error_status(error: &FileError) -> StatusCode {
         (FileError::Conflict, _) => StatusCode::CONFLICT,
         (FileError::Busy, _) => StatusCode::TOO_MANY_REQUESTS,
         (_, Retry::Ambiguous) => StatusCode::OK,
+        (_, Retry::Safe) => StatusCode::SERVICE_UNAVAILABLE,
+        (_, Retry::Useless) => StatusCode::BAD_REQUEST,
+    }
+}
+
+fn database_error_status(error: &DatabaseError) -> StatusCode {
+    match (error, error.retry()) {
+        (DatabaseError::Disabled | DatabaseError::NotFound, _) => StatusCode::NOT_FOUND,
+        (DatabaseError::Change(CatalogError::Unbound), _) => StatusCode::CONFLICT,
+        // libSQL's clients would take a 200 for a success.
+        (_, Retry::Ambiguous) => StatusCode::INTERNAL_SERVER_ERROR,
         (_, Retry::Safe) => StatusCode::SERVICE_UNAVAILABLE,
         (_, Retry::Useless) => StatusCode::BAD_REQUEST,
     }

@@ -1,9 +1,11 @@
 //! WebSocket upgrades on the HTTP port for libSQL's Hrana protocol, and authentication of WebSocket
 //! clients.
 
-use crate::access::auth::{Authorizer, Login};
+use crate::access::auth::Login;
+use crate::request::selector::Selector;
 use crate::response::{ApiError, Response, empty, with_body};
 use crate::router::Router;
+use crate::sql::hrana;
 use async_trait::async_trait;
 use hyper::header::{
     CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
@@ -13,16 +15,18 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sqlrep_hrana::{
-    Authenticator, HranaError, HttpResponse as HranaResponse, RequestOptions, Rights, accept_key,
-    auth_error, subprotocol,
+    Authenticator, Hrana, HranaError, HttpResponse as HranaResponse, RequestOptions, Rights,
+    accept_key, auth_error, subprotocol,
 };
 use sqlrep_service::ShutdownSignal;
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
+use tokio::sync::OnceCell;
 
 /// A connection's pending WebSocket upgrade, which takes effect after its last HTTP response.
 #[derive(Default)]
-pub(crate) struct Upgrade(Mutex<Option<OnUpgrade>>);
+pub(crate) struct Upgrade(Mutex<Option<(OnUpgrade, Selector)>>);
 
 fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
@@ -34,9 +38,13 @@ impl Upgrade {
         let headers = request.headers();
         let is_upgrade =
             text(headers, &UPGRADE).is_some_and(|word| word.eq_ignore_ascii_case("websocket"));
-        if !is_upgrade || request.method() != Method::GET || request.uri().path() != "/" {
+        if !is_upgrade || request.method() != Method::GET {
             return None;
         }
+        // The ordinary path reports an invalid selector.
+        let (selector, "/") = router.selector(request.uri().path(), headers).ok()? else {
+            return None;
+        };
         if let Some(rejection) = router.browsers.reject(headers) {
             return Some(rejection);
         }
@@ -71,7 +79,8 @@ impl Upgrade {
         if let Some(protocol) = protocol {
             response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
         }
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(hyper::upgrade::on(request));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((hyper::upgrade::on(request), selector));
         Some(response)
     }
 
@@ -84,16 +93,22 @@ impl Upgrade {
         mut shutdown: ShutdownSignal,
     ) {
         let upgrade = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(upgrade) = upgrade else {
+        let Some((upgrade, selector)) = upgrade else {
             return;
         };
         match upgrade.await {
             Ok(socket) => {
                 let mut options = RequestOptions::default();
                 options.connection.client = format!("Hrana over WebSocket from {client}");
+                let selected = OnceCell::new();
+                let authenticator = Client {
+                    router,
+                    selector,
+                    selected,
+                };
                 let session = router.hrana.serve_websocket_with(
                     TokioIo::new(socket),
-                    &*router.authorizer,
+                    &authenticator,
                     shutdown.wait(),
                     options,
                 );
@@ -104,20 +119,46 @@ impl Upgrade {
     }
 }
 
+/// Authenticates the client of one WebSocket, whose first accepted token fixes the database.
+struct Client<'a> {
+    router: &'a Router,
+    selector: Selector,
+    /// The name of the database, and its handler unless it is the default one.
+    selected: OnceCell<(Cow<'static, str>, Option<Hrana>)>,
+}
+
+impl Client<'_> {
+    async fn authorize(&self, login: Login<'_>) -> Result<Rights, ApiError> {
+        let router = self.router;
+        if let Some((name, _)) = self.selected.get() {
+            return router.authorizer.driver_rights(login, name).await;
+        }
+        let name = router.select(&self.selector, login).await?;
+        let rights = router.authorizer.driver_rights(login, &name).await?;
+        let hrana = router
+            .open(&name)
+            .await?
+            .map(|it| router.hrana.for_database(it));
+        self.selected.get_or_init(async || (name, hrana)).await;
+        Ok(rights)
+    }
+}
+
 #[async_trait]
-impl Authenticator for Authorizer {
+impl Authenticator for Client<'_> {
     async fn rights(&self, token: Option<&str>) -> Option<Rights> {
         self.authenticate(token).await.ok()
     }
 
     async fn authenticate(&self, token: Option<&str>) -> Result<Rights, HranaError> {
-        let rights = self.driver_rights(Login::from_token(token)).await;
-        rights.map_err(|error| match error {
-            ApiError::Jwt(rejection) => HranaError::Request {
-                code: rejection.code(),
-                message: rejection.to_string(),
-            },
-            _ => auth_error(),
+        let rights = self.authorize(Login::from_token(token)).await;
+        rights.map_err(|error| match hrana::describe(&error) {
+            _ if matches!(error, ApiError::Unauthorized) => auth_error(),
+            (code, message) => HranaError::Request { code, message },
         })
+    }
+
+    fn selected(&self) -> Option<&Hrana> {
+        self.selected.get()?.1.as_ref()
     }
 }

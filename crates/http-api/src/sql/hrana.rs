@@ -56,15 +56,36 @@ where
     }
 }
 
+/// Returns whether a request that names a database in its path comes from a libSQL driver.
+pub(crate) fn is_for_driver(call: &Call<'_>) -> bool {
+    let is_driver_path = |path: &&str| call.full_path.ends_with(path) && call.full_path != *path;
+    sqlrep_hrana::PATHS.iter().any(is_driver_path) && call.full_path.starts_with("/dbs/")
+}
+
+/// Rejects a driver's request before it has reached the handler.
+pub(crate) fn reject(api_error: &ApiError) -> Response {
+    let response = error_response(api_error);
+    with_body(api_error.status(), response.body, response.content_type)
+}
+
+/// Returns the code and the message with which a driver learns of an error.
+pub(crate) fn describe(api_error: &ApiError) -> (&'static str, String) {
+    let code = match api_error {
+        ApiError::Jwt(rejection) => rejection.code(),
+        ApiError::NoSuchDatabase(_) => "NAMESPACE_DOESNT_EXIST",
+        _ => "REQUEST_REFUSED",
+    };
+    (code, api_error.to_string())
+}
+
 fn error_response(api_error: &ApiError) -> HranaResponse {
     let (code, text) = match api_error {
         ApiError::Unauthorized => return HranaResponse::unauthorized(),
-        ApiError::Jwt(rejection) => (rejection.code(), rejection.to_string()),
         ApiError::MethodNotAllowed => (
             "REQUEST_INVALID",
             "method not allowed: this path requires POST".to_owned(),
         ),
-        other => ("REQUEST_REFUSED", other.to_string()),
+        other => describe(other),
     };
     HranaResponse::rejected(api_error.status().as_u16(), code, &text)
 }
@@ -80,7 +101,10 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let login = Login::from_call(call);
-    let rights = router.authorizer.driver_rights(login).await?;
+    let rights = router
+        .authorizer
+        .driver_rights(login, &call.database)
+        .await?;
     // A path such as `/v2` is a probe for support of that protocol version.
     let is_version_probe = call.path.matches('/').count() == 1;
     if call.method != Method::POST && !(is_version_probe && call.method == Method::GET) {
@@ -100,8 +124,11 @@ where
     let key = key.transpose().map_err(|_| {
         ApiError::BadRequest("invalid Idempotency-Key: expected printable ASCII".to_owned())
     })?;
-    Ok(router
-        .hrana
+    let named = router.named(call).await?;
+    let named = named.map(|database| router.hrana.for_database(database.clone()));
+    Ok(named
+        .as_ref()
+        .unwrap_or(&router.hrana)
         .handle_http_with(call.path, &body, key, rights, options)
         .await)
 }

@@ -37,7 +37,8 @@ pub(crate) async fn accept(
     };
     let request = super::statements::limit_write_time(call, request);
     let key = idempotency::from_headers(call)?;
-    router.api.database.check_limits(&request)?;
+    let database = router.database(call).await?;
+    database.check_limits(&request)?;
     if !call.params.has("noleader") && !leader_is_known(router) {
         return Err(ApiError::NoLeader);
     }
@@ -46,7 +47,7 @@ pub(crate) async fn accept(
     let queued = Queued {
         number: 0,
         listing: (!request.statements.is_empty())
-            .then(|| router.api.database.list_queued(&request))
+            .then(|| database.list_queued(&request))
             .flatten(),
         request,
         key,
@@ -54,7 +55,11 @@ pub(crate) async fn accept(
         _reservation: reservation,
         done: waits.then_some(done),
     };
-    let number = router.queue.push(&router.api.admin, queued, until).await?;
+    let target = router.named(call).await?;
+    let number = router
+        .queue
+        .push(&router.api.admin, target, queued, until)
+        .await?;
     let mut body = json!({ "results": [], "sequence_number": number });
     if !waits {
         return Ok(json(body.to_string().into_bytes(), call.pretty()));

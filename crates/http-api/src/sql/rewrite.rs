@@ -42,7 +42,7 @@ pub(crate) async fn handle(
         bound: ReadBound::default(),
         run_max: None,
     };
-    let result = router.api.database.query(request, options).await?;
+    let result = router.database(call).await?.query(request, options).await?;
     let results = statements.iter().zip(&result.reply.outcomes).map(describe);
     let results: Vec<Value> = results.collect();
     let all = json!({ "results": results }).to_string();

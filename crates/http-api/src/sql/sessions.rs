@@ -22,7 +22,8 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json as object};
 use sqlrep_core::ReadLevel;
 use sqlrep_service::{
-    QueryOptions, SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId, SessionOptions,
+    Database, QueryOptions, SESSION_IDLE, SESSION_MAX, SESSION_TOTAL, SessionError, SessionId,
+    SessionOptions,
 };
 use sqlrep_sql::{Begin, Outcome, Reply, Request, Shape, uses_fail};
 use std::time::Duration;
@@ -72,7 +73,7 @@ pub(crate) async fn handle(
     call: &Call<'_>,
     body: &[u8],
 ) -> Result<Response, ApiError> {
-    let sessions = &router.api.database;
+    let sessions = router.database(call).await?;
     match SessionAction::of(call)? {
         SessionAction::Open => open(router, call, body).await,
         SessionAction::Run(session) => run(router, call, body, session).await,
@@ -111,7 +112,7 @@ fn set_outcome_header(response: &mut Response, outcome: &'static str) {
 
 async fn open(router: &Router, call: &Call<'_>, body: &[u8]) -> Result<Response, ApiError> {
     let (options, is_private) = options(router, call, body)?;
-    let database = &router.api.database;
+    let database = router.database(call).await?;
     let session = match is_private {
         true => database.open_private(options).await?,
         false => database.open(options).await?,
@@ -143,13 +144,14 @@ async fn run(
     let texts = || request.statements.iter().map(|statement| &*statement.sql);
     let is_atomic =
         texts().all(|sql| sqlrep_hrana::statements(sql).nth(1).is_none() && !uses_fail(sql));
-    let reply = router.api.database.run(session, request).await?;
+    let database = router.database(call).await?;
+    let reply = database.run(session, request).await?;
     let (format, took) = (statements::format(call, true), started.elapsed());
     let envelope = render::Envelope {
         took: format.timings.then_some(took),
         ..render::Envelope::default()
     };
-    let failed = reply.all_failed() && is_atomic && !may_keep_changes(router, &reply).await;
+    let failed = reply.all_failed() && is_atomic && !may_keep_changes(database, &reply).await;
     let bytes = statements::reply_bytes(&reply);
     let render = move || render::reply(&reply, format, envelope);
     // If the response is dropped, the statements have still been executed. The client must then end
@@ -165,7 +167,7 @@ async fn run(
 
 /// Returns whether an `ON CONFLICT FAIL` clause in the schema may have kept some changes of a
 /// failed statement.
-async fn may_keep_changes(router: &Router, reply: &Reply) -> bool {
+async fn may_keep_changes(database: &dyn Database, reply: &Reply) -> bool {
     let violates = |outcome: &Outcome| matches!(outcome, Outcome::Failed(error) if error.is_constraint_violation());
     if !reply.outcomes.iter().any(violates) {
         return false;
@@ -175,7 +177,7 @@ async fn may_keep_changes(router: &Router, reply: &Reply) -> bool {
         level: ReadLevel::None,
         ..QueryOptions::linearizable()
     };
-    let Ok(result) = router.api.database.query(request, options).await else {
+    let Ok(result) = database.query(request, options).await else {
         return true;
     };
     result.reply.outcomes.iter().any(|outcome| match outcome {

@@ -71,7 +71,7 @@ pub(crate) async fn request(
     if idempotency::from_headers(call)?.is_some() {
         return write(router, call, request, started).await;
     }
-    if router.api.database.is_read_only(&request).await {
+    if router.database(call).await?.is_read_only(&request).await {
         read(router, call, request, started).await
     } else {
         write(router, call, request, started).await
@@ -134,8 +134,8 @@ async fn write(
         key: idempotency::from_headers(call)?,
     };
     let executed = match router
-        .api
-        .database
+        .database(call)
+        .await?
         .execute_with_effect(request, options)
         .await
     {
@@ -198,7 +198,7 @@ async fn read(
     let empty_statements = EmptyStatements::of(&request);
     // Only running a statement shows whether one of its functions writes.
     let as_write = (request.shape == Shape::Request).then(|| request.clone());
-    match router.api.database.query(request, options).await {
+    match router.database(call).await?.query(request, options).await {
         Ok(mut result) => {
             if let Some(request) = as_write.filter(|_| result.reply.needs_writer()) {
                 return Box::pin(write(router, call, request, started)).await;

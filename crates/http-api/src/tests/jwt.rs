@@ -21,15 +21,15 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 const DELETE: &str = r#"{"requests":[{"type":"execute","stmt":{"sql":"DELETE FROM t"}}]}"#;
 
 /// Issues tokens, and holds the settings of a server that accepts them.
-struct Issuer {
+pub(super) struct Issuer {
     key: Ed25519KeyPair,
     clock: Arc<SimulatedClock>,
-    access: AccessOptions,
+    pub(super) access: AccessOptions,
     _file: tempfile::NamedTempFile,
 }
 
 impl Issuer {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let key = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, URL_SAFE_NO_PAD.encode(key.public_key())).unwrap();
@@ -47,7 +47,7 @@ impl Issuer {
         }
     }
 
-    fn token(&self, claims: &Value) -> String {
+    pub(super) fn token(&self, claims: &Value) -> String {
         let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
         let message = format!("{}.{}", encode(&json!({"alg": "EdDSA"})), encode(claims));
         let signature = URL_SAFE_NO_PAD.encode(self.key.sign(message.as_bytes()));

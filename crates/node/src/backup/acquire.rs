@@ -3,13 +3,13 @@
 
 use super::POLL_INTERVAL;
 use super::authority::Authority;
+use super::history::History;
 use super::manager::BackupManager;
-use super::tracker::index;
 use sqlrep_backup::{
     BackupError, Goal, Grant, Lease, LeaseFile, Plan, Provenance, Rejection, StoredFile,
     list_uploads,
 };
-use sqlrep_core::{ClusterId, LogIndex, Term};
+use sqlrep_core::{ClusterId, Term};
 use sqlrep_env::Retry;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -94,20 +94,18 @@ impl BackupManager {
         }
     }
 
-    /// Waits until the database no longer has `checksum`, which is that of the backup.
+    /// Waits until the databases no longer have `checksum`, which is that of the backup.
     async fn stand_by(&self, checksum: u64, is_backed_up: bool) {
         let mut applied = self.member.applied();
         loop {
-            let (state, _) = self.tracker.since(None);
-            if state.end().checksum.0 != checksum {
+            let index = applied.borrow_and_update().map(|last| last.index);
+            if self.checksum() != checksum {
                 return;
             }
             if is_backed_up {
-                let index = Some(LogIndex(index(&state)));
                 self.shared
                     .change(|status| (status.index, status.failing) = (index, None));
             }
-            drop(state);
             self.shared.end_attempt();
             tokio::select! {
                 biased;
@@ -134,6 +132,6 @@ impl BackupManager {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.tracker.since(None).0.end().pages.0 == 0
+        self.tracker.newest().pages() == 0
     }
 }

@@ -2,9 +2,11 @@
 //! be entitled to succeed the owner, and a majority must confirm that this node is the leader.
 
 use super::BACKOFF_MAX;
+use super::history::History;
 use super::manager::BackupManager;
 use crate::Lineage;
 use crate::machine::Member;
+use sqlrep_backup::databases::manifest_stamp;
 use sqlrep_backup::{
     BackupError, Grant, Owner, Provenance, Rejection, RestoreFile, RestoreRecord, Store, list_files,
 };
@@ -143,6 +145,7 @@ impl BackupManager {
             .map(|file| file.id.max)
             .max();
         let newest = provenance.restore_of(newest.unwrap_or_default());
+        let newest = newest.with_manifest(manifest_stamp(store).await?);
         let file = self.restore_file(cluster);
         let recorded = file.read().await?.ok_or(Rejection::Unrelated);
         let reason = match recorded.and_then(|record| record.check(&newest.state, newest.checksum))
@@ -163,9 +166,10 @@ impl BackupManager {
         Ok(Authority::Restore(predecessor, newest))
     }
 
-    /// Returns the checksum of the newest applied state.
+    /// Returns the checksum of the newest applied state of all live databases.
     pub(super) fn checksum(&self) -> u64 {
-        self.tracker.since(None).0.end().checksum.0
+        let catalog = self.member.catalog().borrow().clone();
+        self.tracker.newest().checksum() ^ self.tenants.digest(&catalog)
     }
 
     pub(super) fn restore_file(&self, cluster: ClusterId) -> RestoreFile {

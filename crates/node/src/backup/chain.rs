@@ -9,11 +9,10 @@
 //! with a TXID above every existing one. The TXID of that snapshot has no file in level 0, so
 //! neither a restore nor compaction can combine files from both sides of the snapshot.
 
-use super::tracker::{Ancestry, Pages, Tracker, index};
+use super::history::{Ancestry, History, Pages, State};
+use sqlrep_backup::databases::Upload;
 use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer};
 use sqlrep_core::{ClusterId, LogIndex};
-use sqlrep_store::Pin;
-use std::sync::Arc;
 
 /// The backup chain of one cluster.
 #[derive(Clone)]
@@ -33,14 +32,14 @@ impl BackupChain {
         writer: Writer,
         cluster: ClusterId,
         provenance: &Provenance,
-        tracker: &Tracker,
+        history: &dyn History,
     ) -> Self {
         let newest = writer.newest().0;
         let (offset, index) = match (provenance.owner, provenance.stamp) {
             (_, Some((txid, stamp))) if stamp.cluster == cluster.0 => {
                 let offset = txid.0.saturating_sub(stamp.index);
                 let is_intact = txid.0 == newest && writer.damage().is_none();
-                match tracker.ancestry(stamp) {
+                match history.ancestry(stamp) {
                     Ancestry::Equal(index) => (offset, is_intact.then_some(index)),
                     Ancestry::Unknown => (offset, None),
                     Ancestry::Diverged => {
@@ -76,29 +75,34 @@ impl BackupChain {
         self.writer.newest()
     }
 
+    /// Describes the newest file, if a cluster wrote it.
+    pub(super) fn last_upload(&self) -> Option<Upload> {
+        self.writer.last().and_then(Upload::of)
+    }
+
     /// Makes the next upload a snapshot.
     pub(super) fn require_snapshot(&mut self) {
         self.index = None;
     }
 
     /// Returns whether a snapshot is required but the TXID of the current state is already in use.
-    pub(super) fn lacks_snapshot_txid(&self, tracker: &Tracker) -> bool {
-        self.index.is_none() && self.txid(index(&tracker.since(None).0)) <= self.newest()
+    pub(super) fn lacks_snapshot_txid(&self, history: &dyn History) -> bool {
+        self.index.is_none() && self.txid(history.newest().index) <= self.newest()
     }
 
     /// Returns whether a file that ends at `txid` and has this stamp can belong to this chain.
-    pub(super) fn contains(&self, txid: Txid, stamp: Stamp, tracker: &Tracker) -> bool {
+    pub(super) fn contains(&self, txid: Txid, stamp: Stamp, history: &dyn History) -> bool {
         stamp.cluster == self.cluster.0
             && txid == self.txid(stamp.index)
-            && tracker.ancestry(stamp) != Ancestry::Diverged
+            && history.ancestry(stamp) != Ancestry::Diverged
     }
 
     /// Returns `false` if another history has superseded this chain at the destination. Missing
     /// files are detected separately, by the monitor.
-    pub(super) fn matches(&self, provenance: &Provenance, tracker: &Tracker) -> bool {
+    pub(super) fn matches(&self, provenance: &Provenance, history: &dyn History) -> bool {
         match provenance.stamp {
             Some((txid, stamp)) if txid < self.newest() => stamp.cluster == self.cluster.0,
-            Some((txid, stamp)) => self.contains(txid, stamp, tracker),
+            Some((txid, stamp)) => self.contains(txid, stamp, history),
             None => provenance.owner != Some(Owner::External),
         }
     }
@@ -106,26 +110,26 @@ impl BackupChain {
     /// Uploads the changes since the last upload. Returns whether a file was stored.
     pub(super) async fn upload_changes(
         &mut self,
-        tracker: &Tracker,
+        history: &dyn History,
         unix_ms: i64,
     ) -> Result<bool, BackupError> {
-        let (state, changed) = tracker.since(self.index);
-        let now = index(&state);
-        if state.end().pages.0 == 0 || self.index.is_some_and(|index| now <= index) {
+        let (state, changed) = history.since(self.index);
+        let now = state.index;
+        if state.pages() == 0 || self.index.is_some_and(|index| now <= index) {
             return Ok(false);
         }
         let Some(changed) = changed else {
             if self.txid(now) <= self.newest() {
                 self.offset = self.newest().0;
             }
-            self.put_whole(tracker, state, unix_ms).await?;
+            self.put_whole(history, state, unix_ms).await?;
             return Ok(true);
         };
         let any = !changed.is_empty();
         if any {
             let (size, stamp) = (size(&state)?, self.stamp(&state));
-            tracker.remember(&state);
-            let pages = Pages::some(state, size, changed);
+            history.remember(&state);
+            let pages = Pages::some(state.pin, size, changed);
             let max = self.txid(now);
             self.writer
                 .put_to(max, pages, unix_ms, stamp.origin())
@@ -136,20 +140,20 @@ impl BackupChain {
     }
 
     /// Returns whether the next upload extends the chain, rather than starting a new one.
-    pub(super) fn can_append(&self, tracker: &Tracker) -> bool {
-        tracker.since(self.index).1.is_some()
+    pub(super) fn can_append(&self, history: &dyn History) -> bool {
+        history.since(self.index).1.is_some()
     }
 
     /// Uploads a snapshot of the whole database.
     pub(super) async fn put_whole(
         &mut self,
-        tracker: &Tracker,
-        state: Arc<Pin>,
+        history: &dyn History,
+        state: State,
         unix_ms: i64,
     ) -> Result<(), BackupError> {
-        let (now, size, stamp) = (index(&state), size(&state)?, self.stamp(&state));
-        tracker.remember(&state);
-        let pages = Pages::all(state, size);
+        let (now, size, stamp) = (state.index, size(&state)?, self.stamp(&state));
+        history.remember(&state);
+        let pages = Pages::all(state.pin, size);
         let max = self.txid(now);
         self.writer
             .put_whole(max, pages, unix_ms, stamp.origin())
@@ -162,17 +166,17 @@ impl BackupChain {
         Txid(self.offset.saturating_add(index))
     }
 
-    fn stamp(&self, state: &Pin) -> Stamp {
+    fn stamp(&self, state: &State) -> Stamp {
         Stamp {
             cluster: self.cluster.0,
-            index: index(state),
-            checksum: state.end().checksum.0,
+            index: state.index,
+            checksum: state.checksum(),
         }
     }
 }
 
-fn size(state: &Pin) -> Result<PageSize, BackupError> {
-    PageSize::new(state.page_size().bytes()).map_err(|error| BackupError::Source {
+fn size(state: &State) -> Result<PageSize, BackupError> {
+    PageSize::new(state.pin.page_size().bytes()).map_err(|error| BackupError::Source {
         source: error.into(),
     })
 }

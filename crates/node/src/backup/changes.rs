@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 /// When this many spans have the same rank, the two oldest are merged.
 const MERGE_THRESHOLD: usize = 4;
 
+#[derive(Clone)]
 struct Span {
     /// The log index of the span's last change.
     to: u64,
@@ -20,6 +21,7 @@ struct Span {
 }
 
 /// The pages that changed after a log index.
+#[derive(Clone)]
 pub(super) struct Changes {
     from: u64,
     /// The spans from oldest to newest, and therefore in non-increasing order of rank.

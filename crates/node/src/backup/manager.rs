@@ -1,22 +1,27 @@
 //! The state of the backup thread.
 
 use super::status::BackupState;
+use super::tenant_tracker::TenantTracker;
 use super::tracker::Tracker;
 use crate::ContinuousBackup;
 use crate::machine::Member;
+use crate::settings::SharedSettings;
 use crate::tasks::Tasks;
-use sqlrep_backup::Owner;
+use sqlrep_backup::{Compactor, Job, Owner, Store};
 use sqlrep_env::Env;
 use sqlrep_service::{Task, TaskOutcome};
 use std::sync::Arc;
 
 /// Tracks the cluster's changes, and uploads them while this node is the leader.
+#[derive(Clone)]
 pub(crate) struct BackupManager {
     pub(crate) member: Member,
     pub(crate) backup: ContinuousBackup,
     /// Owners whose backup the operator allows this cluster to replace.
     pub(crate) takeover: Vec<Owner>,
     pub(crate) tracker: Arc<Tracker>,
+    pub(crate) tenants: Arc<TenantTracker>,
+    pub(crate) settings: SharedSettings,
     pub(crate) shared: Arc<BackupState>,
     /// The node's background tasks, which include the maintenance of the backup.
     pub(crate) tasks: Tasks,
@@ -24,6 +29,37 @@ pub(crate) struct BackupManager {
 }
 
 impl BackupManager {
+    pub(super) fn is_trusted(&self) -> bool {
+        let status = self.member.status();
+        status.out_of_service.is_none() && status.in_doubt.is_none()
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        i64::try_from(self.env.clock.wall().0).unwrap_or(i64::MAX)
+    }
+
+    /// Returns the last entry that this node has applied to the catalog and all databases.
+    pub(super) fn applied_index(&self) -> u64 {
+        self.member
+            .applied()
+            .borrow()
+            .map_or(0, |last| last.index.0)
+    }
+
+    /// Creates a compactor for `store` whose jobs are reported as background tasks.
+    pub(super) fn compactor(&self, store: Arc<dyn Store>) -> Compactor {
+        let report = self.reporter();
+        Compactor::new(store, self.backup.levels.clone()).with_observer(move |job, error| {
+            let task = match job {
+                Job::Snapshot => Task::BackupSnapshot,
+                Job::Compaction => Task::BackupCompaction,
+                Job::Retention => Task::BackupRetention,
+            };
+            let failed = error.map(|error| TaskOutcome::Failed(error.to_string()));
+            report(task, failed.unwrap_or(TaskOutcome::Succeeded));
+        })
+    }
+
     /// Returns a function that records a run of a task in the node's status and metrics.
     pub(super) fn reporter(&self) -> impl Fn(Task, TaskOutcome) + Send + Sync + use<> {
         let tasks = self.tasks.clone();

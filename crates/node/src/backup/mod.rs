@@ -5,6 +5,7 @@
 //!   every node:  entry applied ─► Tracker records which pages changed at which index
 //!   the leader:  BackupChain uploads the pages changed since the last backed-up index
 //!                and runs one background job at a time: compaction, snapshot or verification
+//!                `databases` does the same for the further databases, and lists them
 //!   followers:   poll the leader for the backup status
 //! ```
 //!
@@ -26,9 +27,12 @@ mod authority;
 mod backups;
 mod chain;
 mod changes;
+mod databases;
+mod history;
 mod manager;
 mod shutdown;
 mod status;
+mod tenant_tracker;
 mod thread;
 mod tracker;
 mod upload;
@@ -39,6 +43,7 @@ pub(crate) use authority::confirm_leadership;
 pub(crate) use backups::Backups;
 pub use backups::LastNode;
 pub(crate) use manager::BackupManager;
+pub(crate) use tenant_tracker::TenantTracker;
 pub(crate) use thread::BackupThread;
 pub(crate) use tracker::Tracker;
 

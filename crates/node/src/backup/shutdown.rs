@@ -14,8 +14,9 @@ use super::BACKOFF_MIN;
 use super::authority::Authority;
 use super::backups::{Backups, LastNode};
 use super::chain::BackupChain;
+use super::history::History;
 use super::manager::BackupManager;
-use super::tracker::index;
+use sqlrep_backup::databases::manifest_stamp;
 use sqlrep_backup::{BackupError, Provenance, Writer};
 use sqlrep_core::{Role, Term};
 use sqlrep_env::Retry;
@@ -111,10 +112,12 @@ impl BackupManager {
         }
         let provenance = Provenance::read(store).await?;
         if let Some((_, stamp)) = provenance.stamp {
-            let applied = index(&self.tracker.since(None).0);
+            let applied = self.tracker.newest().index;
             // A leader that is behind its backup may have been set back to an older directory.
             let is_behind = !last.was_leader && stamp.cluster == cluster.0 && stamp.index > applied;
-            if is_behind || stamp.checksum == self.checksum() {
+            let manifest = manifest_stamp(&**store).await?;
+            let stored = manifest.map_or(0, |(_, stamp)| stamp.checksum) ^ stamp.checksum;
+            if is_behind || stored == self.checksum() {
                 return Ok(());
             }
         }
@@ -130,27 +133,28 @@ impl BackupManager {
         if let Some(rival) = lease.rival().await? {
             return Err(lease.conflict_error(&rival));
         }
-        let mut chain = BackupChain::resume(writer, cluster, &provenance, &self.tracker);
+        let mut chain = BackupChain::resume(writer, cluster, &provenance, &*self.tracker);
         if !self.is_trusted() {
             return Err(failure(&"this node's data is suspected of divergence"));
         }
-        if !may_start_chain && !chain.can_append(&self.tracker) {
+        if !may_start_chain && !chain.can_append(&*self.tracker) {
             return Err(failure(
                 &"the cluster stopped before it had stored a snapshot",
             ));
         }
-        chain.upload_changes(&self.tracker, self.now_ms()).await?;
+        chain.upload_changes(&*self.tracker, self.now_ms()).await?;
         if may_start_chain {
             self.finish_new_chain(cluster, authority.predecessor())
                 .await;
         }
-        Ok(())
+        self.finish_databases(cluster, last).await
     }
 
     fn was_complete(&self) -> bool {
         let stored = self.shared.index().map(|index| index.0);
         let (state, changed) = self.tracker.since(stored);
-        stored >= Some(index(&state)) || changed.is_some_and(|pages| pages.is_empty())
+        let is_unchanged = changed.is_some_and(|pages| pages.is_empty());
+        stored >= Some(state.index) || (is_unchanged && !self.settings.get().databases)
     }
 
     async fn within(

@@ -26,11 +26,31 @@ pub(super) struct PendingRepair {
     pub(super) file: Option<FileId>,
 }
 
+/// How far the uploads of one or more databases have come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    pub(super) index: Option<LogIndex>,
+    /// The time of the latest upload, if it is known.
+    pub(super) stored_unix_ms: Option<u64>,
+    pub(super) failing: Option<String>,
+}
+
+impl Progress {
+    pub(super) fn and(self, other: Self) -> Self {
+        Self {
+            index: self.index.min(other.index),
+            stored_unix_ms: self.stored_unix_ms.max(other.stored_unix_ms),
+            failing: self.failing.or(other.failing),
+        }
+    }
+}
+
 /// The state shared between the upload task and the callers that wait for it or report on it.
 pub(crate) struct BackupState {
     status: watch::Sender<BackupStatus>,
     applied: Mutex<Applied>,
     urgent: Notify,
+    urgent_databases: Notify,
     /// Asks a paused upload loop for one more attempt before the node stops.
     shutdown: Notify,
     /// Signals that the upload loop has paused.
@@ -52,6 +72,7 @@ impl BackupState {
             status: watch::Sender::new(status),
             applied: Mutex::default(),
             urgent: Notify::new(),
+            urgent_databases: Notify::new(),
             shutdown: Notify::new(),
             paused: Notify::new(),
             damage: Mutex::default(),
@@ -166,20 +187,31 @@ impl BackupState {
         self.urgent.notify_one();
     }
 
+    /// Records that this node has maintained the destination.
+    pub(super) fn set_owned(&self) {
+        self.has_owned.store(true, Ordering::Relaxed);
+    }
+
     /// Publishes the backed-up index, unless the destination is known to be damaged.
-    pub(super) fn report_progress(&self, index: Option<LogIndex>, stored_unix_ms: Option<u64>) {
-        self.has_owned.fetch_or(index.is_some(), Ordering::Relaxed);
+    pub(super) fn report_progress(&self, progress: Progress) {
         let damage = self.lock_damage();
         if damage.is_some() {
             return;
         }
         self.change(|status| {
-            if status.failing.take().is_some() {
-                tracing::warn!("the backup is up to date again");
+            match (&status.failing, &progress.failing) {
+                (Some(_), None) => tracing::warn!("the backup is up to date again"),
+                (None, Some(error)) => tracing::warn!(%error, "backup failed; retrying"),
+                _ => {}
             }
-            status.index = index;
-            status.stored_unix_ms = stored_unix_ms.or(status.stored_unix_ms);
+            (status.index, status.failing) = (progress.index, progress.failing);
+            status.stored_unix_ms = progress.stored_unix_ms.or(status.stored_unix_ms);
         });
+    }
+
+    /// Waits until a client asks for an immediate upload of the further databases.
+    pub(super) async fn wait_for_urgent_databases(&self) {
+        self.urgent_databases.notified().await;
     }
 
     /// Publishes the error that prevents uploads, and logs it unless it is the same as before.
@@ -237,6 +269,7 @@ impl BackupState {
         };
         if urgent && !has_progressed(&known.borrow()) {
             self.urgent.notify_one();
+            self.urgent_databases.notify_one();
         }
         // Return the current status even after a timeout.
         timeout(wait_max, known.wait_for(has_progressed)).await.ok();

@@ -1,6 +1,7 @@
 //! Runs the backup on its own thread: uploads on the leader, and status requests on followers.
 
 use super::backups::LastNode;
+use super::history::History;
 use super::manager::BackupManager;
 use super::status::BackupState;
 use super::tracker::Tracker;
@@ -174,6 +175,7 @@ impl BackupManager {
                 let has_progressed = status.index >= Some(LogIndex(next));
                 if let Some(index) = status.index {
                     self.tracker.remember_index(index.0);
+                    self.tenants.forget_up_to(index.0);
                 }
                 self.shared.change(|own| *own = status);
                 return sleep(if has_progressed { POLL_INTERVAL } else { GRACE }).await;
@@ -201,7 +203,7 @@ async fn follow(
     while applied.changed().await.is_ok() {
         let last = applied.borrow_and_update().map(|last| last.index);
         shared.record_applied(last, clock.wall().0);
-        tracker.since(None);
+        tracker.newest();
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -2,11 +2,11 @@
 //! its predecessor's backup incrementally.
 
 use super::changes::Changes;
+use super::history::{Ancestry, History, State};
 use roaring::RoaringBitmap;
-use sqlrep_backup::{PageSize, PageSource, Stamp};
+use sqlrep_backup::Stamp;
 use sqlrep_store::{PageNumber, Pin, PinKind, Store};
 use std::collections::VecDeque;
-use std::error::Error;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of milestones.
@@ -15,7 +15,7 @@ const MILESTONES_MAX: usize = 64;
 /// Number of recent entries whose checksums the store keeps.
 const STORE_CHECKSUMS: u64 = 4096;
 
-struct History {
+struct Recent {
     changes: Changes,
     state: Arc<Pin>,
     /// The log index and checksum of states that the destination is likely to contain, oldest
@@ -24,7 +24,7 @@ struct History {
     milestones: VecDeque<(u64, u64)>,
 }
 
-impl History {
+impl Recent {
     fn remember(&mut self, index: u64, checksum: u64) {
         self.milestones
             .retain(|milestone| *milestone != (index, checksum));
@@ -35,26 +35,14 @@ impl History {
     }
 }
 
-/// The relation between a stored state and this node's history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ancestry {
-    /// This node had the same database at the given log index, which is at or after the stamp's
-    /// index.
-    Equal(u64),
-    /// This node had a different database at the stamp's index, or hasn't reached that index.
-    Diverged,
-    /// This node no longer knows its checksum at the stamp's index.
-    Unknown,
-}
-
 /// Tracks changed pages. It is shared by the tracking task and the upload task.
 pub(crate) struct Tracker {
     store: Arc<Store>,
-    history: Mutex<History>,
+    history: Mutex<Recent>,
 }
 
 /// Returns the last log index applied to `state`.
-pub(super) fn index(state: &Pin) -> u64 {
+fn index(state: &Pin) -> u64 {
     state.end().position.map_or(0, |position| position.index)
 }
 
@@ -64,7 +52,7 @@ impl Tracker {
         let state = Arc::new(store.pin(PinKind::Backup));
         let changes = Changes::after(index(&state));
         let milestones = VecDeque::from([(index(&state), state.end().checksum.0)]);
-        let history = Mutex::new(History {
+        let history = Mutex::new(Recent {
             changes,
             state,
             milestones,
@@ -72,15 +60,9 @@ impl Tracker {
         Self { store, history }
     }
 
-    fn history(&self) -> MutexGuard<'_, History> {
+    fn history(&self) -> MutexGuard<'_, Recent> {
         // Nothing that runs under this lock can panic.
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Remembers the checksum of a state that is about to be uploaded.
-    pub(super) fn remember(&self, state: &Pin) {
-        self.history()
-            .remember(index(state), state.end().checksum.0);
     }
 
     /// Remembers the checksum at a log index that the leader has uploaded.
@@ -90,15 +72,23 @@ impl Tracker {
         }
     }
 
-    /// Compares a stored state with this node's history, by checksum.
-    pub(super) fn ancestry(&self, stamp: Stamp) -> Ancestry {
-        let (state, _) = self.since(None);
-        if stamp.index > index(&state) {
+    /// Returns whether the database has this checksum now, or had it at a milestone such as a load.
+    pub(super) fn had_checksum(&self, checksum: u64) -> bool {
+        let state = self.newest();
+        let is_equal = |(_, known): &(u64, u64)| *known == checksum;
+        state.checksum() == checksum || self.history().milestones.iter().any(is_equal)
+    }
+}
+
+impl History for Tracker {
+    fn ancestry(&self, stamp: Stamp) -> Ancestry {
+        let state = self.newest();
+        if stamp.index > state.index {
             return Ancestry::Diverged;
         }
         let at_stamp = self.store.checksum_at(stamp.index);
         let at_stamp = at_stamp.map(|checksum| (stamp.index, checksum.0));
-        let current = (index(&state), state.end().checksum.0);
+        let current = (state.index, state.checksum());
         let history = self.history();
         let known = history.milestones.iter().copied().chain(at_stamp);
         let (mut equal, mut differs) = (None, false);
@@ -115,16 +105,11 @@ impl Tracker {
         }
     }
 
-    /// Returns whether the database has this checksum now, or had it at a milestone such as a load.
-    pub(super) fn had_checksum(&self, checksum: u64) -> bool {
-        let (state, _) = self.since(None);
-        let is_equal = |(_, known): &(u64, u64)| *known == checksum;
-        state.end().checksum.0 == checksum || self.history().milestones.iter().any(is_equal)
+    fn remember(&self, state: &State) {
+        self.history().remember(state.index, state.checksum());
     }
 
-    /// Returns the newest state, and the pages that changed after log index `from` if they are
-    /// known.
-    pub(super) fn since(&self, from: Option<u64>) -> (Arc<Pin>, Option<RoaringBitmap>) {
+    fn since(&self, from: Option<u64>) -> (State, Option<RoaringBitmap>) {
         let mut history = self.history();
         let newest = Arc::new(self.store.pin(PinKind::Backup));
         match newest.changed_since(&history.state) {
@@ -150,55 +135,6 @@ impl Tracker {
             pages.remove_range(newest.end().pages.0.saturating_add(1)..);
             pages
         };
-        (newest.clone(), changed.map(within))
-    }
-}
-
-/// Supplies the pages of a pinned state to the backup writer.
-pub(super) struct Pages {
-    state: Arc<Pin>,
-    size: PageSize,
-    numbers: Box<dyn Iterator<Item = u32> + Send>,
-}
-
-impl Pages {
-    /// Selects the given pages.
-    pub(super) fn some(state: Arc<Pin>, size: PageSize, pages: RoaringBitmap) -> Box<Self> {
-        let numbers = Box::new(pages.into_iter());
-        Box::new(Self {
-            state,
-            size,
-            numbers,
-        })
-    }
-
-    /// Selects all pages.
-    pub(super) fn all(state: Arc<Pin>, size: PageSize) -> Box<Self> {
-        let (numbers, lock_page) = (1..=state.end().pages.0, state.page_size().lock_page());
-        let numbers = Box::new(numbers.filter(move |page| *page != lock_page.get()));
-        Box::new(Self {
-            state,
-            size,
-            numbers,
-        })
-    }
-}
-
-impl PageSource for Pages {
-    fn page_size(&self) -> PageSize {
-        self.size
-    }
-
-    fn pages(&self) -> u32 {
-        self.state.end().pages.0
-    }
-
-    fn next(&mut self, page: &mut [u8]) -> Result<Option<u32>, Box<dyn Error + Send + Sync>> {
-        let Some(number) = self.numbers.next() else {
-            return Ok(None);
-        };
-        let at = PageNumber::new(number).ok_or("page numbers start at 1")?;
-        self.state.read(at, 0, page)?;
-        Ok(Some(number))
+        (State::of(newest.clone()), changed.map(within))
     }
 }

@@ -3,10 +3,13 @@
 
 use super::authority::{check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
+use super::databases::Further;
+use super::history::History;
 use super::manager::BackupManager;
+use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::{BackupError, Compactor, Grant, Job, Owner, Provenance, Txid, Writer};
+use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use sqlrep_service::{Task, TaskOutcome};
@@ -55,10 +58,12 @@ impl BackupManager {
         let term = confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
         let cluster = cluster_id(&self.member).await;
         let mut lease = self.acquire(cluster, term).await?.keep_alive();
+        let further = Further::default();
         tokio::select! {
             biased;
             error = lease.lost() => Err(error),
-            result = self.upload(cluster, backoff) => result,
+            result = self.upload(cluster, &further, backoff) => result,
+            never = Box::pin(self.upload_databases(cluster, &further)) => match never {},
         }
     }
 
@@ -75,12 +80,14 @@ impl BackupManager {
         if let Some(damage) = writer.damage().filter(|_| predecessor.is_none()) {
             self.shared.report_damage(damage, None);
         }
-        let mut chain = BackupChain::resume(writer, cluster, &provenance, &self.tracker);
+        let mut chain = BackupChain::resume(writer, cluster, &provenance, &*self.tracker);
         if self.shared.damage().is_some() {
             chain.require_snapshot();
         }
-        self.shared.change(|status| status.index = chain.index());
-        if chain.lacks_snapshot_txid(&self.tracker) {
+        if chain.index().is_none() || !self.settings.get().databases {
+            self.shared.change(|status| status.index = chain.index());
+        }
+        if chain.lacks_snapshot_txid(&*self.tracker) {
             // A barrier entry provides an unused TXID without changing the offset.
             confirm_leadership(&self.member, ReadLevel::Strong).await?;
         }
@@ -90,13 +97,14 @@ impl BackupManager {
     async fn upload(
         &self,
         cluster: ClusterId,
+        further: &Further,
         backoff: &mut Duration,
     ) -> Result<Infallible, BackupError> {
         let clock = &self.env.clock;
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
         let (mut chain, mut predecessor) = self.open(cluster).await?;
-        let mut compactor = self.compactor();
+        let mut compactor = self.compactor(self.backup.store.clone());
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         // The newest transactions that the monitor has listed, and that an audit has covered.
         let (opened, mut listed, mut covered) = (audited, Txid(0), Txid(0));
@@ -109,15 +117,14 @@ impl BackupManager {
                 });
             }
             if self.is_trusted() {
-                let has_stored = chain.upload_changes(&self.tracker, self.now_ms()).await?;
+                let has_stored = chain.upload_changes(&*self.tracker, self.now_ms()).await?;
                 if has_stored {
                     stored = clock.now();
                 }
                 if has_stored && !was_current {
                     self.finish_new_chain(cluster, predecessor.take()).await;
                 }
-                self.shared
-                    .report_progress(chain.index(), has_stored.then(|| clock.wall().0));
+                self.report(&chain, further, has_stored.then(|| clock.wall().0));
                 *backoff = BACKOFF_MIN;
             }
             if clock.now().since(audited) >= AUDIT {
@@ -146,23 +153,37 @@ impl BackupManager {
                 biased;
                 () = self.shared.wait_for_urgent_request() => {}
                 () = wait => {}
+                never = self.report_further(&chain, further) => match never {},
             }
         }
     }
 
-    /// Creates a compactor whose jobs are reported as background tasks.
-    fn compactor(&self) -> Compactor {
-        let compactor = Compactor::new(self.backup.store.clone(), self.backup.levels.clone());
-        let report = self.reporter();
-        compactor.with_observer(move |job, error| {
-            let task = match job {
-                Job::Snapshot => Task::BackupSnapshot,
-                Job::Compaction => Task::BackupCompaction,
-                Job::Retention => Task::BackupRetention,
-            };
-            let failed = error.map(|error| TaskOutcome::Failed(error.to_string()));
-            report(task, failed.unwrap_or(TaskOutcome::Succeeded));
-        })
+    /// Publishes the index up to which both the default database and the further ones are stored.
+    fn report(&self, chain: &BackupChain, further: &Further, stored_unix_ms: Option<u64>) {
+        let mut progress = Progress {
+            index: chain.index(),
+            stored_unix_ms,
+            failing: None,
+        };
+        if progress.index.is_some() {
+            self.shared.set_owned();
+            further.start();
+        }
+        // The setting is read after the chain's state was pinned, and precedes every database.
+        if self.settings.get().databases {
+            progress = progress.and(further.progress());
+        }
+        if let Some(index) = progress.index {
+            self.tenants.forget_up_to(index.0);
+        }
+        self.shared.report_progress(progress);
+    }
+
+    async fn report_further(&self, chain: &BackupChain, further: &Further) -> Infallible {
+        loop {
+            further.changed().await;
+            self.report(chain, further, None);
+        }
     }
 
     /// Waits for the rest of the upload interval, and keeps monitoring the destination meanwhile.
@@ -213,7 +234,7 @@ impl BackupManager {
     /// Fails if another writer has stored newer files.
     async fn audit(&self, chain: &BackupChain) -> Result<(), BackupError> {
         let store = &self.backup.store;
-        if chain.index().is_none() || chain.matches(&Provenance::read(store).await?, &self.tracker)
+        if chain.index().is_none() || chain.matches(&Provenance::read(store).await?, &*self.tracker)
         {
             return Ok(());
         }
@@ -222,11 +243,6 @@ impl BackupManager {
             place: store.name(),
             what: "the newest file isn't part of this node's history".to_owned(),
         })
-    }
-
-    pub(super) fn is_trusted(&self) -> bool {
-        let status = self.member.status();
-        status.out_of_service.is_none() && status.in_doubt.is_none()
     }
 
     /// Runs one job at a time: a verification, a snapshot, or compaction and retention.
@@ -251,15 +267,12 @@ impl BackupManager {
             compactor.begin(verifier.run());
         } else if compactor.is_time_for_snapshot(chain.newest(), now_ms).await {
             let (mut chain, tracker) = (chain.clone(), self.tracker.clone());
-            let (state, _) = tracker.since(None);
-            compactor.begin_snapshot(async move { chain.put_whole(&tracker, state, now_ms).await });
+            let state = tracker.newest();
+            compactor
+                .begin_snapshot(async move { chain.put_whole(&*tracker, state, now_ms).await });
         } else if !compactor.is_snapshot_pending() {
             // A failed snapshot isn't retried if it was stored after all, or another one was.
             self.reporter()(Task::BackupSnapshot, TaskOutcome::Idle);
         }
-    }
-
-    pub(super) fn now_ms(&self) -> i64 {
-        i64::try_from(self.env.clock.wall().0).unwrap_or(i64::MAX)
     }
 }

@@ -8,9 +8,11 @@ use super::manager::BackupManager;
 use super::status::BackupState;
 use super::tracker::Tracker;
 use serde::{Deserialize, Serialize};
-use sqlrep_backup::{BackupError, Goal, Plan, Store, VerifyError, read_back, stamp_at};
+use sqlrep_backup::{
+    BackupError, Goal, Plan, Stamp, Store, Txid, VerifyError, read_back, stamp_at,
+};
 use sqlrep_core::LogIndex;
-use sqlrep_env::{Clock, Moment, Retry};
+use sqlrep_env::{Clock, Moment};
 use sqlrep_store::{PageNumber, page_hash};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,13 +50,13 @@ impl Verifier {
     /// Verifies the backup, and reports damage to the upload loop, which repairs it.
     pub(super) async fn run(self) {
         let mut result = self.verify().await;
-        if result.as_ref().is_err_and(is_damage) {
+        if result.as_ref().is_err_and(VerifyError::is_damage) {
             // Read the backup again, in case the corruption happened in transit.
             result = self.verify().await;
         }
         match result {
             Ok(index) => self.note(index).await,
-            Err(why) if is_damage(&why) => {
+            Err(why) if why.is_damage() => {
                 // A file for another key isn't deleted, because that key may still exist.
                 let is_useless = !matches!(why.error, BackupError::Key { .. });
                 (self.shared).report_damage(&why, why.file.filter(|_| is_useless));
@@ -63,41 +65,9 @@ impl Verifier {
         }
     }
 
-    /// Reads the files that a plain restore would pick, and returns the log index of their state.
     async fn verify(&self) -> Result<u64, VerifyError> {
-        let mismatch = |problem: String| {
-            let what = format!("{}: {problem}", self.store.name());
-            VerifyError::from(BackupError::Unknown { what })
-        };
-        // The upload loop keeps adding files, so look up the stamp by the plan's TXID.
-        let plan = Plan::find(&self.store, Goal::Newest).await?;
-        let txid = plan.txid;
-        if txid < self.chain.newest() {
-            let newest = self.chain.newest();
-            return Err(mismatch(format!("transaction {newest} is missing")));
-        }
-        let stamp = stamp_at(&*self.store, txid).await?;
-        let Some(stamp) = stamp.filter(|stamp| self.chain.contains(txid, *stamp, &self.tracker))
-        else {
-            return Err(mismatch(format!(
-                "the newest transaction, {txid}, isn't part of this cluster's history"
-            )));
-        };
-        let checksum = Arc::new(AtomicU64::new(0));
-        let sum = checksum.clone();
-        let visit = move |page: u32, image: &[u8]| {
-            if let Some(page) = PageNumber::new(page) {
-                sum.fetch_xor(page_hash(page, image), Ordering::Relaxed);
-            }
-        };
-        read_back(self.store.clone(), plan, self.clock.clone(), visit).await?;
-        let index = stamp.index;
-        if checksum.load(Ordering::Relaxed) != stamp.checksum {
-            return Err(mismatch(format!(
-                "the restored database differs from the cluster's at log entry {index}"
-            )));
-        }
-        Ok(index)
+        let belongs = |txid, stamp| self.chain.contains(txid, stamp, &*self.tracker);
+        verify(&self.store, &self.clock, self.chain.newest(), belongs).await
     }
 
     async fn note(&self, index: u64) {
@@ -111,13 +81,45 @@ impl Verifier {
     }
 }
 
-/// Returns whether the error indicates damage rather than a transient failure. A wrong key counts
-/// only for the files that are read after the key has fitted the newest one.
-fn is_damage(why: &VerifyError) -> bool {
-    match why.error {
-        BackupError::Key { .. } => why.file.is_some(),
-        _ => why.error.retry() != Retry::Safe,
+/// Reads the files that a plain restore would pick, and returns the log index of their state. They
+/// must reach the transaction `newest`, and end with a stamp that `belongs` accepts.
+pub(super) async fn verify(
+    store: &Arc<dyn Store>,
+    clock: &Arc<dyn Clock>,
+    newest: Txid,
+    belongs: impl Fn(Txid, Stamp) -> bool,
+) -> Result<u64, VerifyError> {
+    let mismatch = |problem: String| {
+        let what = format!("{}: {problem}", store.name());
+        VerifyError::from(BackupError::Unknown { what })
+    };
+    // The upload loop keeps adding files, so look up the stamp by the plan's TXID.
+    let plan = Plan::find(store, Goal::Newest).await?;
+    let txid = plan.txid;
+    if txid < newest {
+        return Err(mismatch(format!("transaction {newest} is missing")));
     }
+    let stamp = stamp_at(&**store, txid).await?;
+    let Some(stamp) = stamp.filter(|stamp| belongs(txid, *stamp)) else {
+        return Err(mismatch(format!(
+            "the newest transaction, {txid}, isn't part of this cluster's history"
+        )));
+    };
+    let checksum = Arc::new(AtomicU64::new(0));
+    let sum = checksum.clone();
+    let visit = move |page: u32, image: &[u8]| {
+        if let Some(page) = PageNumber::new(page) {
+            sum.fetch_xor(page_hash(page, image), Ordering::Relaxed);
+        }
+    };
+    read_back(store.clone(), plan, clock.clone(), visit).await?;
+    let index = stamp.index;
+    if checksum.load(Ordering::Relaxed) != stamp.checksum {
+        return Err(mismatch(format!(
+            "the restored database differs from the cluster's at log entry {index}"
+        )));
+    }
+    Ok(index)
 }
 
 /// Publishes a successful verification in the backup status.

@@ -10,7 +10,7 @@ use super::admin_error;
 use crate::NodeError;
 use crate::directory::{Identity, IdentityWriter};
 use crate::peer::Peers;
-use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, is_switch, switch_rules};
+use crate::settings::{SWITCHES, SharedSettings, StoredSettings, Values, switch_rules};
 use sqlrep_service::AdminError;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -49,19 +49,10 @@ impl SettingsChanges {
         values: &Values,
         wait_max: Duration,
     ) -> Result<Values, AdminError> {
-        self.edit(|current| current.with(values), wait_max).await
-    }
-
-    /// Replaces the settings with those that `edit` derives from them.
-    pub(crate) async fn edit(
-        &self,
-        edit: impl FnOnce(&StoredSettings) -> Result<StoredSettings, NodeError>,
-        wait_max: Duration,
-    ) -> Result<Values, AdminError> {
         let from = self.peers.member.status().settings;
         let rejected = |error: NodeError| AdminError::Refused(error.to_string());
         let current = StoredSettings::decode(&from).map_err(rejected)?;
-        let changed = edit(&current).map_err(rejected)?;
+        let changed = current.with(values).map_err(rejected)?;
         let differences = changed.differences(&current);
         if let Some(fixed) = differences.iter().find(|differs| differs.is_fixed()) {
             let (name, stands) = (&fixed.name, &fixed.stands);
@@ -70,7 +61,7 @@ impl SettingsChanges {
             )));
         }
         let names = differences.iter().map(|one| &*one.name);
-        let switches = names.filter(|name| is_switch(name));
+        let switches = names.filter(|name| SWITCHES.contains(name));
         // While an added switch is on, the handshake admits no node that lacks support.
         if let Some(switch) = switches.min_by_key(|name| Reverse(switch_rules(name)))
             && !current.requires(switch_rules(switch))

@@ -44,6 +44,10 @@ use xxhash_rust::xxh3::xxh3_64;
 const FILE: &str = "identity";
 const FORMAT: &str = "sqlrep identity 1";
 
+/// The first line while the setting `databases` is on. Earlier releases reject it, before they
+/// could touch a data directory whose further databases they don't know.
+const FORMAT_WITH_DATABASES: &str = "sqlrep identity 2";
+
 /// Maximum size of a valid identity file.
 const BYTES_MAX: u64 = 64 << 10;
 
@@ -86,8 +90,12 @@ impl Identity {
         let settings = String::from_utf8(settings).expect("JSON is UTF-8");
         let name = self.node.text();
         let name = name.map_or_else(String::new, |name| format!("name {name}\n"));
+        let format = match self.settings.databases {
+            true => FORMAT_WITH_DATABASES,
+            false => FORMAT,
+        };
         let mut text = format!(
-            "{FORMAT}\nnode {}\n{name}directory {}\nmode {}\ncluster {}\nproposed {}\nsettings {settings}\n",
+            "{format}\nnode {}\n{name}directory {}\nmode {}\ncluster {}\nproposed {}\nsettings {settings}\n",
             self.node.get(),
             self.directory,
             self.mode,
@@ -107,11 +115,12 @@ impl Identity {
         let text =
             std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
         match text.lines().next() {
-            Some(FORMAT) => {}
+            Some(FORMAT | FORMAT_WITH_DATABASES) => {}
             first => {
                 let first = first.unwrap_or_default();
                 return Err(damaged(format!(
-                    "the file begins with {first:?}, but this release reads {FORMAT:?}"
+                    "the file begins with {first:?}, but this release reads {FORMAT:?} and \
+                     {FORMAT_WITH_DATABASES:?}"
                 )));
             }
         }

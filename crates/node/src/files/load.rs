@@ -15,9 +15,12 @@
 
 mod replace;
 
+pub(crate) use replace::Prepared;
+
 use super::missing::log_missing_parts;
 use super::replicate::Replicator;
 use super::scratch::{Scratch, ScratchSpace};
+use super::turns::LoadTurns;
 use super::{failed, replica_error, request, store_error, validate};
 use crate::activity::Tracker;
 use crate::machine::Member;
@@ -33,6 +36,7 @@ use sqlrep_file_format::header::MAGIC;
 use sqlrep_replica::{DatabaseChunks, Replica};
 use sqlrep_service::{ByteStream, FileError, LoadOptions, Loaded, Response, WriteOptions};
 use sqlrep_sql::{Counters, Outcome, SqlSettings};
+use sqlrep_store::PageCount;
 use sqlrep_vfs::Meter;
 use std::io::{self, BufReader, Read, Write};
 use std::sync::Arc;
@@ -87,11 +91,16 @@ impl Loads {
         gate: Arc<Gate>,
         writes: Arc<Writes>,
         tracker: Arc<Tracker>,
-        scratch: ScratchSpace,
+        (scratch, turns): (ScratchSpace, Arc<LoadTurns>),
     ) -> Self {
         Self {
             member: peers.member.clone(),
-            replicator: Replicator::new(peers, storage.settings.clone(), storage.env().clone()),
+            replicator: Replicator::new(
+                peers,
+                storage.settings.clone(),
+                storage.env().clone(),
+                turns,
+            ),
             storage,
             gate,
             writes,
@@ -183,6 +192,7 @@ impl Loads {
             statements,
             counters,
         } = ready.await?;
+        self.check_size(&chunks)?;
         if let Some(announce) = announce {
             announce(chunks.checksum()).await?;
         }
@@ -191,6 +201,17 @@ impl Loads {
             .await?
             .index;
         Ok((Loaded { index, statements }, counters))
+    }
+
+    /// Applies the database's size limit to its replacement.
+    fn check_size(&self, chunks: &DatabaseChunks) -> Result<(), FileError> {
+        let (store, after) = (self.storage.store(), PageCount(chunks.progress().0));
+        match store.exceeded_limit(store.committed().pages, after) {
+            Some(bytes_max) => Err(FileError::Input(format!(
+                "the result would exceed the size limit of this database, {bytes_max} bytes"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Replaces the database with a compacted copy of itself. Fails if the database is modified in

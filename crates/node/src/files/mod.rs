@@ -16,6 +16,7 @@
 //! | `validate` | validating and converting uploaded files with SQLite |
 //! | `scratch` | temporary files |
 //! | `replicate` | sending a file through the leader's log |
+//! | `turns` | ordering the loads of different databases |
 //!
 //! # Invariants
 //!
@@ -29,13 +30,15 @@ mod missing;
 mod replicate;
 mod request;
 mod scratch;
+mod turns;
 mod vacuum;
 mod validate;
 
 pub(crate) use backup::Downloads;
-pub(crate) use load::{Announce, Loads};
+pub(crate) use load::{Announce, Loads, Prepared};
 pub(crate) use missing::find_missing_parts;
 pub(crate) use scratch::ScratchSpace;
+pub(crate) use turns::LoadTurns;
 pub(crate) use vacuum::{Vacuum, is_vacuum};
 
 use sqlrep_replica::ReplicaError;

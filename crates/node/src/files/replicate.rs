@@ -4,6 +4,7 @@
 //! Invariant: once the last step may have been committed, the load never starts over and is never
 //! reported as failed. A second replacement would discard the writes that followed the first.
 
+use super::turns::LoadTurns;
 use super::{failed, replica_error};
 use crate::peer::{self, LoadStep, PeerRequest, PeerResponse, Peers, StepResult};
 use crate::settings::SharedSettings;
@@ -12,6 +13,7 @@ use sqlrep_core::{EntryId, NodeId, PeerError, Retry, WriteError};
 use sqlrep_env::{Actor, Env};
 use sqlrep_replica::{DatabaseChunks, ReplicaError};
 use sqlrep_service::FileError;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -112,16 +114,23 @@ pub(crate) struct Replicator {
     peers: Peers,
     settings: SharedSettings,
     env: Env,
+    turns: Arc<LoadTurns>,
     pages: AtomicU64,
     replicated: AtomicU64,
 }
 
 impl Replicator {
-    pub(super) fn new(peers: Peers, settings: SharedSettings, env: Env) -> Self {
+    pub(super) fn new(
+        peers: Peers,
+        settings: SharedSettings,
+        env: Env,
+        turns: Arc<LoadTurns>,
+    ) -> Self {
         Self {
             peers,
             settings,
             env,
+            turns,
             pages: AtomicU64::new(0),
             replicated: AtomicU64::new(0),
         }
@@ -144,6 +153,7 @@ impl Replicator {
     /// Performs a step on this node, which must be the leader.
     pub(crate) async fn load_locally(&self, step: LoadStep) -> StepResult {
         let member = &self.peers.member;
+        let _turn = self.turns.step(member.binding().id, step.is_last())?;
         match step {
             LoadStep::Part {
                 load,

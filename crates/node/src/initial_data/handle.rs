@@ -5,8 +5,20 @@ use super::state::InitialState;
 use crate::files::Loads;
 use crate::requests::Gate;
 use crate::settings::Phase;
+use async_trait::async_trait;
+use sqlrep_backup::Store;
+use sqlrep_backup::databases::Manifest;
 use sqlrep_core::ClusterId;
+use sqlrep_service::FileError;
 use std::sync::Arc;
+
+/// Restores the further databases of a backup while the initial data is pending.
+#[async_trait]
+pub(crate) trait FurtherData: Send + Sync {
+    /// Fails with [`FileError::Conflict`] once this node is no longer the loader. A later call
+    /// continues the work of an earlier one.
+    async fn restore(&self, root: &dyn Store, manifest: &Manifest) -> Result<(), FileError>;
+}
 
 /// A handle to the initial data of a node's cluster.
 #[derive(Clone)]
@@ -14,6 +26,7 @@ pub struct InitialData {
     pub(crate) state: Arc<InitialState>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) loads: Arc<Loads>,
+    pub(crate) further: Arc<dyn FurtherData>,
 }
 
 impl InitialData {

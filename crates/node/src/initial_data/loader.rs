@@ -8,6 +8,8 @@ use crate::files::Announce;
 use crate::settings::{Candidate, Phase, Record};
 use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
+use sqlrep_backup::Store;
+use sqlrep_backup::databases::Manifest;
 use sqlrep_core::{ClusterId, Retry};
 use sqlrep_disk::DiskError;
 use sqlrep_service::{ByteStream, FileError};
@@ -31,6 +33,11 @@ pub trait Source {
     /// Returns the content from its beginning, or `None` if an optional source has no data. It is
     /// called only on the loader, once for each attempt.
     async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError>;
+
+    /// Returns the backup that [`open`](Self::open) has read, if it has further databases.
+    fn further_databases(&self) -> Option<(&dyn Store, &Manifest)> {
+        None
+    }
 
     /// Returns the cluster whose backup [`open`](Self::open) has read.
     fn origin(&self) -> Option<ClusterId>;
@@ -220,7 +227,14 @@ impl Loader<'_> {
         let state = self.state;
         let announce: Announce<'_> =
             Box::new(move |checksum| Box::pin(attempt.announce(state, checksum)));
-        match self.handle.loads.load_initial(content, announce).await {
+        let (handle, further) = (self.handle, self.source.further_databases());
+        let loaded = async {
+            if let Some((root, manifest)) = further.filter(|_| view.checksum.is_none()) {
+                handle.further.restore(root, manifest).await?;
+            }
+            handle.loads.load_initial(content, announce).await
+        };
+        match loaded.await {
             Ok(()) => {}
             // The next view shows what came first.
             Err(FileError::Conflict) => sleep(RETRY_INTERVAL).await,

@@ -24,6 +24,8 @@
 //!    node can distinguish it from a client's write after a crash.
 //! 3. A node's request stays in its data directory until the cluster has satisfied it, so a restart
 //!    repeats a failure.
+//! 4. The further databases of a backup are restored first, so the default database's checksum
+//!    shows that everything is there.
 
 mod decision;
 mod handle;
@@ -31,6 +33,7 @@ mod loader;
 mod state;
 mod watcher;
 
+pub(crate) use handle::FurtherData;
 pub use handle::InitialData;
 pub use loader::{InitialDataError, Source, SourceError};
 pub(crate) use state::InitialState;

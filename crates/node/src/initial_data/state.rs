@@ -34,7 +34,7 @@ impl View {
 /// A node's own state regarding the initial data.
 pub(crate) struct InitialState {
     pub(super) peers: Peers,
-    storage: Storage,
+    pub(super) storage: Storage,
     disk: Arc<dyn Disk>,
     pub(super) has_source: bool,
     /// Whether [`REQUEST_FILE`] exists (invariant 3).

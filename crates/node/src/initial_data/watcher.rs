@@ -5,7 +5,7 @@ use super::state::{InitialState, View};
 use crate::settings::{Phase, Record, StoredSettings};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use sqlrep_core::NodeId;
+use sqlrep_core::{CatalogChange, NodeId};
 use sqlrep_sql::Rules;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +60,14 @@ impl InitialState {
             return self
                 .replace_record(&view, view.record().settled(checksum))
                 .await;
+        }
+        // An incomplete restore must not pass for the cluster's data.
+        let catalog = self.peers.member.catalog().borrow().clone();
+        for database in catalog.live().map(|row| row.binding) {
+            let now_ms = self.storage.env().clock.wall().0;
+            let delete = CatalogChange::Delete { database, now_ms };
+            let deleted = self.peers.member.change_catalog(delete, CONTACT_MAX).await;
+            deleted.map_err(|error| error.to_string())?;
         }
         self.replace_record(&view, Record::default()).await?;
         tracing::warn!(

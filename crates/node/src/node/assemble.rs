@@ -55,9 +55,15 @@ pub(super) fn node_service(
         storage.settings.clone(),
         &opened.setting_options,
     ));
+    let extras = extras(options, opened, &peers, (&storage, &gate))?;
     Ok(NodeService {
-        extras: extras(options, opened, &peers, (&storage, &gate))?,
-        tenants: Tenants::new(peers.clone(), database.clone(), factory),
+        tenants: Tenants::new(
+            peers.clone(),
+            database.clone(),
+            extras.backups.clone(),
+            factory,
+        ),
+        extras,
         info: node_info(options, opened),
         problems: problems(options, opened),
         roles: Arc::new(Roles::new(peers.clone(), storage.settings.clone(), options)),
@@ -133,6 +139,7 @@ fn factory(
         },
         query_latency: Arc::default(),
         write_latency: Arc::default(),
+        load_turns: Arc::default(),
     }
 }
 
@@ -158,11 +165,11 @@ fn extras(
             options.has_initial_data,
             gate.was_member,
         )?),
-        backups: Backups::new(
+        backups: Arc::new(Backups::new(
             member.clone(),
             opened.store.clone(),
             options.backup.as_ref(),
-        ),
+        )),
         mirror: options.mirror.is_some().then(Arc::default),
     })
 }

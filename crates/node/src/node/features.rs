@@ -38,6 +38,7 @@ impl Node {
             state: self.service.extras.initial_data.clone(),
             gate: database.gate.clone(),
             loads: database.loads.clone(),
+            further: self.service.tenants.clone(),
         }
     }
 

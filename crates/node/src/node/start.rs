@@ -4,7 +4,7 @@
 use super::assemble::node_service;
 use super::handle::Node;
 use super::open::{Opened, explain_denial, open};
-use crate::backup::{self, BackupThread, Tracker};
+use crate::backup::{self, BackupThread, TenantTracker, Tracker};
 use crate::cluster::{MembershipWatcher, join_cluster};
 use crate::directory::{IdentityWriter, leave};
 use crate::machine::{Machine, Member};
@@ -67,10 +67,12 @@ async fn start_node(mut options: NodeOptions) -> Result<Node, NodeError> {
     let network = network(&options, &opened).await?;
     let plan = plan(&options, &opened, &network.peer)?;
     // Create the tracker before any entry is applied, so that it misses no change.
-    let tracker = options
-        .backup
-        .is_some()
-        .then(|| Tracker::new(opened.store.clone()));
+    let tracker = options.backup.is_some().then(|| {
+        (
+            Tracker::new(opened.store.clone()),
+            TenantTracker::start(&opened.store),
+        )
+    });
     let authorizer = options.door.clone().map(|door| Authorizer {
         node: opened.identity.node,
         door,
@@ -139,7 +141,7 @@ fn run(
     network: Network,
     plan: BootstrapPlan,
     service: Arc<NodeService>,
-    tracker: Option<Tracker>,
+    tracker: Option<(Tracker, Arc<TenantTracker>)>,
 ) -> Node {
     let Opened {
         disk,
@@ -197,12 +199,14 @@ fn run(
     let backup = (options.backup.clone())
         .zip(extras.backups.continuous.clone())
         .zip(tracker)
-        .map(|((backup, shared), tracker)| {
+        .map(|((backup, shared), (tracker, tenants))| {
             BackupThread::start(backup::BackupManager {
                 member: member.clone(),
                 backup,
                 takeover: options.backup_takeover.clone(),
                 tracker: Arc::new(tracker),
+                tenants,
+                settings: service.database.storage.settings.clone(),
                 tasks: service.info.tasks.clone(),
                 shared,
                 env: env.clone(),

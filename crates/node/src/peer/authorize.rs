@@ -80,7 +80,8 @@ impl Authorizer {
         let reject: fn(WriteError) -> PeerResponse = match request {
             PeerRequest::Open { .. }
             | PeerRequest::OpenWriter { .. }
-            | PeerRequest::Session { .. } => |error| PeerResponse::Session(Err(error.into())),
+            | PeerRequest::Session { .. }
+            | PeerRequest::SessionIn { .. } => |error| PeerResponse::Session(Err(error.into())),
             PeerRequest::Load(_) | PeerRequest::Compact { .. } => {
                 |error| PeerResponse::Loaded(Err(error))
             }

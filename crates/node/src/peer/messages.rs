@@ -81,6 +81,12 @@ pub(crate) enum PeerRequest {
         binding: Binding,
         request: Bytes,
     },
+    /// Like [`Session`](Self::Session), for a session of a further database.
+    SessionIn {
+        database: sqlrep_core::DatabaseId,
+        session: SessionId,
+        call: SessionCall,
+    },
 }
 
 impl PeerRequest {

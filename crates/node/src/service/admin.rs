@@ -3,6 +3,7 @@
 use super::database::DatabaseService;
 use super::extras::Extras;
 use super::problems::Problems;
+use super::rewind::Rewind;
 use super::status::{NodeInfo, service_role};
 use super::tenants::Tenants;
 use crate::cluster::{Members, Probes, Roles, SettingsChanges, checkpoint_all};
@@ -184,7 +185,8 @@ impl Admin for NodeService {
         &self,
         options: sqlrep_service::RewindOptions,
     ) -> Result<sqlrep_service::Rewound, FileError> {
-        self.rewind_database(options).await
+        let (database, backups) = (&*self.database, &*self.extras.backups);
+        Rewind { database, backups }.run(options).await
     }
 
     async fn missing_parts(&self) -> Result<Vec<String>, FileError> {

@@ -5,7 +5,7 @@ use super::database::DatabaseService;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
-use sqlrep_core::{Binding, NodeId, PeerService};
+use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Handles requests from other nodes once this node has fully started.
@@ -131,12 +131,18 @@ async fn dispatch(
     request: PeerRequest,
 ) -> PeerResponse {
     let (members, extras) = (&service.members, &service.extras);
+    let registry = &service.sessions.registry;
     match request {
         PeerRequest::InDatabase { .. } => unreachable!("the request was unwrapped"),
         PeerRequest::Describe => PeerResponse::Describe(members.description.clone()),
         PeerRequest::Session { session, call } => {
-            PeerResponse::Session(service.sessions.registry.call(session, call).await)
+            PeerResponse::Session(registry.call(DatabaseId::DEFAULT, session, call).await)
         }
+        PeerRequest::SessionIn {
+            database,
+            session,
+            call,
+        } => PeerResponse::Session(registry.call(database, session, call).await),
         PeerRequest::Open { options } => {
             let opened = database.sessions.open_as_leader(&options, None).await;
             PeerResponse::Session(opened.map(SessionResponse::Opened))

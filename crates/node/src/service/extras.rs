@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) struct Extras {
     pub(crate) mounts: Arc<Mounts>,
     pub(crate) initial_data: Arc<InitialState>,
-    pub(crate) backups: Backups,
+    pub(crate) backups: Arc<Backups>,
     pub(crate) feed: Arc<Feed>,
     /// `None` if no mirror is configured.
     pub(crate) mirror: Option<Arc<MirrorStatus>>,

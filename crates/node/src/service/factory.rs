@@ -1,7 +1,7 @@
 //! Creates the components of a database from the resources that all databases share.
 
 use super::database::DatabaseService;
-use crate::files::{Downloads, Loads, ScratchSpace, Vacuum};
+use crate::files::{Downloads, LoadTurns, Loads, ScratchSpace, Vacuum};
 use crate::peer::Peers;
 use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionContext, SessionOpener, SessionRouter};
@@ -17,6 +17,7 @@ pub(crate) struct DatabaseFactory {
     pub(crate) session_workers: Arc<Pool>,
     pub(crate) read_budget: Arc<MemoryBudget>,
     pub(crate) scratch: ScratchSpace,
+    pub(crate) load_turns: Arc<LoadTurns>,
     pub(crate) query_latency: Arc<Latency>,
     pub(crate) write_latency: Arc<Latency>,
 }
@@ -61,7 +62,7 @@ impl DatabaseFactory {
             gate.clone(),
             writes.clone(),
             tracker.clone(),
-            self.scratch.clone(),
+            (self.scratch.clone(), self.load_turns.clone()),
         ));
         let registry = self.router.registry.clone();
         DatabaseService {

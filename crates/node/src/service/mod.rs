@@ -5,13 +5,16 @@
 mod activity;
 mod admin;
 mod catalog;
+mod creation;
 mod database;
 mod dispatch;
 mod extras;
 mod factory;
+mod lookup;
 mod monitor;
 mod named;
 mod problems;
+mod restore;
 mod rewind;
 mod status;
 mod tenants;

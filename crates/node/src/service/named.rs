@@ -4,8 +4,11 @@
 //! the handle follows its name, because it was looked up in a catalog that may have been outdated.
 
 use super::database::DatabaseService;
+use super::rewind::Rewind;
 use super::tenants::Tenants;
-use crate::peer::unopened;
+use crate::files::find_missing_parts;
+use crate::peer::{SessionCall, unopened};
+use crate::session::SessionRouter;
 use async_trait::async_trait;
 use sqlrep_core::{Binding, IdempotencyKey, ReadError, WriteError};
 use sqlrep_service::catalog::NamedDatabase;
@@ -13,9 +16,10 @@ use sqlrep_service::monitor::Listing;
 use sqlrep_service::{
     Backup, BackupOptions, ByteStream, CallNumber, CommitName, Committed, ConnectionDefaults,
     Database, End, Executed, FileError, FoundCommit, LoadOptions, Loaded, QueryOptions, Response,
-    Session, SessionError, SessionId, SessionOptions, Sessions, WriteOptions, WriterWait,
+    RewindOptions, Rewound, Session, SessionError, SessionId, SessionOptions, Sessions,
+    WriteOptions, WriterWait,
 };
-use sqlrep_sql::{Reply, Request};
+use sqlrep_sql::{Counters, Reply, Request};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -141,6 +145,29 @@ impl Named {
         Err(E::unopened(ReadError::Failed { what }))
     }
 
+    /// Calls a session, which must belong to this database. That needs none of the database's
+    /// components, so the session can still say why it has ended after the database was deleted.
+    async fn in_session<T, F: Future<Output = Result<T, SessionError>>>(
+        &self,
+        call: impl Fn(SessionRouter) -> F,
+    ) -> Result<T, SessionError> {
+        let binding = self.binding();
+        let result = call(self.router()).await;
+        // A node whose catalog is newer may have opened the session.
+        let is_unknown = matches!(result, Err(SessionError::NotFound));
+        if is_unknown && self.rebind(binding).await.is_ok() && self.binding() != binding {
+            return call(self.router()).await;
+        }
+        result
+    }
+
+    fn router(&self) -> SessionRouter {
+        self.tenants
+            .default
+            .router
+            .for_sessions_of(self.binding().id)
+    }
+
     /// Returns the components for a COMMIT that may be a retry, so that a failure decides nothing.
     async fn for_commit(&self) -> Result<Arc<DatabaseService>, SessionError> {
         let found: Result<_, ReadError> = self.call(async |service| Ok(service)).await;
@@ -165,6 +192,14 @@ impl Named {
 
 #[async_trait]
 impl NamedDatabase for Named {
+    fn binding(&self) -> Binding {
+        self.target().binding
+    }
+
+    fn has_name(&self) -> bool {
+        self.tenants.find(&self.name) == Some(self.binding())
+    }
+
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         let service = self.current(options.local).await?;
         service.downloads.stream(options).await
@@ -174,9 +209,17 @@ impl NamedDatabase for Named {
         &self,
         file: Box<dyn ByteStream>,
         options: LoadOptions,
-    ) -> Result<Loaded, FileError> {
-        let service = self.current(false).await?;
-        Ok(service.loads.load(file, options).await?.0)
+    ) -> Result<(Loaded, Counters), FileError> {
+        self.current(false).await?.loads.load(file, options).await
+    }
+
+    async fn missing_parts(&self) -> Result<Vec<String>, FileError> {
+        find_missing_parts(&self.current(true).await?.storage.replica).await
+    }
+
+    async fn rewind(&self, options: RewindOptions) -> Result<Rewound, FileError> {
+        let (database, backups) = (&*self.current(false).await?, &*self.tenants.backups);
+        Rewind { database, backups }.run(options).await
     }
 }
 
@@ -252,15 +295,11 @@ impl Database for Named {
     }
 
     async fn begin(&self, options: SessionOptions) -> Result<Box<dyn Session>, SessionError> {
-        Ok(self
-            .tenants
-            .default
-            .router
-            .handle(self.open(options).await?))
+        let session = self.open(options).await?;
+        Ok(self.router().handle(session))
     }
 }
 
-/// An open session knows its database, so most of its calls can take the default one's router.
 #[async_trait]
 impl Sessions for Named {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
@@ -287,7 +326,8 @@ impl Sessions for Named {
     }
 
     async fn run(&self, session: SessionId, request: Request) -> Result<Reply, SessionError> {
-        self.tenants.default.run(session, request).await
+        let request = &request;
+        (self.in_session(|it| async move { it.run(session, request.clone(), None).await })).await
     }
 
     async fn run_once(
@@ -296,14 +336,12 @@ impl Sessions for Named {
         number: CallNumber,
         request: Request,
     ) -> Result<Reply, SessionError> {
-        self.tenants
-            .default
-            .run_once(session, number, request)
-            .await
+        let (request, number) = (&request, Some(number));
+        (self.in_session(|it| async move { it.run(session, request.clone(), number).await })).await
     }
 
     async fn commit(&self, session: SessionId) -> Result<Committed, SessionError> {
-        self.tenants.default.commit(session).await
+        (self.in_session(|it| async move { it.commit(session, SessionCall::Commit).await })).await
     }
 
     async fn commit_once(&self, session: SessionId) -> Result<Committed, SessionError> {
@@ -324,6 +362,6 @@ impl Sessions for Named {
     }
 
     async fn rollback(&self, session: SessionId) -> Result<(), SessionError> {
-        self.tenants.default.rollback(session).await
+        (self.in_session(|it| async move { it.rollback(session).await })).await
     }
 }

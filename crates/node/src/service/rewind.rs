@@ -5,9 +5,11 @@
 //! fail. A load also makes the backup continue with a snapshot, and compaction never merges across
 //! the gap that this leaves, so the replaced state stays restorable until it expires.
 
-use super::NodeService;
+use super::database::DatabaseService;
+use crate::backup::Backups;
+use sqlrep_backup::databases::database_store;
 use sqlrep_backup::{BackupError, Goal, Plan, Provenance, Store, Txid, restore};
-use sqlrep_core::LogIndex;
+use sqlrep_core::{DatabaseId, LogIndex};
 use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ fn failed(error: impl ToString) -> FileError {
     FileError::Failed(error.to_string())
 }
 
-fn backup_error(error: BackupError) -> FileError {
+pub(super) fn backup_error(error: BackupError) -> FileError {
     match error {
         BackupError::Unknown { .. } | BackupError::Empty { .. } => {
             FileError::Input(error.to_string())
@@ -29,13 +31,20 @@ fn backup_error(error: BackupError) -> FileError {
     }
 }
 
-impl NodeService {
-    pub(super) async fn rewind_database(
-        &self,
-        options: RewindOptions,
-    ) -> Result<Rewound, FileError> {
-        let Some(store) = &self.extras.backups.destination else {
+/// The rewind of one database.
+pub(super) struct Rewind<'a> {
+    pub(super) database: &'a DatabaseService,
+    pub(super) backups: &'a Backups,
+}
+
+impl Rewind<'_> {
+    pub(super) async fn run(&self, options: RewindOptions) -> Result<Rewound, FileError> {
+        let Some(root) = &self.backups.destination else {
             return Err(FileError::Input(NO_BACKUP.to_owned()));
+        };
+        let store = &match self.database.member.binding().id {
+            DatabaseId::DEFAULT => root.clone(),
+            id => database_store(&**root, id.0).map_err(backup_error)?,
         };
         let selected = self.select_state(store, options.target).await;
         let (plan, mut rewound) = selected.map_err(backup_error)?;
@@ -80,7 +89,7 @@ impl NodeService {
     ) -> Result<(LogIndex, Txid), FileError> {
         let loads = &self.database.loads;
         let replacer = loads.start_replacement().await?;
-        let restored = restore(store.clone(), plan, replacer.scratch_path()?).await;
+        let restored = restore(store.clone(), plan, loads.scratch_path()?).await;
         let restored = restored.map_err(backup_error)?;
         let mut verified = BTreeSet::new();
         for _ in 0..ATTEMPTS {
@@ -132,14 +141,14 @@ impl NodeService {
         };
         let applied = self.database.storage.store().committed();
         let index = LogIndex(applied.position.map_or(0, |position| position.index));
-        let stored = self.extras.backups.wait_until_stored(index, wait_max);
+        let stored = self.backups.wait_until_stored(index, wait_max);
         stored.await.map_err(|error| not_stored(&error))?;
         let newest = Provenance::read(store).await;
         let newest = newest.map_err(|error| not_stored(&error))?.stamp;
         let (txid, stamp) =
             newest.ok_or_else(|| not_stored(&"no cluster wrote the newest file"))?;
         // The leader has reported on its own destination, which may not be this node's.
-        let cluster = self.peers.member.membership().borrow().id;
+        let cluster = self.database.member.membership().borrow().id;
         let is_newer = stamp.cluster == cluster.0 && stamp.index >= index.0;
         if !is_newer && stamp.checksum != applied.checksum.0 {
             return Err(not_stored(&format_args!(
@@ -158,7 +167,7 @@ impl NodeService {
         load: LogIndex,
         wait_max: Duration,
     ) -> Result<Txid, FileError> {
-        let stored = self.extras.backups.wait_until_stored(load, wait_max);
+        let stored = self.backups.wait_until_stored(load, wait_max);
         stored.await.map_err(failed)?;
         let goal = Goal::at_log_index(&**store, load.0.saturating_sub(1)).await;
         let plan = Plan::find(store, goal.map_err(failed)?).await;

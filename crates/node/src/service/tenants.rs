@@ -6,6 +6,7 @@
 use super::database::DatabaseService;
 use super::factory::DatabaseFactory;
 use crate::QUERY_WAIT_MAX;
+use crate::backup::Backups;
 use crate::peer::Peers;
 use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId, ReadBound, ReadError, ReadLevel};
@@ -25,6 +26,7 @@ struct Open {
 pub(crate) struct Tenants {
     pub(super) peers: Peers,
     pub(super) default: Arc<DatabaseService>,
+    pub(super) backups: Arc<Backups>,
     factory: DatabaseFactory,
     open: Mutex<Open>,
 }
@@ -33,11 +35,13 @@ impl Tenants {
     pub(crate) fn new(
         peers: Peers,
         default: Arc<DatabaseService>,
+        backups: Arc<Backups>,
         factory: DatabaseFactory,
     ) -> Arc<Self> {
         Arc::new(Self {
             peers,
             default,
+            backups,
             factory,
             open: Mutex::default(),
         })

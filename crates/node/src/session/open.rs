@@ -95,7 +95,7 @@ impl SessionOpener {
         options: &SessionOptions,
         concurrency: Concurrency,
     ) -> Result<SessionId, SessionError> {
-        let slot = self.registry.reserve()?;
+        let slot = self.registry.reserve(self.peers.member.binding().id)?;
         let options = SessionOptions {
             idle_max: options.idle_max.min(SESSION_MAX),
             total_max: options.total_max.min(SESSION_MAX),
@@ -121,7 +121,10 @@ impl SessionOpener {
         wait: Option<WriterWait>,
     ) -> Result<SessionId, SessionError> {
         let name = wait.as_ref().and_then(|wait| wait.attempt_of);
-        if let Some(earlier) = name.and_then(|name| self.registry.writer_named(name)) {
+        if let Some(earlier) = name.and_then(|name| {
+            self.registry
+                .writer_named(self.peers.member.binding().id, name)
+        }) {
             self.registry.rollback(earlier).await.or_else(|error| {
                 // The session has ended in some other way, so it doesn't hold the writer either.
                 let has_ended = matches!(error, SessionError::Ended(_) | SessionError::NotFound);

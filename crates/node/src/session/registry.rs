@@ -10,7 +10,7 @@ use super::SESSIONS_MAX;
 use super::dedup::CallDedup;
 use super::task::{CALLS_MAX, Call, SessionTask};
 use super::transaction::Transaction;
-use sqlrep_core::{Cancellation, IdempotencyKey, NodeId, WriteError};
+use sqlrep_core::{Cancellation, DatabaseId, IdempotencyKey, NodeId, WriteError};
 use sqlrep_env::{Env, Moment};
 use sqlrep_service::{CallNumber, Committed, End, SessionError, SessionId, SessionOptions};
 use sqlrep_sql::{Reply, Request};
@@ -40,6 +40,7 @@ pub(crate) struct Counts {
 #[derive(Clone)]
 pub(crate) struct OpenSession {
     pub(crate) id: SessionId,
+    pub(crate) database: DatabaseId,
     pub(crate) since: Moment,
     pub(crate) holds_writer: Arc<AtomicBool>,
     pub(crate) cancellation: Cancellation,
@@ -54,9 +55,9 @@ struct State {
     opening: usize,
     ended: BTreeMap<SessionId, End>,
     order: VecDeque<(Moment, SessionId)>,
-    /// The session that most recently obtained the writer under a name. No earlier session can
-    /// still hold the writer.
-    named_writer: Option<(u128, SessionId)>,
+    /// For each database, the open session that most recently obtained the writer under a name. No
+    /// earlier session can still hold that writer.
+    named_writers: BTreeMap<DatabaseId, (u128, SessionId)>,
     opened: u64,
     counted: BTreeMap<&'static str, u64>,
 }
@@ -86,7 +87,7 @@ pub(crate) struct Registry {
 }
 
 /// A slot reserved for a session that is being opened.
-pub(super) struct Slot(Arc<Registry>);
+pub(super) struct Slot(Arc<Registry>, DatabaseId);
 
 impl Drop for Slot {
     fn drop(&mut self) {
@@ -125,7 +126,7 @@ impl Registry {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn reserve(self: &Arc<Self>) -> Result<Slot, SessionError> {
+    pub(super) fn reserve(self: &Arc<Self>, database: DatabaseId) -> Result<Slot, SessionError> {
         if *self.stopping.borrow() {
             return Err(WriteError::Stopped.into());
         }
@@ -135,7 +136,7 @@ impl Registry {
             return Err(SessionError::Full { limit });
         }
         state.opening += 1;
-        Ok(Slot(self.clone()))
+        Ok(Slot(self.clone(), database))
     }
 
     /// Starts the task of a new session in a reserved slot.
@@ -150,6 +151,7 @@ impl Registry {
         let (sender, calls) = mpsc::channel(CALLS_MAX);
         let shown = OpenSession {
             id,
+            database: slot.1,
             since: self.env.clock.now(),
             holds_writer: transaction.holds_writer(),
             cancellation: Cancellation::default(),
@@ -191,14 +193,16 @@ impl Registry {
 
     /// Records that the session `id` has obtained the writer, if its transaction has a name.
     pub(super) fn name_writer(&self, name: Option<u128>, id: SessionId) {
-        if let Some(name) = name {
-            self.state().named_writer = Some((name, id));
-        }
+        let mut state = self.state();
+        let database = state.open.get(&id).map(|(_, open)| open.database);
+        state
+            .named_writers
+            .extend(database.zip(name.map(|name| (name, id))));
     }
 
     /// Returns the session that may still hold the writer under `name`.
-    pub(super) fn writer_named(&self, name: u128) -> Option<SessionId> {
-        let (known, id) = self.state().named_writer?;
+    pub(super) fn writer_named(&self, database: DatabaseId, name: u128) -> Option<SessionId> {
+        let (known, id) = *self.state().named_writers.get(&database)?;
         (known == name).then_some(id)
     }
 
@@ -212,6 +216,7 @@ impl Registry {
         let now = self.env.clock.now();
         let mut state = self.state();
         state.open.remove(&id);
+        state.named_writers.retain(|_, (_, writer)| *writer != id);
         *state.counted.entry(end.word()).or_default() += 1;
         state.ended.insert(id, end);
         state.order.push_back((now, id));
@@ -302,6 +307,10 @@ impl Registry {
     pub(crate) fn open_sessions(&self) -> Vec<OpenSession> {
         let state = self.state();
         state.open.values().map(|(_, open)| open.clone()).collect()
+    }
+
+    pub(super) fn database_of(&self, id: SessionId) -> Option<DatabaseId> {
+        Some(self.state().open.get(&id)?.1.database)
     }
 
     /// Returns why a session has ended, if it has ended recently.

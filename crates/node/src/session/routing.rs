@@ -7,7 +7,7 @@ use crate::WRITE_WAIT_MAX;
 use crate::activity::Tracker;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionResponse};
 use async_trait::async_trait;
-use sqlrep_core::{NodeId, PeerError, WriteError};
+use sqlrep_core::{DatabaseId, NodeId, PeerError, WriteError};
 use sqlrep_env::Env;
 use sqlrep_service::{
     CallNumber, CommitName, Committed, FoundCommit, SESSION_MAX, Session, SessionError, SessionId,
@@ -19,23 +19,30 @@ use std::time::Duration;
 /// Extra time to wait for a response from a session's node, beyond the session's own timeout.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 
-/// Sends calls to local and remote sessions. Their IDs name a node, but no database. Only the
-/// outcome of a COMMIT has to be looked up in the session's database, which is that of `peers`.
+/// Sends calls to the local and remote sessions of one database. Their IDs name a node, but no
+/// database, so that node checks it. The outcome of a COMMIT is looked up through `peers`.
 #[derive(Clone)]
 pub(crate) struct SessionRouter {
     peers: Peers,
+    database: DatabaseId,
     pub(crate) tracker: Arc<Tracker>,
     /// The sessions that run on this node.
     pub(crate) registry: Arc<Registry>,
 }
 
 impl Registry {
-    /// Runs a call on a local session.
+    /// Runs a call on a local session of `database`.
     pub(crate) async fn call(
         &self,
+        database: DatabaseId,
         session: SessionId,
         call: SessionCall,
     ) -> Result<SessionResponse, SessionError> {
+        // A node that cleans up after a lost response knows only the session's secret.
+        let is_foreign = self.database_of(session).is_some_and(|own| own != database);
+        if is_foreign && !(call == SessionCall::Rollback && database == DatabaseId::DEFAULT) {
+            return Err(SessionError::NotFound);
+        }
         match call {
             SessionCall::Run(request) => self
                 .run(session, request, None)
@@ -70,6 +77,7 @@ impl SessionRouter {
         let registry = Registry::new(peers.node, env);
         Self {
             peers,
+            database: DatabaseId::DEFAULT,
             tracker,
             registry,
         }
@@ -78,7 +86,16 @@ impl SessionRouter {
     /// Returns the router for the sessions of the database of `peers`.
     pub(crate) fn for_database(&self, peers: Peers) -> Self {
         Self {
+            database: peers.member.binding().id,
             peers,
+            ..self.clone()
+        }
+    }
+
+    /// Like [`for_database`](Self::for_database), for the calls that look up no COMMIT.
+    pub(crate) fn for_sessions_of(&self, database: DatabaseId) -> Self {
+        Self {
+            database,
             ..self.clone()
         }
     }
@@ -109,7 +126,7 @@ impl SessionRouter {
     ) -> Result<SessionResponse, SessionError> {
         let owner = session.owner();
         if owner == self.peers.node {
-            return self.registry.call(session, call).await;
+            return self.registry.call(self.database, session, call).await;
         }
         let wait_max = match call {
             SessionCall::Run(_) | SessionCall::RunOnce(..) => SESSION_MAX,
@@ -119,8 +136,15 @@ impl SessionRouter {
             | SessionCall::CommitNamed(_)
             | SessionCall::Rollback => WRITE_WAIT_MAX + SESSION_MAX,
         };
-        self.call_peer(owner, &PeerRequest::Session { session, call }, wait_max)
-            .await
+        let request = match self.database {
+            DatabaseId::DEFAULT => PeerRequest::Session { session, call },
+            database => PeerRequest::SessionIn {
+                database,
+                session,
+                call,
+            },
+        };
+        self.call_peer(owner, &request, wait_max).await
     }
 
     pub(crate) async fn run(

@@ -17,4 +17,6 @@ mod stored;
 pub use cluster::{ClusterSettings, Difference};
 pub(crate) use initial_data::{Candidate, Phase, Record};
 pub(crate) use shared::SharedSettings;
-pub(crate) use stored::{SWITCHES, StoredSettings, TENANT_RULES, Values, is_switch, switch_rules};
+pub(crate) use stored::{
+    DATABASES, DEFAULT_ALIASES, SWITCHES, StoredSettings, TENANT_RULES, Values, switch_rules,
+};

@@ -22,7 +22,11 @@ const DRIVER_FOREIGN_KEYS: &str = "driver_foreign_keys";
 const PIPELINED: &str = "pipelined_transactions";
 const CHANGE_FEED: &str = "change_feed";
 const VOTERS: &str = "voters";
-const DATABASES: &str = "databases";
+pub(crate) const DATABASES: &str = "databases";
+pub(crate) const DEFAULT_ALIASES: &str = "default_aliases";
+
+/// Maximum length of the list of aliases.
+const ALIASES_BYTES_MAX: usize = 4096;
 
 /// The rules of the first release that supports further databases.
 pub(crate) const TENANT_RULES: Rules = Rules::V8;
@@ -31,19 +35,15 @@ pub(crate) const TENANT_RULES: Rules = Rules::V8;
 pub(crate) type Values = BTreeMap<String, String>;
 
 /// The changeable settings that select a behavior, as opposed to a limit.
-pub(crate) const SWITCHES: [&str; 6] = [
+pub(crate) const SWITCHES: [&str; 7] = [
     FOREIGN_KEYS,
     WRITERS_WAIT,
     DRIVER_FOREIGN_KEYS,
     PIPELINED,
     CHANGE_FEED,
     VOTERS,
+    DATABASES,
 ];
-
-/// Returns whether `name` is one of the [`SWITCHES`], or the switch that can't be set by name.
-pub(crate) fn is_switch(name: &str) -> bool {
-    SWITCHES.contains(&name) || name == DATABASES
-}
 
 /// Returns the rules that every member must support before `name`, which is one of the
 /// [`SWITCHES`], can change.
@@ -85,10 +85,13 @@ pub(crate) struct StoredSettings {
     /// The number of voters that the leader maintains. With 0, only operators change roles.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) voters: u8,
-    /// Whether the cluster may have further databases. It is listed only while it is on, and only
-    /// [`Catalog::enable`](sqlrep_service::catalog::Catalog::enable) turns it on.
+    /// Whether the cluster may have further databases. It can't be turned off.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(crate) databases: bool,
+    /// The names under which dqlite's clients reach the default database, separated by commas. They
+    /// matter only while `databases` is on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) default_aliases: String,
     /// The progress of loading the initial data. Users can neither see nor change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_data: Option<Record>,
@@ -152,7 +155,7 @@ impl StoredSettings {
         let switches = self.added_switches();
         all.extend(switches.map(|(name, on)| (name.to_owned(), on.to_string())));
         all.insert(VOTERS.to_owned(), self.voters.to_string());
-        all.retain(|name, _| self.databases || name != DATABASES);
+        all.insert(DEFAULT_ALIASES.to_owned(), self.default_aliases.clone());
         all
     }
 
@@ -171,7 +174,8 @@ impl StoredSettings {
         let driver_foreign_keys = switch(DRIVER_FOREIGN_KEYS, self.driver_foreign_keys)?;
         let pipelined_transactions = switch(PIPELINED, self.pipelined_transactions)?;
         let change_feed = switch(CHANGE_FEED, self.change_feed)?;
-        if switch(DATABASES, self.databases)? != self.databases {
+        let databases = switch(DATABASES, self.databases)?;
+        if self.databases && !databases {
             return Err(NodeError::refused(format!(
                 "{DATABASES} can't be turned off"
             )));
@@ -180,7 +184,7 @@ impl StoredSettings {
             Some(text) => parse_write_memory(&text)?,
             None => self.write_memory_bytes_max,
         };
-        let voters = values.remove(VOTERS);
+        let (voters, aliases) = (values.remove(VOTERS), values.remove(DEFAULT_ALIASES));
         Ok(Self {
             voters: voters.map_or(Ok(self.voters), |text| parse_voters(&text))?,
             base: self.base.with(&values)?,
@@ -189,7 +193,8 @@ impl StoredSettings {
             driver_foreign_keys,
             pipelined_transactions,
             change_feed,
-            databases: self.databases,
+            databases,
+            default_aliases: aliases.map_or(Ok(self.default_aliases.clone()), check_aliases)?,
             initial_data: self.initial_data.clone(),
         })
     }
@@ -239,6 +244,16 @@ impl StoredSettings {
 fn parse_switch(name: &str, text: &str) -> Result<bool, NodeError> {
     text.parse()
         .map_err(|_| NodeError::refused(format!("invalid {name} {text:?}: expected true or false")))
+}
+
+fn check_aliases(text: String) -> Result<String, NodeError> {
+    match text.len() <= ALIASES_BYTES_MAX && !text.contains(char::is_control) {
+        true => Ok(text),
+        false => Err(NodeError::refused(format!(
+            "invalid {DEFAULT_ALIASES}: expected names separated by commas, with at most \
+             {ALIASES_BYTES_MAX} bytes and no control characters"
+        ))),
+    }
 }
 
 fn parse_voters(text: &str) -> Result<u8, NodeError> {

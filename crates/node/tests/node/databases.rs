@@ -2,6 +2,7 @@
 
 use crate::files::Upload;
 use crate::maintenance::{builder, start};
+use crate::simulated::databases::enable;
 use sqlrep_node::{Mode, Node};
 use sqlrep_service::{BackupFormat, BackupOptions, LoadOptions, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Request, Value};
@@ -36,7 +37,7 @@ async fn assert_number(nodes: &[Node], name: &str, sql: &str, expected: i64) {
 }
 
 async fn create(node: &Node, names: &[&str]) {
-    node.catalog().enable().await.unwrap();
+    enable(node).await.unwrap();
     execute(node, "default", "CREATE TABLE t (x)").await;
     for name in names {
         node.catalog().fork("default", name).await.unwrap();

@@ -116,6 +116,9 @@ impl Store {
                 let mut tenants = self.shared.tenants.state();
                 self.assert_current(&tenants, id);
                 tenants.record(id, Some(generation.clone()));
+                if let Some(observer) = self.shared.tenants.observer.get() {
+                    observer.loaded(id, &generation.state().committed);
+                }
                 self.set_live(generation);
                 return Ok(());
             }
@@ -138,7 +141,10 @@ impl Store {
         let index = generation.state().durable.position.map_or(0, |at| at.index);
         let mut tenants = shared.tenants.state();
         match rows {
-            Some(rows) => tenants.replace(rows),
+            Some(rows) => {
+                tenants.replace(rows);
+                (shared.tenants.observer.get()).inspect(|observer| observer.replaced_all());
+            }
             None => tenants.close_entry(index, true),
         }
         // Dropping the checkpoint stores it in the generation, where the next one resumes it.

@@ -330,7 +330,8 @@ impl Store {
             return tenants.finish(&live, finish);
         };
         self.assert_current(&tenants, id);
-        let end = live.finish(finish, false)?;
+        let observer = self.shared.tenants.observer.get();
+        let end = live.finish(finish, false, observer.map(|it| (id, &**it)))?;
         tenants.record(id, Some(live));
         Ok(end)
     }

@@ -2,8 +2,8 @@
 
 use super::Store;
 use crate::install::unexpected;
-use crate::tenants::{self, State, TenantPins, TenantState};
-use crate::{InstallEnd, Installer, Pin, PinKind, StoreError};
+use crate::tenants::{self, State, TenantLimits, TenantObserver, TenantPins, TenantState};
+use crate::{InstallEnd, Installer, PageCount, Pin, PinKind, StoreError, lock};
 use sqlrep_env::Executor;
 use std::sync::{Arc, RwLock, Weak};
 
@@ -47,6 +47,29 @@ impl Store {
     #[must_use]
     pub const fn tenant_id(&self) -> Option<u64> {
         self.tenant
+    }
+
+    /// Sets the observer of all tenants. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn observe_tenants(&self, observer: Arc<dyn TenantObserver>) {
+        self.shared.tenants.observer.get_or_init(|| observer);
+    }
+
+    /// Replaces the size limits of all tenants.
+    #[doc(hidden)]
+    pub fn limit_tenants(&self, limits: TenantLimits) {
+        *lock(&self.shared.tenants.limits) = Some(limits);
+    }
+
+    /// Returns this database's size limit in bytes if a change from `before` to `after` pages
+    /// violates it. A database above its limit can still change as long as it doesn't grow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exceeded_limit(&self, before: PageCount, after: PageCount) -> Option<u64> {
+        let id = self.tenant.filter(|_| after.0 > before.0)?;
+        let bytes_max = lock(&self.shared.tenants.limits).as_ref()?(id);
+        let bytes = u64::from(after.0) * u64::from(self.page_size().bytes());
+        (bytes_max > 0 && bytes > bytes_max).then_some(bytes_max)
     }
 
     /// Returns false for the stale store of a tenant.

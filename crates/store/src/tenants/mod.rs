@@ -23,9 +23,11 @@
 mod descriptors;
 mod files;
 pub(crate) mod manifest;
+mod observer;
 mod pins;
 
 pub(crate) use files::{DIRECTORY, FileSpace, TenantFiles, create_directory, file_names};
+pub use observer::{TenantLimits, TenantObserver};
 pub use pins::TenantPins;
 
 use crate::generation::Generation;
@@ -41,7 +43,7 @@ use pins::Pinned;
 use rpds::RedBlackTreeMapSync;
 use sqlrep_disk::Disk;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An applied state of a tenant.
@@ -144,6 +146,8 @@ pub(crate) struct State {
 pub(crate) struct Tenants {
     pub(crate) files: Arc<FileSpace>,
     state: Mutex<State>,
+    pub(crate) observer: OnceLock<Arc<dyn TenantObserver>>,
+    pub(crate) limits: Mutex<Option<TenantLimits>>,
 }
 
 impl Tenants {
@@ -165,7 +169,12 @@ impl Tenants {
             (name.id, Row { files, state })
         };
         let state = Mutex::new(State::at(listed.into_iter().map(row).collect()));
-        Ok(Arc::new(Self { files, state }))
+        Ok(Arc::new(Self {
+            files,
+            state,
+            observer: OnceLock::new(),
+            limits: Mutex::default(),
+        }))
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {
@@ -272,7 +281,7 @@ impl State {
         finish: Finish,
     ) -> Result<Arc<EntryEnd>, StoreError> {
         let (index, is_anchor) = (finish.position.index, finish.anchor && self.is_settled());
-        let end = root.finish(finish, is_anchor)?;
+        let end = root.finish(finish, is_anchor, None)?;
         self.close_entry(index, is_anchor);
         Ok(end)
     }

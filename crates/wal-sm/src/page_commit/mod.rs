@@ -156,6 +156,11 @@ impl PageEpoch {
                 "page {last} is beyond the end of the database"
             )));
         }
+        if let Some(bytes_max) = self.lead.replica.store().exceeded_limit(before, count) {
+            return Err(invalid(format!(
+                "the size limit of this database is {bytes_max} bytes"
+            )));
+        }
         // New pages count even if they weren't written, because they are replicated as zeros.
         let rewritten = pages.numbers().take_while(|page| *page <= before.0).count() as u64;
         let changed = rewritten + u64::from(count.0.saturating_sub(before.0));

@@ -6,6 +6,7 @@ use crate::WRITE_WAIT_MAX;
 use crate::files::failed;
 use crate::files::missing::log_missing_parts;
 use sqlrep_core::LogIndex;
+use sqlrep_replica::DatabaseChunks;
 use sqlrep_service::FileError;
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
@@ -28,21 +29,18 @@ impl Loads {
             _guard: self.lock.try_lock().map_err(|_| FileError::Busy)?,
         })
     }
-}
 
-impl Replacer<'_> {
     /// Returns an unused path in the directory for temporary files.
     pub(crate) fn scratch_path(&self) -> Result<PathBuf, FileError> {
-        Ok(self.loads.scratch.file()?.path()?.to_owned())
+        Ok(self.scratch.file()?.path()?.to_owned())
     }
 
-    /// Copies and validates a SQLite file. Then waits until this node has applied every write that
-    /// has been acknowledged.
-    pub(crate) async fn prepare(
+    /// Copies and validates a SQLite file, which can then become any database of the cluster.
+    pub(crate) async fn validate(
         &self,
         from: impl Read + Send + 'static,
     ) -> Result<Prepared, FileError> {
-        let (scratch, storage) = (self.loads.scratch.clone(), &self.loads.storage);
+        let (scratch, storage) = (self.scratch.clone(), &self.storage);
         let upload = Upload {
             file: scratch.file()?,
             bytes: 0,
@@ -54,9 +52,26 @@ impl Replacer<'_> {
             io::copy(&mut from, &mut upload.file.cursor()).map_err(failed)?;
             upload.into_file(&replica, mode)
         });
-        let ready = ready.await?;
+        ready.await.map(Prepared)
+    }
+}
+
+impl Prepared {
+    pub(crate) fn into_chunks(self) -> DatabaseChunks {
+        self.0.chunks
+    }
+}
+
+impl Replacer<'_> {
+    /// Validates a SQLite file. Then waits until this node has applied every write that has been
+    /// acknowledged.
+    pub(crate) async fn prepare(
+        &self,
+        from: impl Read + Send + 'static,
+    ) -> Result<Prepared, FileError> {
+        let prepared = self.loads.validate(from).await?;
         self.loads.catch_up().await?;
-        Ok(Prepared(ready))
+        Ok(prepared)
     }
 
     /// Replaces the cluster's database. With `base`, fails with [`FileError::Conflict`] unless the
@@ -67,6 +82,7 @@ impl Replacer<'_> {
         base: Option<u64>,
     ) -> Result<LogIndex, FileError> {
         let loads = self.loads;
+        loads.check_size(&ready.chunks)?;
         let entry = Box::pin(loads.replicator.replicate(ready.chunks, base)).await?;
         log_missing_parts(&loads.member, &loads.storage.replica, entry.index).await;
         Ok(entry.index)

@@ -63,7 +63,7 @@ impl Fixture {
             running: self.running.clone(),
         };
         let options = SessionOptions::new(Begin::Deferred);
-        let slot = self.registry.reserve().unwrap();
+        let slot = self.registry.reserve(DatabaseId::DEFAULT).unwrap();
         self.registry.spawn(slot, Box::new(transaction), &options)
     }
 
@@ -142,16 +142,16 @@ async fn full_call_queue_rejects_calls_but_keeps_the_session() {
 async fn session_limit_includes_sessions_being_opened() {
     let fixture = Fixture::new();
     let mut slots: Vec<_> = (0..SESSIONS_MAX)
-        .map(|_| fixture.registry.reserve().unwrap())
+        .map(|_| fixture.registry.reserve(DatabaseId::DEFAULT).unwrap())
         .collect();
     let limit = SESSIONS_MAX;
-    let rejected = fixture.registry.reserve().err();
+    let rejected = fixture.registry.reserve(DatabaseId::DEFAULT).err();
     assert_eq!(rejected, Some(SessionError::Full { limit }));
     slots.pop();
     fixture.open();
-    assert!(fixture.registry.reserve().is_err());
+    assert!(fixture.registry.reserve(DatabaseId::DEFAULT).is_err());
     slots.clear();
-    assert!(fixture.registry.reserve().is_ok());
+    assert!(fixture.registry.reserve(DatabaseId::DEFAULT).is_ok());
 }
 
 #[tokio::test(start_paused = true)]

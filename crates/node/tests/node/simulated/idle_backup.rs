@@ -1,111 +1,14 @@
 //! The requests that the continuous backup of an idle cluster sends, and its status.
 
+use super::memory_store::{MemoryStore, default_backup};
 use super::mode::select;
 use super::sessions::leader;
 use super::world::{LIMIT, World, simulated, write};
-use async_trait::async_trait;
-use bytes::Bytes;
-use sqlrep_backup::{BackupError, Content, FileId, Level, Levels, Store, StoredFile};
-use sqlrep_node::{ContinuousBackup, Mode};
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use sqlrep_backup::{Level, Store};
+use sqlrep_node::Mode;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-
-#[derive(Debug, Default)]
-struct Contents {
-    files: BTreeMap<FileId, (i64, Bytes)>,
-    notes: BTreeMap<String, Option<Bytes>>,
-    /// Number of listings and uploads.
-    billed: u32,
-}
-
-#[derive(Debug, Default)]
-struct MemoryStore(Mutex<Contents>);
-
-impl MemoryStore {
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap()
-    }
-
-    fn bill(&self) -> MutexGuard<'_, Contents> {
-        let mut contents = self.contents();
-        contents.billed += 1;
-        contents
-    }
-}
-
-#[async_trait]
-impl Store for MemoryStore {
-    fn name(&self) -> String {
-        "memory".to_owned()
-    }
-
-    fn is_inline(&self) -> bool {
-        true
-    }
-
-    async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        let contents = self.bill();
-        let files = contents.files.iter().filter(|(id, _)| id.level == level);
-        let files = files.map(|(id, (unix_ms, bytes))| StoredFile {
-            id: *id,
-            bytes: bytes.len() as u64,
-            unix_ms: *unix_ms,
-        });
-        Ok(files.collect())
-    }
-
-    async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        let found = self.contents().files.get(&file).cloned();
-        let (_, bytes) = found.ok_or_else(|| BackupError::Store {
-            place: self.name(),
-            source: "no such file".into(),
-        })?;
-        let clamp = |at| usize::try_from(at).unwrap().min(bytes.len());
-        Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
-    }
-
-    async fn put(
-        &self,
-        file: FileId,
-        unix_ms: i64,
-        mut from: Content,
-    ) -> Result<bool, BackupError> {
-        let mut bytes = Vec::new();
-        while let Some(chunk) = from.next().await.unwrap() {
-            bytes.extend_from_slice(&chunk);
-        }
-        let files = &mut self.bill().files;
-        let is_new = !files.contains_key(&file);
-        files.entry(file).or_insert((unix_ms, bytes.into()));
-        Ok(is_new)
-    }
-
-    async fn delete(&self, file: FileId) -> Result<(), BackupError> {
-        self.contents().files.remove(&file);
-        Ok(())
-    }
-
-    async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        Ok(self.contents().notes.get(name).cloned().flatten())
-    }
-
-    async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
-        self.bill().notes.insert(name.to_owned(), text);
-        Ok(())
-    }
-}
-
-fn default_backup(store: Arc<MemoryStore>) -> ContinuousBackup {
-    ContinuousBackup {
-        store,
-        interval: Duration::from_secs(1),
-        levels: Levels::default(),
-        prove: Some(Duration::from_secs(24 * 3600)),
-    }
-}
 
 #[test]
 fn a_failover_is_not_reported_as_a_failing_backup() {

@@ -7,7 +7,7 @@
 mod activity;
 mod changes;
 mod crash;
-mod databases;
+pub(crate) mod databases;
 mod determinism;
 mod disk_full;
 mod divergence;
@@ -17,6 +17,7 @@ mod idle_backup;
 mod internal_error;
 mod locking_transactions;
 mod lost_log;
+mod memory_store;
 mod mode;
 mod optimistic_transactions;
 mod pages;

@@ -1,6 +1,8 @@
 //! Creating, finding, renaming, forking and deleting databases.
 
-use super::{assert_equal, at_level, catalog, fill, insert, open, start, sum, sum_at, try_write};
+use super::{
+    assert_equal, at_level, catalog, enable, fill, insert, open, start, sum, sum_at, try_write,
+};
 use crate::simulated::mode::test_in_both_modes;
 use crate::simulated::sessions::{leader, request_of};
 use crate::simulated::world::{World, simulated};
@@ -67,14 +69,13 @@ fn further_databases_need_the_switch_which_stays_on() {
                 .await;
             changed.unwrap_err().to_string()
         };
-        assert!(set("true").await.contains("unknown cluster setting"));
-        catalog(&nodes[0]).enable().await.unwrap();
+        enable(&nodes[0]).await.unwrap();
         catalog(&nodes[1]).create("a").await.unwrap();
         assert!(set("false").await.contains("can't be turned off"));
 
         let mut world = World::new(3);
         world.rules_max = Rules::V7;
-        let error = catalog(&world.ready().await[0]).enable().await.unwrap_err();
+        let error = enable(&world.ready().await[0]).await.unwrap_err();
         assert!(error.to_string().contains("earlier release"), "{error}");
     });
 }

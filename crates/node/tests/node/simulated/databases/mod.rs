@@ -1,6 +1,8 @@
 //! Several databases in one cluster.
 
+mod backups;
 mod catalog;
+mod limits;
 mod races;
 mod storage;
 mod writers;
@@ -29,7 +31,7 @@ async fn open(node: &Node, name: &str) -> Handle {
 /// Starts a cluster in which each of `names` is a database with the table `t`.
 async fn start(world: &mut World, names: &[&str]) -> Vec<Node> {
     let nodes = world.ready().await;
-    catalog(&nodes[0]).enable().await.unwrap();
+    enable(&nodes[0]).await.unwrap();
     for name in names {
         if *name != "default" {
             catalog(&nodes[0]).create(name).await.unwrap();
@@ -94,4 +96,13 @@ async fn assert_equal(nodes: &[Node]) {
         checksums[0].is_some() && checksums.iter().all(|it| *it == checksums[0]),
         "{comparison:?}"
     );
+}
+
+pub(crate) async fn enable(node: &Node) -> Result<(), sqlrep_service::AdminError> {
+    let values = [("databases".to_owned(), "true".to_owned())].into();
+    let wait_max = std::time::Duration::from_secs(30);
+    node.admin()
+        .change_settings(values, wait_max)
+        .await
+        .map(drop)
 }

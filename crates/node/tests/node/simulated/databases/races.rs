@@ -1,7 +1,9 @@
-//! Races writes and changes of the catalog with power losses, partitions, checkpoints and
-//! snapshots.
+//! Races writes and changes of the catalog with power losses, partitions, checkpoints,
+//! snapshots and an unreliable backup.
 
+use super::backups::{back_up, restore_all};
 use super::{assert_equal, at_level, catalog, open, start, write};
+use crate::simulated::memory_store::{MemoryStore, default_backup};
 use crate::simulated::mode::test_in_both_modes;
 use crate::simulated::sessions::{integers, request_of};
 use crate::simulated::world::{LIMIT, World, simulated};
@@ -31,6 +33,7 @@ struct Race {
     random: SimulatedEntropy,
     admins: RefCell<Vec<Arc<dyn Admin>>>,
     ledger: RefCell<Ledger>,
+    backup: Arc<MemoryStore>,
     next: Cell<i64>,
     is_over: Cell<bool>,
 }
@@ -127,6 +130,49 @@ impl Race {
         }
     }
 
+    /// Checks that the backup has every write that preceded an index which counts as backed up.
+    async fn run_auditor(&self) {
+        while !self.is_over.get() {
+            self.pause(2000).await;
+            let (admin, written) = (self.admin(), self.ledger.borrow().acknowledged.clone());
+            let stored = async {
+                admin.catalog()?.list().await.ok()?;
+                admin
+                    .backed_up(admin.applied_index()?, Duration::from_secs(5))
+                    .await
+                    .ok()
+            };
+            if timeout(LIMIT, stored).await.ok().flatten().is_some() {
+                let all = restore_all(&self.backup).await;
+                let stored = BTreeSet::from_iter(all.into_iter().flat_map(|it| it.3));
+                assert_eq!(written.keys().find(|x| !stored.contains(x)), None);
+            }
+        }
+    }
+
+    /// Checks that the backup has exactly the cluster's live databases.
+    async fn check_backup(&self, node: &Node) {
+        self.backup.contents().lost_responses = 0;
+        back_up(node).await;
+        let mut expected = Vec::new();
+        for database in catalog(node).list().await.unwrap() {
+            if database.deleted_ms.is_none() {
+                let (select, level) = (
+                    Request::query("SELECT x FROM t"),
+                    at_level(ReadLevel::Linearizable),
+                );
+                let rows = open(node, &database.name).await.query(select, level).await;
+                let values = integers(&rows.unwrap().reply).concat();
+                expected.push((database.name, database.id.0, true, values));
+            }
+        }
+        let mut stored = restore_all(&self.backup).await;
+        stored.retain(|it| it.2);
+        stored.sort();
+        expected.sort();
+        assert_eq!(stored, expected);
+    }
+
     async fn run_faults(&self, world: &mut World, nodes: &mut Vec<Node>) {
         for _ in 0..8 {
             self.pause(1500).await;
@@ -215,6 +261,12 @@ async fn race(seed: u64) {
         // The nodes differ in what they spill.
         options.version_bytes_max = (128 << 10) << (2 * id);
     };
+    let backup = Arc::new(MemoryStore::default());
+    let options = world.backup.insert(default_backup(backup.clone()));
+    options.levels.merge = [2, 5].map(Duration::from_secs).into();
+    options.levels.snapshot = Duration::from_secs(11);
+    backup.contents().upload_time = Duration::from_millis(seed % 4 * 40);
+    backup.contents().lost_responses = [0, 13, 101][seed as usize % 3];
     let mut nodes = start(&mut world, &["default", "template"]).await;
     write(&nodes[0], "template", "CREATE INDEX i ON t (x)").await;
     for name in &NAMES[1..] {
@@ -224,6 +276,7 @@ async fn race(seed: u64) {
         random: SimulatedEntropy::new(seed),
         admins: RefCell::new(nodes.iter().map(Node::admin).collect()),
         ledger: RefCell::default(),
+        backup,
         next: Cell::new(1),
         is_over: Cell::new(false),
     };
@@ -231,6 +284,7 @@ async fn race(seed: u64) {
         biased;
         join_all((0..5).map(|_| race.run_client())),
         join_all(NAMES[2..].iter().map(|name| race.run_operator(name))),
+        race.run_auditor(),
         race.run_faults(&mut world, &mut nodes),
     );
     for node in &nodes {
@@ -238,6 +292,7 @@ async fn race(seed: u64) {
     }
     race.check(&nodes).await;
     assert_equal(&nodes).await;
+    race.check_backup(&nodes[2]).await;
 }
 
 /// `SQLREP_TEST_SEEDS` selects more seeds than the usual six.

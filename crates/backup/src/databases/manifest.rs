@@ -1,0 +1,128 @@
+//! The contents of the manifest.
+
+use crate::stamp::Stamp;
+use sqlrep_ltx::{Header, PageSize, Txid};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::Xxh3;
+
+/// The further databases of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Manifest {
+    /// The databases by ID.
+    pub databases: BTreeMap<u64, Listed>,
+    /// The cluster settings that a restore needs, and the writer's own values, by name.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl Manifest {
+    /// Returns the databases that are neither deleted nor purged.
+    pub fn live(&self) -> impl Iterator<Item = &Listed> {
+        self.databases.values().filter(|row| row.is_live())
+    }
+
+    /// Returns the live database with this name.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<&Listed> {
+        self.live().find(|row| row.name == name)
+    }
+}
+
+/// A row of the manifest. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listed {
+    /// The ID, which names the database's backup.
+    pub id: u64,
+    /// The database's last name.
+    pub name: String,
+    /// The size limit, or 0 for none.
+    pub bytes_max: u64,
+    /// The time of the deletion.
+    pub deleted_ms: Option<i64>,
+    /// The time at which the cluster was first seen without the database.
+    pub purged_ms: Option<i64>,
+    /// The newest stored state, or `None` if the database is empty.
+    pub upload: Option<Upload>,
+    /// The time of the next compaction, snapshot or deletion, if one is outstanding.
+    pub due_ms: Option<i64>,
+}
+
+impl Listed {
+    /// Returns whether the database has its name.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        self.deleted_ms.is_none() && self.purged_ms.is_none()
+    }
+
+    /// Returns the checksum of the stored state, which is 0 for an empty database.
+    #[must_use]
+    pub fn checksum(&self) -> u64 {
+        self.upload.map_or(0, |upload| upload.stamp.checksum)
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        match self.is_live() {
+            true => digest(self.id, &self.name, self.bytes_max, self.checksum()),
+            false => 0,
+        }
+    }
+}
+
+/// Returns a live database's share of the checksum of all further databases, which is the XOR of
+/// the shares.
+#[must_use]
+pub fn digest(id: u64, name: &str, bytes_max: u64, checksum: u64) -> u64 {
+    let mut hash = Xxh3::new();
+    hash.update(
+        [id, bytes_max, checksum]
+            .map(u64::to_le_bytes)
+            .as_flattened(),
+    );
+    hash.update(name.as_bytes());
+    hash.digest()
+}
+
+/// What a writer must know about the newest file of a backup in order to continue it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Upload {
+    /// The last transaction.
+    pub txid: Txid,
+    /// The cluster's state after that transaction.
+    pub stamp: Stamp,
+    /// The page size.
+    pub page_size: PageSize,
+    /// Number of pages in the database.
+    pub pages: u32,
+    /// The time of the transaction.
+    pub unix_ms: i64,
+}
+
+impl Upload {
+    /// Returns `None` unless a cluster wrote the file.
+    #[must_use]
+    pub fn of(header: &Header) -> Option<Self> {
+        Some(Self {
+            txid: header.max,
+            stamp: Stamp::of(header)?,
+            page_size: header.page_size,
+            pages: header.pages,
+            unix_ms: header.unix_ms,
+        })
+    }
+
+    /// Returns a header that stands for the file in a [`Writer`](crate::Writer).
+    #[must_use]
+    pub fn header(self) -> Header {
+        let origin = self.stamp.origin();
+        Header {
+            node: origin.node,
+            reserved: origin.reserved,
+            ..Header::new(
+                self.page_size,
+                self.pages,
+                self.txid,
+                self.txid,
+                self.unix_ms,
+            )
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The backups of a cluster's further databases. This module is internal to sqlrep.
+//!
+//! ```text
+//!   DESTINATION/              the default database, the lease and the owner
+//!   DESTINATION/dbs/ID/       one ordinary backup for each further database
+//!   DESTINATION/dbs/catalog/  the manifest: the ordinary backup of a SQLite file that lists them
+//! ```
+//!
+//! Because the manifest is a backup like the others, it is encrypted, compacted and restored to a
+//! point in time by the same code.
+//!
+//! Invariant: the manifest names a transaction only after its file is stored.
+
+mod manifest;
+mod manifest_file;
+mod manifest_writer;
+mod upkeep;
+
+pub use manifest::{Listed, Manifest, Upload, digest};
+pub use manifest_writer::ManifestWriter;
+pub use upkeep::{Need, Upkeep, delete_all, maintain, resume};
+
+use crate::error::BackupError;
+use crate::owner::Provenance;
+use crate::plan::{Goal, Plan, list_uploads};
+use crate::stamp::Stamp;
+use crate::store::Store;
+use sqlrep_env::Clock;
+use sqlrep_ltx::Txid;
+use std::sync::Arc;
+
+const MANIFEST_PATH: &str = "dbs/catalog";
+
+/// Returns the path of a further database's backup, relative to the destination.
+#[must_use]
+pub fn database_path(id: u64) -> String {
+    format!("dbs/{id:016x}")
+}
+
+fn below(root: &dyn Store, path: &str) -> Result<Arc<dyn Store>, BackupError> {
+    root.below(path).ok_or_else(|| BackupError::Unknown {
+        what: format!(
+            "{} can't hold the backups of several databases",
+            root.name()
+        ),
+    })
+}
+
+/// Returns the backup of a further database at the destination `root`.
+///
+/// # Errors
+///
+/// Fails if the store is an application's own, which holds only one backup.
+pub fn database_store(root: &dyn Store, id: u64) -> Result<Arc<dyn Store>, BackupError> {
+    below(root, &database_path(id))
+}
+
+/// Returns the backup of the manifest at the destination `root`, if there is one.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, BackupError> {
+    match root.below(MANIFEST_PATH) {
+        Some(store) if !list_uploads(&*store).await?.is_empty() => Ok(Some(store)),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
+/// of the live databases.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn manifest_stamp(root: &dyn Store) -> Result<Option<(Txid, Stamp)>, BackupError> {
+    match find_manifest(root).await? {
+        Some(store) => Ok(Provenance::read(&store).await?.stamp),
+        None => Ok(None),
+    }
+}
+
+/// Returns the newest manifest, or the newest one from before a time in milliseconds since 1970.
+/// Returns `None` if the backup has no further databases.
+///
+/// # Errors
+///
+/// Fails if the manifest is damaged or doesn't reach back to that time, or if a request fails.
+pub async fn read_manifest(
+    root: &dyn Store,
+    before_ms: Option<i64>,
+    clock: Arc<dyn Clock>,
+) -> Result<Option<Manifest>, BackupError> {
+    let Some(store) = find_manifest(root).await? else {
+        return Ok(None);
+    };
+    let plan = Plan::find(&store, before_ms.map_or(Goal::Newest, Goal::Before)).await?;
+    let image = manifest_file::download(&store, plan, clock).await;
+    let image = image.map_err(|why| why.error)?;
+    Ok(Some(manifest_file::ManifestFile::open(&*store, &image)?.1))
+}
+
+/// Returns the database that had `name` at a time in milliseconds since 1970, or that has it in the
+/// newest manifest. If none had the name then, the one that has it now is used, because it may have
+/// been renamed.
+///
+/// # Errors
+///
+/// Fails if there is no such database, and otherwise as [`read_manifest`].
+pub async fn find_database(
+    root: &dyn Store,
+    name: &str,
+    before_ms: Option<i64>,
+    clock: Arc<dyn Clock>,
+) -> Result<Listed, BackupError> {
+    let unknown = |why: String| BackupError::Unknown {
+        what: format!("{}: {why}", root.name()),
+    };
+    let newest = read_manifest(root, None, clock.clone()).await?;
+    let newest =
+        newest.ok_or_else(|| unknown("the backup has only the default database".to_owned()))?;
+    let found = match before_ms {
+        None => newest.find(name).cloned(),
+        Some(_) => {
+            let then = read_manifest(root, before_ms, clock)
+                .await?
+                .unwrap_or_default();
+            let renamed = || then.databases.get(&newest.find(name)?.id);
+            then.find(name).or_else(renamed).cloned()
+        }
+    };
+    let was_deleted = newest.databases.values().any(|row| row.name == name);
+    found.ok_or_else(|| {
+        unknown(match before_ms {
+            Some(_) => format!("the backup has no database named {name:?} from before that time"),
+            None if was_deleted => {
+                format!("the database {name:?} was deleted; select a time before its deletion")
+            }
+            None => format!("the backup has no database named {name:?}"),
+        })
+    })
+}
+
+impl Listed {
+    /// Plans a restore of this database. Returns `None` if the database is empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backup can't reach `goal`, or if a request to the destination fails.
+    pub async fn plan(
+        &self,
+        root: &dyn Store,
+        goal: Goal,
+    ) -> Result<Option<(Arc<dyn Store>, Plan)>, BackupError> {
+        let Some(upload) = self.upload else {
+            return Ok(None);
+        };
+        let store = database_store(root, self.id)?;
+        // Only the manifest can show that the last files, or all of them, are lost.
+        let missing = |last: Txid| BackupError::Missing {
+            place: store.name(),
+            from: last.next(),
+            to: upload.txid,
+        };
+        match Plan::find(&store, goal).await {
+            Err(BackupError::Empty { .. }) => Err(missing(Txid(0))),
+            Ok(plan) if goal == Goal::Newest && plan.txid < upload.txid => Err(missing(plan.txid)),
+            plan => Ok(Some((store, plan?))),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The leader's uploads of the further databases, which share the default database's lease.
+//!
+//! ```text
+//!   TenantTracker ─► backlog ─► up to 16 uploads ─► manifest ─► the backed-up index
+//!                                   upkeep, when the manifest says that it is due ◄─┘
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. Nothing is written until the default database's chain belongs to this cluster. A cluster with
+//!    further databases therefore never has an empty default database.
+//! 2. An entry counts as backed up only when a stored manifest reflects it.
+//! 3. The manifest never lists a live database as empty because its first upload is outstanding.
+//! 4. A database that is unchanged, and whose files are all compacted, causes no request.
+//! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
+
+mod backlog;
+mod rows;
+mod upkeep;
+mod upload;
+mod uploader;
+
+use super::backups::LastNode;
+use super::manager::BackupManager;
+use super::status::Progress;
+use super::{BACKOFF_MAX, BACKOFF_MIN};
+use sqlrep_backup::BackupError;
+use sqlrep_backup::databases::find_manifest;
+use sqlrep_core::ClusterId;
+use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
+use tokio::sync::{Notify, SetOnce};
+use tokio::time::sleep;
+use upload::Raft;
+use uploader::Uploader;
+
+/// The connection between the upload loops of the default database and of the further ones.
+#[derive(Default)]
+pub(super) struct Further {
+    started: SetOnce<()>,
+    progress: Mutex<Progress>,
+    changed: Notify,
+}
+
+impl Further {
+    /// Lets the uploads begin (invariant 1).
+    pub(super) fn start(&self) {
+        // An error means that they have begun.
+        self.started.set(()).ok();
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        let progress = self.progress.lock();
+        progress.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Waits until the progress has changed.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    fn report(&self, new: Progress) {
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if *progress != new {
+            *progress = new;
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl BackupManager {
+    /// Keeps the backups of the further databases up to date, and retries after any error.
+    pub(super) async fn upload_databases(
+        &self,
+        cluster: ClusterId,
+        further: &Further,
+    ) -> Infallible {
+        further.started.wait().await;
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let attempt = async {
+                self.wait_for_databases().await?;
+                let mut uploader = Uploader::open(self, cluster, Raft::Running).await?;
+                uploader.run(further).await
+            };
+            let before = further.progress().index;
+            let Err::<Infallible, _>(error) = attempt.await;
+            let failing = Some(error.to_string());
+            let progress = further.progress();
+            if progress.index > before {
+                backoff = BACKOFF_MIN;
+            }
+            further.report(Progress {
+                failing,
+                ..progress
+            });
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Returns whether there is a manifest to maintain. That of a previous owner must be updated
+    /// too, or a restore would add its databases to this cluster's.
+    async fn needs_manifest(&self) -> Result<bool, BackupError> {
+        Ok(self.settings.get().databases || find_manifest(&*self.backup.store).await?.is_some())
+    }
+
+    async fn wait_for_databases(&self) -> Result<(), BackupError> {
+        let mut membership = self.member.membership();
+        if !self.needs_manifest().await? {
+            while !self.settings.get().databases {
+                if membership.changed().await.is_err() {
+                    // The node is shutting down.
+                    std::future::pending::<()>().await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the last changes after Raft has stopped.
+    pub(super) async fn finish_databases(
+        &self,
+        cluster: ClusterId,
+        last: LastNode,
+    ) -> Result<(), BackupError> {
+        if !self.needs_manifest().await? {
+            return Ok(());
+        }
+        let mut uploader = Uploader::open(self, cluster, Raft::Stopped).await?;
+        match uploader.is_behind_manifest() {
+            false => uploader.finish().await,
+            true if !last.was_leader => Ok(()),
+            true => Err(BackupError::Unknown {
+                what: format!("{} has newer data than this node", self.backup.store.name()),
+            }),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Keeps the manifest's rows in line with the catalog and with the uploads.
+
+use crate::backup::manager::BackupManager;
+use crate::settings::{DATABASES, DEFAULT_ALIASES};
+use sqlrep_backup::BackupError;
+use sqlrep_backup::databases::{Listed, ManifestWriter, Upload};
+use sqlrep_core::{Catalog, ClusterId, DatabaseId};
+use std::sync::Arc;
+
+/// The manifest's setting with the last entry that its names and limits reflect.
+const CATALOG_INDEX: &str = "catalog_index";
+
+/// Maximum time for which a change of the maintenance schedule alone isn't stored. Losing it only
+/// makes the next leader repeat a visit.
+const SCHEDULE_DELAY_MS: u64 = 60_000;
+
+pub(super) struct Rows {
+    manager: Arc<BackupManager>,
+    pub(super) writer: ManifestWriter,
+    /// The catalog that the rows follow, and an entry up to which it has all changes.
+    catalog: Option<(Catalog, u64)>,
+    /// Whether a restore would notice the changes that aren't stored yet.
+    is_outdated: bool,
+    pub(super) stored_ms: Option<i64>,
+}
+
+impl Rows {
+    pub(super) fn new(
+        manager: Arc<BackupManager>,
+        writer: ManifestWriter,
+        cluster: ClusterId,
+    ) -> Self {
+        Self {
+            is_outdated: writer
+                .stamp()
+                .is_none_or(|stamp| stamp.cluster != cluster.0),
+            manager,
+            writer,
+            catalog: None,
+            stored_ms: None,
+        }
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&Listed> {
+        self.writer.manifest().databases.get(&id)
+    }
+
+    /// Returns whether the catalog that the rows follow has this database.
+    pub(super) fn knows(&self, id: u64) -> bool {
+        (self.catalog.as_ref()).is_some_and(|it| it.0.get(DatabaseId(id)).is_some())
+    }
+
+    /// Returns the entry that gave a database its name, if the manifest doesn't list it yet.
+    pub(super) fn unlisted_since(&self, id: u64) -> Option<u64> {
+        let row = self.catalog.as_ref()?.0.get(DatabaseId(id))?;
+        self.get(id).is_none().then_some(row.binding.since.0)
+    }
+
+    /// Returns the last entry that the stored names and limits reflect.
+    pub(super) fn stored_catalog_index(&self) -> Option<u64> {
+        self.writer
+            .manifest()
+            .settings
+            .get(CATALOG_INDEX)?
+            .parse()
+            .ok()
+    }
+
+    /// Copies the catalog as of the entry `applied`, or of a later one.
+    pub(super) fn follow_catalog(&mut self, applied: u64) {
+        let catalog = self.manager.member.catalog().borrow().clone();
+        let old = self.catalog.replace((catalog.clone(), applied));
+        let settings = self.manager.settings.get();
+        self.is_outdated |= self
+            .writer
+            .set_setting(DATABASES, settings.databases.to_string());
+        self.is_outdated |=
+            (self.writer).set_setting(DEFAULT_ALIASES, settings.default_aliases.clone());
+        if old.is_some_and(|(old, _)| old.is_same(&catalog)) {
+            return;
+        }
+        let rows = catalog.live().chain(catalog.deleted());
+        let listed = self.writer.manifest().databases.keys().copied();
+        let purged = listed.filter(|id| catalog.get(DatabaseId(*id)).is_none());
+        let ids: Vec<u64> = rows.map(|row| row.binding.id.0).chain(purged).collect();
+        for id in ids {
+            self.update(id, self.get(id).and_then(|row| row.upload));
+        }
+    }
+
+    /// Records the newest file of a database, whose backup then needs a visit.
+    pub(super) fn record(&mut self, id: u64, upload: Option<Upload>) {
+        let before = self.get(id).and_then(|row| row.upload);
+        self.update(id, upload);
+        if upload.is_some() && upload != before {
+            let next = self
+                .manager
+                .backup
+                .levels
+                .next_visit_ms(self.manager.now_ms());
+            let due = self.get(id).and_then(|row| row.due_ms);
+            self.schedule(id, Some(due.map_or(next, |due| due.min(next))));
+        }
+    }
+
+    fn update(&mut self, id: u64, upload: Option<Upload>) {
+        let (old, now_ms) = (self.get(id).cloned(), self.manager.now_ms());
+        let current = self
+            .catalog
+            .as_ref()
+            .and_then(|it| it.0.get(DatabaseId(id)));
+        let new = match (current, old) {
+            (None, None) => return,
+            (None, Some(old)) => {
+                let purged_ms = old.purged_ms.unwrap_or(now_ms);
+                Listed {
+                    due_ms: old
+                        .due_ms
+                        .filter(|_| old.purged_ms.is_some())
+                        .or(Some(now_ms)),
+                    purged_ms: Some(purged_ms),
+                    upload,
+                    ..old
+                }
+            }
+            // A fork must not be restored as an empty database.
+            (Some(_), old)
+                if upload.is_none()
+                    && !old.as_ref().is_some_and(Listed::is_live)
+                    && self.manager.tenants.state(id).pages.0 > 0 =>
+            {
+                return;
+            }
+            (Some(row), old) => Listed {
+                id,
+                name: row.name.clone(),
+                bytes_max: row.bytes_max,
+                deleted_ms: row.deleted_ms.map(u64::cast_signed),
+                purged_ms: None,
+                upload,
+                due_ms: old.and_then(|old| old.due_ms),
+            },
+        };
+        self.is_outdated |= self.writer.set(id, Some(new));
+    }
+
+    /// Sets the time of a database's next visit.
+    pub(super) fn schedule(&mut self, id: u64, due_ms: Option<i64>) {
+        if let Some(row) = self.get(id).cloned() {
+            self.writer.set(id, Some(Listed { due_ms, ..row }));
+        }
+    }
+
+    /// Stores the manifest if that is needed. All changes up to `complete` must be in its rows.
+    pub(super) async fn store(
+        &mut self,
+        cluster: ClusterId,
+        complete: u64,
+    ) -> Result<(), BackupError> {
+        let now_ms = self.manager.now_ms();
+        let is_recent = |then: i64| then.abs_diff(now_ms) < SCHEDULE_DELAY_MS;
+        let is_due = self.writer.has_changed_rows() && !self.stored_ms.is_some_and(is_recent);
+        if self.is_outdated || is_due {
+            let applied = self.catalog.as_ref().map_or(0, |it| it.1);
+            self.writer.set_setting(CATALOG_INDEX, applied.to_string());
+            self.writer.store((cluster.0, complete), now_ms).await?;
+            (self.is_outdated, self.stored_ms) = (false, Some(now_ms));
+        }
+        Ok(())
+    }
+}

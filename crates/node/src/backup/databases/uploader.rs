@@ -1,0 +1,332 @@
+//! The loop that uploads the changed databases and then the manifest.
+
+use super::Further;
+use super::backlog::{Backlog, Care, Pending};
+use super::rows::Rows;
+use super::upkeep::Jobs;
+use super::upload::{Raft, TenantBackup};
+use crate::backup::authority::confirm_leadership;
+use crate::backup::manager::BackupManager;
+use crate::backup::status::Progress;
+use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
+use sqlrep_backup::databases::{ManifestWriter, Upload};
+use sqlrep_backup::{BackupError, Compactor};
+use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// Maximum number of concurrent uploads.
+const UPLOADS_MAX: usize = 16;
+
+/// Maximum time for which the manifest waits for uploads in progress.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+
+/// Minimum time between two looks for changes.
+const POLL_MIN: Duration = Duration::from_millis(5);
+
+/// Maximum time between two iterations of the loop, which also drives the maintenance.
+const TICK: Duration = Duration::from_secs(5);
+
+type Uploaded = (u64, Result<Option<Upload>, BackupError>);
+
+/// Why the loop continues.
+#[derive(PartialEq, Eq)]
+enum Wakeup {
+    Collect,
+    Continue,
+}
+
+pub(super) struct Uploader {
+    manager: Arc<BackupManager>,
+    cluster: ClusterId,
+    raft: Raft,
+    rows: Rows,
+    backlog: Backlog,
+    uploads: JoinSet<Uploaded>,
+    /// The last entry whose changes are all in the backlog or stored.
+    collected: u64,
+    /// Number of uploads that have failed since the last success.
+    failures: usize,
+    /// The time at which failed uploads are repeated, and the delay before the time after that.
+    retry: (Instant, Duration),
+}
+
+fn task_failed(error: JoinError) -> BackupError {
+    BackupError::Source {
+        source: error.into(),
+    }
+}
+
+impl Uploader {
+    /// Reads the manifest, and compares it with this node's databases.
+    pub(super) async fn open(
+        manager: &BackupManager,
+        cluster: ClusterId,
+        raft: Raft,
+    ) -> Result<Self, BackupError> {
+        let writer =
+            ManifestWriter::open(&*manager.backup.store, manager.env.clock.clone()).await?;
+        if raft == Raft::Running {
+            confirm_leadership(&manager.member, ReadLevel::Linearizable).await?;
+        }
+        let manager = Arc::new(manager.clone());
+        let mut uploader = Self {
+            rows: Rows::new(manager.clone(), writer, cluster),
+            manager,
+            cluster,
+            raft,
+            backlog: Backlog::default(),
+            uploads: JoinSet::new(),
+            collected: 0,
+            failures: 0,
+            retry: (Instant::now(), BACKOFF_MIN),
+        };
+        // The comparison covers these changes.
+        uploader.manager.tenants.take_changed();
+        uploader.compare();
+        Ok(uploader)
+    }
+
+    /// Returns whether the manifest reflects entries that this node hasn't applied.
+    pub(super) fn is_behind_manifest(&self) -> bool {
+        let is_own =
+            (self.rows.writer.stamp()).is_some_and(|stamp| stamp.cluster == self.cluster.0);
+        is_own && self.rows.stored_catalog_index() > Some(self.manager.applied_index())
+    }
+
+    /// Queues the databases whose backups may differ from their rows or from their states.
+    fn compare(&mut self) {
+        let stamp = self
+            .rows
+            .writer
+            .stamp()
+            .filter(|_| !self.is_behind_manifest());
+        let complete = stamp
+            .filter(|it| it.cluster == self.cluster.0)
+            .map(|it| it.index);
+        let catalog = self.manager.member.catalog().borrow().clone();
+        for id in catalog
+            .live()
+            .chain(catalog.deleted())
+            .map(|row| row.binding.id.0)
+        {
+            let state = self.manager.tenants.state(id);
+            let stored = self.rows.get(id).map_or(0, |row| row.checksum());
+            let has_changed = state.position.is_some_and(|at| Some(at.index) > complete);
+            if has_changed || state.checksum.0 != stored {
+                let first = complete
+                    .filter(|_| has_changed)
+                    .map_or(0, |index| index + 1);
+                let care = Care::Inspect;
+                self.backlog.add(id, Pending { first, care });
+            }
+        }
+    }
+
+    /// Adds the changes since the last call to the backlog and to the rows.
+    fn collect(&mut self) {
+        self.collected = self.manager.applied_index();
+        self.rows.follow_catalog(self.collected);
+        let Some(changed) = self.manager.tenants.take_changed() else {
+            return self.compare();
+        };
+        for (id, first) in changed {
+            // Until its first upload, the manifest may lack a new database altogether.
+            let named = self.rows.unlisted_since(id).unwrap_or(first);
+            let (first, care) = (first.min(named), Care::Trust);
+            self.backlog.add(id, Pending { first, care });
+        }
+    }
+
+    pub(super) async fn run(&mut self, further: &Further) -> Result<Infallible, BackupError> {
+        let mut jobs = Jobs::new(self.manager.clone(), self.cluster);
+        let mut compactor = self
+            .manager
+            .compactor(self.rows.writer.destination().clone());
+        let (mut wakeup, mut began) = (Wakeup::Collect, Instant::now());
+        loop {
+            if !self.manager.is_trusted() {
+                sleep(TICK).await;
+                continue;
+            }
+            if wakeup == Wakeup::Collect {
+                began = Instant::now();
+                self.collect();
+            }
+            self.upload_until(Instant::now() + ROUND_MAX).await?;
+            further.report(self.store_manifest().await?);
+            while let Some(done) = jobs.running.try_join_next() {
+                jobs.finish(
+                    done.map_err(task_failed)?,
+                    &mut self.rows,
+                    &mut self.backlog,
+                );
+            }
+            jobs.start(&mut self.rows);
+            self.maintain_manifest(&mut compactor, further).await?;
+            wakeup = self.wait(&mut jobs, began).await?;
+        }
+    }
+
+    /// Stores everything once.
+    pub(super) async fn finish(&mut self) -> Result<(), BackupError> {
+        self.collect();
+        loop {
+            self.upload_until(Instant::now() + ROUND_MAX).await?;
+            if let Some(what) = self.store_manifest().await?.failing {
+                return Err(BackupError::Unknown { what });
+            }
+            match self.uploads.join_next().await {
+                Some(done) => self.record(done.map_err(task_failed)?),
+                None if self.backlog.has_ready() => {}
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns whether an upload can begin. An outage would otherwise make every database fail in
+    /// each round.
+    fn can_start(&self) -> bool {
+        self.backlog.has_ready() && self.uploads.len() < UPLOADS_MAX && self.failures < UPLOADS_MAX
+    }
+
+    /// Runs the waiting uploads, but doesn't wait for those of earlier rounds.
+    async fn upload_until(&mut self, deadline: Instant) -> Result<(), BackupError> {
+        let (now, mut started) = (Instant::now(), BTreeSet::new());
+        if self.backlog.failures().is_none() {
+            self.retry = (now, BACKOFF_MIN);
+        } else if now >= self.retry.0 {
+            self.backlog.retry();
+            self.failures = 0;
+            self.retry = (now + self.retry.1, (self.retry.1 * 2).min(BACKOFF_MAX));
+        }
+        while let Some(done) = self.uploads.try_join_next() {
+            self.record(done.map_err(task_failed)?);
+        }
+        loop {
+            while self.can_start()
+                && let Some((id, pending)) = self.backlog.start()
+            {
+                started.insert(id);
+                self.spawn(id, pending.care);
+            }
+            if started.is_empty() || Instant::now() >= deadline {
+                return Ok(());
+            }
+            let Ok(Some(done)) = timeout_at(deadline, self.uploads.join_next()).await else {
+                return Ok(());
+            };
+            let done = done.map_err(task_failed)?;
+            started.remove(&done.0);
+            self.record(done);
+        }
+    }
+
+    fn spawn(&mut self, id: u64, care: Care) {
+        let backup = TenantBackup {
+            manager: self.manager.clone(),
+            cluster: self.cluster,
+            id,
+            listed: self.rows.get(id).and_then(|row| row.upload),
+        };
+        let raft = self.raft;
+        (self.uploads).spawn(async move { (id, backup.upload(care, raft).await) });
+    }
+
+    fn record(&mut self, (id, result): Uploaded) {
+        let catalog = self.manager.member.catalog().borrow().clone();
+        match (result, catalog.get(DatabaseId(id))) {
+            // A purged database looks empty, but its backup must stay listed.
+            (Ok(None) | Err(_), None) => {}
+            (Ok(upload), _) => {
+                // A database that is newer than the last collection has no name yet.
+                if !self.rows.knows(id) {
+                    self.rows.follow_catalog(self.collected);
+                }
+                self.rows.record(id, upload);
+            }
+            (Err(error), Some(row)) => {
+                self.failures += 1;
+                return self
+                    .backlog
+                    .fail(id, format!("database {:?}: {error}", row.name));
+            }
+        }
+        self.failures = 0;
+        self.backlog.succeed(id);
+    }
+
+    async fn store_manifest(&mut self) -> Result<Progress, BackupError> {
+        let complete = self.backlog.complete_up_to(self.collected);
+        self.rows.store(self.cluster, complete.unwrap_or(0)).await?;
+        let describe = |(count, error): (usize, &str)| match count {
+            1 => error.to_owned(),
+            _ => format!("{error}; {count} databases are affected"),
+        };
+        Ok(Progress {
+            index: complete.map(LogIndex),
+            stored_unix_ms: self.rows.stored_ms.map(i64::cast_unsigned),
+            failing: self.backlog.failures().map(describe),
+        })
+    }
+
+    /// Compacts the manifest's own backup, and fails if that backup is damaged.
+    async fn maintain_manifest(
+        &self,
+        compactor: &mut Compactor,
+        further: &Further,
+    ) -> Result<(), BackupError> {
+        let (writer, now_ms) = (&self.rows.writer, self.manager.now_ms());
+        if let Some(damage) = compactor.poll_damage(writer.newest(), now_ms) {
+            further.report(Progress::default());
+            let what = format!("the list of databases can't be restored: {damage}");
+            return Err(BackupError::Unknown { what });
+        }
+        if compactor
+            .is_time_for_snapshot(writer.newest(), now_ms)
+            .await
+        {
+            compactor.begin_snapshot(writer.snapshot());
+        }
+        Ok(())
+    }
+
+    /// Waits until there is work. `began` is the time of the last collection.
+    async fn wait(&mut self, jobs: &mut Jobs, began: Instant) -> Result<Wakeup, BackupError> {
+        let (manager, collected) = (self.manager.clone(), Some(self.collected));
+        let changed = async {
+            let due = began + manager.backup.interval.max(POLL_MIN);
+            if Instant::now() < due {
+                sleep_until(due).await;
+            }
+            let mut applied = manager.member.applied();
+            let is_newer = applied.wait_for(|last| last.map(|it| it.index.0) > collected);
+            if is_newer.await.is_err() {
+                // The node is shutting down.
+                std::future::pending::<()>().await;
+            }
+        };
+        let tick = Instant::now() + TICK;
+        let next = self
+            .backlog
+            .failures()
+            .map_or(tick, |_| self.retry.0.min(tick));
+        let can_start = self.can_start();
+        tokio::select! {
+            biased;
+            () = manager.shared.wait_for_urgent_databases() => return Ok(Wakeup::Collect),
+            () = changed => return Ok(Wakeup::Collect),
+            Some(done) = jobs.running.join_next() => {
+                jobs.finish(done.map_err(task_failed)?, &mut self.rows, &mut self.backlog);
+            }
+            Some(done) = self.uploads.join_next() => self.record(done.map_err(task_failed)?),
+            () = std::future::ready(()), if can_start => {}
+            () = sleep_until(next) => {}
+        }
+        Ok(Wakeup::Continue)
+    }
+}

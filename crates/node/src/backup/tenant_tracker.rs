@@ -1,0 +1,218 @@
+//! Tracks the changes of the further databases on this node until they are backed up. A database
+//! whose changes are all stored has no record, and nothing here keeps a database open.
+
+use super::changes::Changes;
+use super::history::{Ancestry, History, State};
+use roaring::RoaringBitmap;
+use sqlrep_backup::databases::digest;
+use sqlrep_backup::{BackupError, Stamp};
+use sqlrep_core::{Catalog, DatabaseRow};
+use sqlrep_store::{EntryEnd, PageNumber, PinKind, Store, TenantObserver, TenantState};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Number of checksums of all databases from which only the oldest and the newest are kept. During
+/// an outage, the destination has one of the oldest states.
+const CHECKSUMS_MAX: usize = 1 << 16;
+
+fn index_and_checksum(end: &EntryEnd) -> (u64, u64) {
+    (end.position.map_or(0, |at| at.index), end.checksum.0)
+}
+
+/// The recent past of one database.
+struct Record {
+    /// The log index and checksum of its states, oldest first.
+    states: VecDeque<(u64, u64)>,
+    changes: Changes,
+    /// The first change that [`TenantTracker::take_changed`] hasn't returned.
+    untaken: Option<u64>,
+}
+
+impl Record {
+    fn starting_at(end: &EntryEnd) -> Self {
+        let state = index_and_checksum(end);
+        Self {
+            states: VecDeque::from([state]),
+            changes: Changes::after(state.0),
+            untaken: None,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Records {
+    by_id: BTreeMap<u64, Record>,
+    /// Total length of the lists of states. It is exact after each `forget_up_to`.
+    checksums: usize,
+    /// Whether a snapshot has changed databases that have no record.
+    is_incomplete: bool,
+}
+
+/// The part of the tracker that the store refers to.
+#[derive(Default)]
+struct Observer(Mutex<Records>);
+
+impl Observer {
+    fn lock(&self) -> MutexGuard<'_, Records> {
+        // Nothing that runs under this lock can panic.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TenantObserver for Observer {
+    fn changed(&self, id: u64, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]) {
+        let (records, state) = (&mut *self.lock(), index_and_checksum(after));
+        let record = (records.by_id.entry(id)).or_insert_with(|| Record::starting_at(before));
+        if records.checksums < CHECKSUMS_MAX || record.states.len() == 1 {
+            records.checksums += 1;
+        } else {
+            record.states.pop_back();
+        }
+        record.states.push_back(state);
+        let pages = pages.iter().copied().map(PageNumber::get);
+        record.changes.add(state.0, pages.collect());
+        record.untaken.get_or_insert(state.0);
+    }
+
+    fn loaded(&self, id: u64, after: &EntryEnd) {
+        let (mut records, mut record) = (self.lock(), Record::starting_at(after));
+        let earlier = records.by_id.get(&id).and_then(|old| old.untaken);
+        record.untaken = earlier.or(after.position.map(|at| at.index));
+        records.by_id.insert(id, record);
+    }
+
+    fn replaced_all(&self) {
+        *self.lock() = Records {
+            is_incomplete: true,
+            ..Records::default()
+        };
+    }
+}
+
+pub(crate) struct TenantTracker {
+    store: Arc<Store>,
+    observer: Arc<Observer>,
+}
+
+impl TenantTracker {
+    /// Starts tracking the tenants of `store` from their current states.
+    pub(crate) fn start(store: &Arc<Store>) -> Arc<Self> {
+        let (store, observer) = (store.clone(), Arc::new(Observer::default()));
+        store.observe_tenants(observer.clone());
+        Arc::new(Self { store, observer })
+    }
+
+    /// Returns the databases that have changed since the last call, each with the index of its
+    /// first such change. Returns `None` if they are unknown.
+    pub(super) fn take_changed(&self) -> Option<Vec<(u64, u64)>> {
+        let mut records = self.observer.lock();
+        let take = |(id, record): (&u64, &mut Record)| Some((*id, record.untaken.take()?));
+        let changed = records.by_id.iter_mut().filter_map(take).collect();
+        (!std::mem::take(&mut records.is_incomplete)).then_some(changed)
+    }
+
+    /// Drops what is no longer needed once all changes up to `index` are backed up.
+    pub(super) fn forget_up_to(&self, index: u64) {
+        let records = &mut *self.observer.lock();
+        records.by_id.retain(|_, record| {
+            let stored = record.states.partition_point(|state| state.0 <= index);
+            let has_later = stored < record.states.len();
+            record.states.drain(..stored.saturating_sub(1));
+            has_later
+        });
+        records.checksums = records.by_id.values().map(|it| it.states.len()).sum();
+    }
+
+    /// Describes a database without opening it.
+    pub(super) fn state(&self, id: u64) -> TenantState {
+        self.store.tenant_state(id)
+    }
+
+    /// Returns the checksum that a manifest of the current states would have.
+    pub(super) fn digest(&self, catalog: &Catalog) -> u64 {
+        let share = |row: &DatabaseRow| {
+            let id = row.binding.id.0;
+            digest(id, &row.name, row.bytes_max, self.state(id).checksum.0)
+        };
+        catalog.live().map(share).fold(0, |all, one| all ^ one)
+    }
+
+    /// Opens and pins a database. The entry `applied` must have been applied before this call.
+    pub(super) fn view(&self, id: u64, applied: u64) -> Result<TenantView, BackupError> {
+        let store = self.store.tenant(id).map_err(|error| BackupError::Source {
+            source: error.into(),
+        })?;
+        let mut state = State::of(Arc::new(store.pin(PinKind::Backup)));
+        let last_entry = state.index;
+        // Like the default database, it then has a new TXID after any entry, such as a barrier.
+        state.index = last_entry.max(applied);
+        Ok(TenantView {
+            observer: self.observer.clone(),
+            id,
+            state,
+            last_entry,
+        })
+    }
+}
+
+/// The history of one further database up to a pinned state.
+pub(super) struct TenantView {
+    observer: Arc<Observer>,
+    id: u64,
+    state: State,
+    /// The last entry that concerned the database.
+    last_entry: u64,
+}
+
+impl History for TenantView {
+    fn since(&self, from: Option<u64>) -> (State, Option<RoaringBitmap>) {
+        let changed = from.and_then(|from| match from >= self.last_entry {
+            true => Some(RoaringBitmap::new()),
+            false => self
+                .observer
+                .lock()
+                .by_id
+                .get(&self.id)?
+                .changes
+                .since(from),
+        });
+        let within = |mut pages: RoaringBitmap| {
+            pages.remove_range(self.state.pages().saturating_add(1)..);
+            pages.remove(self.state.pin.page_size().lock_page().get());
+            pages
+        };
+        (self.state.clone(), changed.map(within))
+    }
+
+    fn ancestry(&self, stamp: Stamp) -> Ancestry {
+        let is_current = stamp.checksum == self.state.checksum();
+        if stamp.index > self.state.index || (stamp.index == self.state.index && !is_current) {
+            return Ancestry::Diverged;
+        }
+        if is_current {
+            return Ancestry::Equal(self.state.index);
+        }
+        let records = self.observer.lock();
+        let states = records
+            .by_id
+            .get(&self.id)
+            .into_iter()
+            .flat_map(|it| &it.states);
+        let equal = states.filter(|state| state.0 < self.last_entry && state.1 == stamp.checksum);
+        let newest = equal.map(|state| state.0).max();
+        newest.map_or(Ancestry::Unknown, Ancestry::Equal)
+    }
+
+    fn remember(&self, state: &State) {
+        if let Some(record) = self.observer.lock().by_id.get_mut(&self.id) {
+            let at = record
+                .states
+                .partition_point(|known| known.0 <= self.last_entry);
+            if at > 0 && record.states[at - 1].1 != state.checksum() {
+                record
+                    .states
+                    .insert(at, (self.last_entry, state.checksum()));
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Creates databases: empty ones, and copies of another database or of a file.
+
+use super::tenants::Tenants;
+use crate::files::Prepared;
+use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
+use sqlrep_replica::DatabaseChunks;
+use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::{Database, FileError, WriteOptions};
+use sqlrep_sql::Request;
+
+/// Maximum number of further databases, including deleted ones.
+const DATABASES_MAX: u32 = 100_000;
+
+/// Maximum size of a file that the entry of a creation carries. A load takes several entries and
+/// syncs, which would dominate the restore of thousands of small databases.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// The row of a database that is about to be created.
+#[derive(Clone, Copy)]
+pub(super) struct NewRow<'a> {
+    pub(super) name: &'a str,
+    /// The ID of a restored database.
+    pub(super) id: Option<DatabaseId>,
+    pub(super) bytes_max: u64,
+}
+
+impl<'a> NewRow<'a> {
+    pub(super) const fn named(name: &'a str, bytes_max: u64) -> Self {
+        Self {
+            name,
+            id: None,
+            bytes_max,
+        }
+    }
+
+    fn creation(self, contents: Contents, deleted_ms: Option<u64>) -> CatalogChange {
+        CatalogChange::Create {
+            name: self.name.to_owned(),
+            id: self.id,
+            contents,
+            bytes_max: self.bytes_max,
+            deleted_ms,
+            count_max: DATABASES_MAX,
+        }
+    }
+}
+
+impl Tenants {
+    /// Checks that a client may add a database, and gives an empty default database its first page.
+    /// Backups and initial data take a cluster whose default database is empty for an unused one.
+    pub(super) async fn prepare_for_database(&self) -> Result<(), DatabaseError> {
+        if !self.is_enabled().await? {
+            return Err(DatabaseError::Disabled);
+        }
+        let admitted = self.default.gate.admit_batch().await;
+        admitted.map_err(CatalogError::from)?;
+        if self.default.storage.data_checksum().is_some() {
+            return Ok(());
+        }
+        // This changes nothing if a client has just written to the database.
+        let request = Request::execute("BEGIN IMMEDIATE; COMMIT");
+        let written = self.default.execute(request, WriteOptions::default()).await;
+        let failed = |why: String| {
+            let what = format!("failed to initialize the default database: {why}");
+            CatalogError::from(sqlrep_core::WriteError::Failed { what })
+        };
+        let reply = written.map_err(|error| failed(error.to_string()))?.reply;
+        self.refresh().await?;
+        match self.default.storage.data_checksum() {
+            Some(_) => Ok(()),
+            None => Err(failed(format!("{:?}", reply.outcomes)).into()),
+        }
+    }
+
+    pub(super) async fn create(
+        &self,
+        row: NewRow<'_>,
+        contents: Contents,
+    ) -> Result<Binding, DatabaseError> {
+        self.change(row.creation(contents, None)).await
+    }
+
+    pub(super) async fn fork(
+        &self,
+        source: &str,
+        name: &str,
+        bytes_max: Option<u64>,
+    ) -> Result<Binding, DatabaseError> {
+        let source = self.look_up(source).await?;
+        let row = NewRow::named(name, bytes_max.unwrap_or(source.bytes_max));
+        match self.create(row, Contents::CopyOf(source.binding)).await {
+            Err(DatabaseError::Change(CatalogError::SourceTooLarge)) => {
+                let from = self.service(source.binding).await?;
+                // The permit also fails if this node's copy can't be trusted.
+                self.refresh().await?;
+                let chunks = from.storage.replica.image().into_chunks();
+                Box::pin(self.create_by_load(row, chunks)).await
+            }
+            forked => forked,
+        }
+    }
+
+    pub(super) async fn create_from_file(
+        &self,
+        row: NewRow<'_>,
+        file: Prepared,
+    ) -> Result<Binding, DatabaseError> {
+        let chunks = file.into_chunks();
+        let small = chunks.file_up_to(FILE_BYTES_MAX);
+        match small.map_err(|error| DatabaseError::Copy(FileError::Failed(error.to_string())))? {
+            Some(file) => self.create(row, Contents::File(file)).await,
+            None => self.create_by_load(row, chunks).await,
+        }
+    }
+
+    /// Loads `chunks` into a database that counts as deleted until it is complete. If this node
+    /// stops before that, the copy is purged like any deleted database.
+    async fn create_by_load(
+        &self,
+        row: NewRow<'_>,
+        chunks: DatabaseChunks,
+    ) -> Result<Binding, DatabaseError> {
+        let hidden = row.creation(Contents::Empty, Some(self.now_ms()));
+        let database = self.change(hidden).await?;
+        let copied = async {
+            let target = self.service(database).await?;
+            let loaded = target.loads.replicator.replicate(chunks, None).await;
+            loaded.map_err(DatabaseError::Copy)?;
+            let name = row.name.to_owned();
+            self.change(CatalogChange::Name { database, name }).await
+        };
+        let result = Box::pin(copied).await;
+        // If the naming did take effect, it has ended this binding, and the purge is rejected. The
+        // next attempt of a restore continues with the same database.
+        if result.is_err()
+            && row.id.is_none()
+            && let Err(error) = self.change(CatalogChange::Purge { database }).await
+        {
+            tracing::warn!(id = %database.id, %error, "failed to purge an incomplete fork");
+        }
+        result
+    }
+}

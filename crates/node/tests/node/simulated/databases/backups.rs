@@ -1,0 +1,303 @@
+//! The continuous backup of further databases.
+
+use super::{catalog, fill, insert, start};
+use crate::simulated::memory_store::{MemoryStore, default_backup};
+use crate::simulated::mode::{select, test_in_both_modes};
+use crate::simulated::sessions::leader;
+use crate::simulated::world::{LIMIT, World, simulated};
+use sqlrep_backup::databases::{Manifest, database_path, read_manifest};
+use sqlrep_backup::{Goal, Level, Plan, Store, read_back};
+use sqlrep_env::Env;
+use sqlrep_node::{Mode, Node};
+use sqlrep_vfs::rusqlite::{Connection, MAIN_DB};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Returns the values of `x` in the state that `plan` restores.
+async fn values(store: Arc<dyn Store>, plan: Plan) -> Vec<i64> {
+    let pages = Arc::new(Mutex::new(BTreeMap::new()));
+    let shared = pages.clone();
+    let visit = move |page, image: &[u8]| drop(shared.lock().unwrap().insert(page, image.to_vec()));
+    read_back(store, plan, Env::real().clock, visit)
+        .await
+        .unwrap();
+    let file = Vec::from_iter(pages.lock().unwrap().values().cloned()).concat();
+    let mut sqlite = Connection::open_in_memory().unwrap();
+    sqlite
+        .deserialize_read_exact(MAIN_DB, &file[..], file.len(), true)
+        .unwrap();
+    let check: String = sqlite
+        .query_row("PRAGMA integrity_check", [], |row| row.get(0))
+        .unwrap();
+    assert_eq!(check, "ok");
+    let Ok(mut select) = sqlite.prepare("SELECT x FROM t") else {
+        return Vec::new();
+    };
+    select
+        .query_map([], |row| row.get(0))
+        .unwrap()
+        .map(Result::unwrap)
+        .collect()
+}
+
+async fn manifest(store: &MemoryStore) -> Manifest {
+    read_manifest(store, None, Env::real().clock)
+        .await
+        .unwrap()
+        .unwrap()
+}
+
+/// Returns each database that the backup lists, with its ID, whether it is live, and its values.
+pub(super) async fn restore_all(store: &Arc<MemoryStore>) -> Vec<(String, u64, bool, Vec<i64>)> {
+    let root: Arc<dyn Store> = store.clone();
+    let plan = Plan::find(&root, Goal::Newest).await.unwrap();
+    let mut all = vec![("default".to_owned(), 0, true, values(root, plan).await)];
+    for row in manifest(store).await.databases.into_values() {
+        let values = match row.plan(&**store, Goal::Newest).await.unwrap() {
+            Some((store, plan)) => values(store, plan).await,
+            None => Vec::new(),
+        };
+        all.push((row.name.clone(), row.id, row.is_live(), values));
+    }
+    all
+}
+
+/// Returns the sum of `x` in each live further database, in the order of their names.
+async fn sums(store: &Arc<MemoryStore>) -> Vec<(String, i64)> {
+    let live = restore_all(store)
+        .await
+        .into_iter()
+        .skip(1)
+        .filter(|it| it.2);
+    let sums: BTreeMap<_, _> = live
+        .map(|(name, .., values)| (name, values.iter().sum()))
+        .collect();
+    sums.into_iter().collect()
+}
+
+fn named<const N: usize>(sums: [(&str, i64); N]) -> Vec<(String, i64)> {
+    sums.map(|(name, sum)| (name.to_owned(), sum)).into()
+}
+
+pub(super) async fn back_up(node: &Node) {
+    // The list waits until this node has applied all acknowledged writes.
+    catalog(node).list().await.unwrap();
+    let admin = node.admin();
+    admin
+        .backed_up(admin.applied_index().unwrap(), LIMIT)
+        .await
+        .unwrap();
+}
+
+fn world_with_backup(size: u64) -> (World, Arc<MemoryStore>) {
+    let (mut world, store) = (World::with_size(3, size), Arc::new(MemoryStore::default()));
+    world.backup = Some(default_backup(store.clone()));
+    (world, store)
+}
+
+async fn path_of(node: &Node, name: &str) -> String {
+    database_path(catalog(node).describe(name).await.unwrap().id.0)
+}
+
+fn count(store: &MemoryStore, path: &str, level: Level) -> usize {
+    let contents = store.contents();
+    contents
+        .files
+        .keys()
+        .filter(|key| key.0 == path && key.1.level == level)
+        .count()
+}
+
+fn every_leader_continues_the_backups_with_only_the_changes() {
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        let mut nodes = start(&mut world, &["a", "b"]).await;
+        catalog(&nodes[0]).create("empty").await.unwrap();
+        fill(&nodes[0], "a", 60).await;
+        catalog(&nodes[1]).fork("a", "large fork").await.unwrap();
+        back_up(&nodes[2]).await;
+        let paths = [path_of(&nodes[0], "a").await, path_of(&nodes[0], "b").await];
+        for round in 1..=3 {
+            insert(&nodes[0], "a", 100).await;
+            // The leader fails with changes that are stored, half stored, or not stored at all.
+            store.contents().failing = ["none", "dbs/catalog", "dbs"]
+                .map(str::to_owned)
+                .into_iter()
+                .nth(round - 1);
+            sleep(Duration::from_secs(3)).await;
+            insert(&nodes[0], "b", 1).await;
+            let at = leader(&nodes);
+            drop(nodes.remove(at));
+            store.contents().failing = None;
+            nodes.insert(at, world.start_one(at).await.unwrap());
+            back_up(&nodes[(at + 1) % 3]).await;
+            let round = round as i64;
+            let expected = [
+                ("a", 60 + 100 * round),
+                ("b", round),
+                ("empty", 0),
+                ("large fork", 60),
+            ];
+            assert_eq!(sums(&store).await, named(expected));
+        }
+        assert_eq!(
+            paths.map(|path| count(&store, &path, Level::SNAPSHOTS)),
+            [1, 1]
+        );
+    });
+}
+
+#[test]
+fn a_failing_database_holds_back_the_index_but_not_the_other_databases() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let nodes = start(&mut world, &["a", "b"]).await;
+        back_up(&nodes[0]).await;
+        let path = path_of(&nodes[0], "a").await;
+        store.contents().failing = Some(path);
+        insert(&nodes[0], "a", 1).await;
+        let index = nodes[0].admin().applied_index().unwrap();
+        insert(&nodes[0], "b", 2).await;
+        let error = nodes[0]
+            .admin()
+            .backed_up(index, LIMIT)
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("database \"a\""), "{error}");
+        assert_eq!(sums(&store).await, named([("a", 0), ("b", 2)]));
+        store.contents().failing = None;
+        back_up(&nodes[0]).await;
+        assert_eq!(sums(&store).await, named([("a", 1), ("b", 2)]));
+        assert_eq!(nodes[0].status().backup.unwrap().failing, None);
+    });
+}
+
+#[test]
+fn a_fork_is_not_listed_before_its_pages_are_stored() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let nodes = start(&mut world, &["a"]).await;
+        insert(&nodes[0], "a", 1).await;
+        back_up(&nodes[0]).await;
+        let id = catalog(&nodes[0]).fork("a", "fork").await.unwrap();
+        store.contents().failing = Some(database_path(id.0));
+        catalog(&nodes[0]).rename("a", "renamed").await.unwrap();
+        sleep(LIMIT).await;
+        assert_eq!(sums(&store).await, named([("renamed", 1)]));
+    });
+}
+
+#[test]
+fn the_last_node_to_stop_stores_the_last_changes() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        world.backup.as_mut().unwrap().interval = Duration::from_secs(3600);
+        let mut nodes = start(&mut world, &["a"]).await;
+        back_up(&nodes[0]).await;
+        insert(&nodes[0], "a", 1).await;
+        catalog(&nodes[0]).fork("a", "b").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(sums(&store).await, named([("a", 0)]));
+        let mut last = nodes.swap_remove(leader(&nodes));
+        drop(nodes);
+        sleep(LIMIT).await;
+        last.finish_backup().await.unwrap();
+        assert_eq!(sums(&store).await, named([("a", 1), ("b", 1)]));
+    });
+}
+
+#[test]
+fn lost_files_are_noticed_by_a_restore_and_replaced_by_the_cluster() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(120));
+        let nodes = start(&mut world, &["a", "b"]).await;
+        back_up(&nodes[0]).await;
+        insert(&nodes[0], "a", 1).await;
+        sleep(Duration::from_secs(900)).await;
+        let path = path_of(&nodes[0], "a").await;
+        (store.contents().files).retain(|key, _| key.0 != path || key.1.level == Level::SNAPSHOTS);
+        let planned = manifest(&store)
+            .await
+            .find("a")
+            .unwrap()
+            .plan(&*store, Goal::Newest)
+            .await;
+        assert!(matches!(
+            planned,
+            Err(sqlrep_backup::BackupError::Missing { .. })
+        ));
+        for lost in ["none", &path, "dbs/catalog", ""] {
+            store
+                .contents()
+                .files
+                .retain(|key, _| !key.0.starts_with(lost));
+            sleep(Duration::from_secs(300)).await;
+            assert_eq!(sums(&store).await, named([("a", 1), ("b", 0)]), "{lost}");
+        }
+    });
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "the manual cites these figures")]
+fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
+    select(Mode::Page);
+    let idle_requests = |databases: usize| {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(1);
+            let (backup, minutes) = (world.backup.as_mut().unwrap(), |n: u64| {
+                Duration::from_secs(60 * n)
+            });
+            (backup.levels.snapshot, backup.levels.keep, backup.prove) =
+                (minutes(10), minutes(10), None);
+            backup.levels.merge.truncate(2);
+            let nodes = start(&mut world, &["a", "gone"]).await;
+            for number in 0..databases {
+                catalog(&nodes[0])
+                    .fork("a", &number.to_string())
+                    .await
+                    .unwrap();
+            }
+            for _ in 0..3 {
+                back_up(&nodes[0]).await;
+                for number in 0..databases {
+                    insert(&nodes[0], &number.to_string(), 1).await;
+                }
+            }
+            let (gone, first) = (
+                path_of(&nodes[0], "gone").await,
+                path_of(&nodes[0], "0").await,
+            );
+            let id = catalog(&nodes[0]).delete("gone").await.unwrap();
+            catalog(&nodes[0]).purge(id).await.unwrap();
+            sleep(minutes(9)).await;
+            assert_eq!(count(&store, &gone, Level::SNAPSHOTS), 1);
+            sleep(minutes(50)).await;
+            assert!(!store.contents().files.keys().any(|key| key.0 == gone));
+            assert!(!manifest(&store).await.databases.contains_key(&id.0));
+            assert_eq!(
+                [Level::CHANGES, Level::SNAPSHOTS].map(|it| count(&store, &first, it)),
+                [1, 1]
+            );
+            assert_eq!(
+                sums(&store).await.iter().map(|it| it.1).sum::<i64>(),
+                3 * databases as i64
+            );
+            store.contents().billed = 0;
+            sleep(minutes(10)).await;
+            store.contents().billed
+        })
+    };
+    let (few, many) = (idle_requests(1), idle_requests(40));
+    println!("billable requests in ten idle minutes: {few} with 2 databases, {many} with 41");
+    assert!(many <= few + 2 && few <= 200, "{few} {many}");
+}
+
+test_in_both_modes!(every_leader_continues_the_backups_with_only_the_changes);

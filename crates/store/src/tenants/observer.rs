@@ -1,0 +1,22 @@
+//! What the owner of a store learns about its tenants, and decides for them.
+
+use crate::{EntryEnd, PageNumber};
+
+/// Follows the committed changes of all tenants, including those that are closed soon afterwards.
+/// The methods are called under the store's locks, before a reader can see the change, so they must
+/// be quick and must not use the store.
+#[doc(hidden)]
+pub trait TenantObserver: Send + Sync {
+    /// An entry has written or added `pages`.
+    fn changed(&self, id: u64, before: &EntryEnd, after: &EntryEnd, pages: &[PageNumber]);
+
+    /// A load has replaced the tenant's database.
+    fn loaded(&self, id: u64, after: &EntryEnd);
+
+    /// A snapshot has replaced all tenants.
+    fn replaced_all(&self);
+}
+
+/// Returns the size in bytes beyond which a tenant must not grow, or 0 if it has no limit.
+#[doc(hidden)]
+pub type TenantLimits = Box<dyn Fn(u64) -> u64 + Send + Sync>;

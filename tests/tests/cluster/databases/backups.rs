@@ -1,0 +1,212 @@
+//! Restores of one database and of a whole cluster.
+
+use super::{SUM, create, fail, live, succeed, sum, write, write_with};
+use crate::backups::restore;
+use crate::cluster::Cluster;
+use crate::command::sqlrep;
+use crate::mode::test_in_both_modes;
+use crate::process::NodeProcess;
+use crate::waiting::until;
+use rusqlite::Connection;
+use serde_json::Value;
+use std::path::Path;
+
+fn start(size: usize, destination: &Path, more: &[&str]) -> Cluster {
+    let backup = format!("--backup={}", destination.display());
+    let mut cluster = Cluster::with_flags(
+        size,
+        &[&[&*backup, "--backup-interval=20ms"], more].concat(),
+    );
+    cluster.start_all();
+    cluster
+}
+
+fn insert_durably(node: &NodeProcess, name: &str, x: i64) {
+    write_with(
+        node,
+        name,
+        "durable=backup",
+        &format!("INSERT INTO t (x) VALUES ({x})"),
+    );
+}
+
+fn restored_sum(destination: &Path, options: &[&str]) -> i64 {
+    let (_directory, file) = restore(destination, options);
+    Connection::open(file)
+        .unwrap()
+        .query_row(SUM, [], |row| row.get(0))
+        .unwrap()
+}
+
+/// Returns a time after all earlier uploads and before all later ones.
+fn now() -> String {
+    let next = || {
+        let before = jiff::Timestamp::now().as_millisecond();
+        let is_later = |now: &jiff::Timestamp| now.as_millisecond() > before;
+        until("the next millisecond", || {
+            Some(jiff::Timestamp::now()).filter(is_later)
+        })
+    };
+    let time = next();
+    next();
+    time.to_string()
+}
+
+fn a_new_cluster_restores_all_databases_and_continues_their_backups() {
+    let destination = tempfile::tempdir().unwrap();
+    let destination = destination.path();
+    let mut first = start(
+        3,
+        destination,
+        &["--databases", "--setting=default_aliases=app.db"],
+    );
+    let node = &first.nodes[1];
+    for (name, x, bytes) in [
+        ("small", 1, 0),
+        ("medium", 2, 900_000),
+        ("large", 4, 3_000_000),
+        ("gone", 8, 0),
+    ] {
+        create(node, name, x);
+        write(
+            node,
+            name,
+            &format!("UPDATE t SET filler = randomblob({bytes})"),
+        );
+    }
+    succeed(node, &["db", "create", "empty", "--max-size=1MiB"]);
+    succeed(node, &["db", "delete", "gone"]);
+    insert_durably(node, "small", 10);
+    let before = live(node);
+    first.nodes.iter_mut().for_each(NodeProcess::kill);
+
+    let origin = format!("--restore-from={}", destination.display());
+    let second = start(3, destination, &[&origin]);
+    let node = &second.nodes[2];
+    assert_eq!(live(node), before);
+    assert_eq!(
+        ["small", "medium", "large"].map(|name| sum(node, name)),
+        [11, 2, 4]
+    );
+    assert!(succeed(node, &["settings"]).contains("default_aliases=app.db"));
+    second.assert_same_checksums();
+    let taken_over = || {
+        let path = "/dbs/large/db/execute?durable=backup";
+        let (_, response) = node
+            .client
+            .post(path, &serde_json::json!(["UPDATE t SET x = 40"]))
+            .unwrap();
+        response["error"].is_null().then_some(())
+    };
+    until("the lease of the first cluster has expired", taken_over);
+    assert_eq!(restored_sum(destination, &["--database=large"]), 40);
+    assert_eq!(restored_sum(destination, &["--database=small"]), 11);
+    let (_directory, empty) = restore(destination, &["--database=empty"]);
+    assert_eq!(empty.metadata().unwrap().len(), 0);
+}
+
+#[test]
+fn an_earlier_state_of_one_database_can_be_restored_forked_and_rewound_to() {
+    let (destination, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (destination, key) = (destination.path(), keys.path().join("key"));
+    std::fs::write(&key, sqlrep_backup::generate_age_key()).unwrap();
+    let key = format!("--backup-key={}", key.display());
+    let cluster = start(1, destination, &["--databases", &key]);
+    let node = &cluster.nodes[0];
+    create(node, "secret-name", 1);
+    create(node, "other", 0);
+    insert_durably(node, "secret-name", 2);
+    let time = now();
+    succeed(node, &["db", "rename", "secret-name", "a"]);
+    insert_durably(node, "a", 4);
+    create(node, "secret-name", 100);
+    insert_durably(node, "other", 8);
+
+    for (name, time, expected) in [
+        ("secret-name", &*time, 3),
+        ("a", &time, 3),
+        ("secret-name", "0s ago", 100),
+    ] {
+        assert_eq!(
+            restored_sum(
+                destination,
+                &[&key, "--database", name, "--timestamp", time]
+            ),
+            expected
+        );
+    }
+    succeed(node, &["db", "fork", "a", "then", "--timestamp", &time]);
+    fail(
+        node,
+        &["db", "fork", "a", "early", "--timestamp", "1h ago"],
+        "from before that time",
+    );
+    fail(
+        node,
+        &["db", "fork", "b", "unknown", "--timestamp", &time],
+        "no database named",
+    );
+    let undo = succeed(node, &["rewind", "--database=a", "--yes", "--to", &time]);
+    assert_eq!(
+        ["then", "a", "other"].map(|name| sum(node, name)),
+        [3, 3, 8]
+    );
+    succeed(
+        node,
+        &[
+            "rewind",
+            "--database=a",
+            "--yes",
+            "--txid",
+            undo.split_whitespace().last().unwrap(),
+        ],
+    );
+    assert_eq!(sum(node, "a"), 7);
+
+    let list = |more: &[&str]| {
+        let words = [
+            "backups",
+            destination.to_str().unwrap(),
+            "--list-databases",
+            "--json",
+        ];
+        sqlrep(&[&words[..], more].concat(), "")
+    };
+    assert_ne!(list(&[]).code, Some(0), "the names must be encrypted");
+    let listed: Value = serde_json::from_str(&list(&[&key]).out).unwrap();
+    assert_eq!(listed[0]["name"], "a");
+    assert_eq!(
+        restored_sum(
+            &destination.join(listed[1]["path"].as_str().unwrap()),
+            &[&key]
+        ),
+        8
+    );
+}
+
+#[test]
+fn a_cluster_that_lacks_later_writes_to_a_further_database_does_not_take_the_backup() {
+    let destination = tempfile::tempdir().unwrap();
+    let destination = destination.path();
+    let mut owner = start(1, destination, &["--databases"]);
+    create(&owner.nodes[0], "a", 0);
+    insert_durably(&owner.nodes[0], "a", 1);
+    let drill = start(
+        1,
+        destination,
+        &[&format!("--restore-from={}", destination.display())],
+    );
+    insert_durably(&owner.nodes[0], "a", 2);
+    assert!(owner.nodes[0].stop().success());
+    write(&drill.nodes[0], "a", "INSERT INTO t (x) VALUES (100)");
+    until("the drill's cluster finds that it is stale", || {
+        let status = drill.nodes[0].client.status();
+        status["sqlrep"]["backup"]["failing"]
+            .as_str()?
+            .contains("refusing to overwrite")
+            .then_some(())
+    });
+    assert_eq!(restored_sum(destination, &["--database=a"]), 3);
+}
+
+test_in_both_modes!(a_new_cluster_restores_all_databases_and_continues_their_backups);
