@@ -110,6 +110,14 @@ fn time(millis: f64) -> String {
     }
 }
 
+/// Returns the SQL of an item, after the name of its database unless that is the default one.
+fn statement(item: &Value) -> String {
+    match item["database"].is_string() {
+        true => format!("[{}] {}", text_at(item, "/database"), text_at(item, "/sql")),
+        false => text_at(item, "/sql"),
+    }
+}
+
 fn number(item: &Value, key: &str) -> f64 {
     item[key].as_f64().unwrap_or(0.0)
 }
@@ -135,7 +143,7 @@ pub(crate) fn list(arguments: &ActivityArguments) -> Exit {
                 time(number(item, "age_ms")),
                 text("/user"),
                 text("/client"),
-                text("/sql"),
+                statement(item),
             ]
         };
         let header = [
@@ -177,7 +185,7 @@ pub(crate) fn statistics(arguments: &StatisticsArguments) -> Exit {
                     time(number(item, "max_ms")),
                     text_at(item, "/rows"),
                     text_at(item, "/errors"),
-                    text_at(item, "/sql"),
+                    statement(item),
                 ]
             };
             let header = ["total", "calls", "mean", "max", "rows", "errors", "sql"];

@@ -186,6 +186,14 @@ impl Client {
         self
     }
 
+    /// Returns whether the client selects the database `name`. An empty name means the default one.
+    pub(crate) fn selects(&self, name: &str) -> bool {
+        match self.prefix.strip_prefix("/dbs/") {
+            None | Some(sqlrep_service::catalog::DEFAULT_DATABASE) => name.is_empty(),
+            Some(selected) => selected == path_segment(name),
+        }
+    }
+
     /// Makes the client's statements cancelable with `key`.
     pub(crate) fn with_cancel_key(mut self, key: String) -> Self {
         self.cancel_key = Some(key);

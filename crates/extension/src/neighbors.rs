@@ -16,7 +16,7 @@ pub(crate) fn warning(path: &Path) -> Option<String> {
     let directory = path.parent().filter(|_| warnings::are_enabled())?;
     let mount = mount_in(directory)?;
     Some(format!(
-        "{}: this database is written locally and isn't replicated; the cluster stores only {}",
+        "{}: this database is written locally and isn't replicated, unlike {}",
         path.display(),
         mount.display()
     ))

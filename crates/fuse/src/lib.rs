@@ -38,4 +38,6 @@ mod sizes;
 mod view;
 
 #[doc(hidden)]
+#[doc(hidden)]
+pub use place::linked_database;
 pub use {error::MountError, mount::Mount};

@@ -16,6 +16,8 @@ pub(crate) struct Owner {
     pub cluster: String,
     /// The modification time of the guard. It is empty if the node's release creates no guard.
     guard: String,
+    /// As in the marker.
+    pub database: String,
 }
 
 impl Owner {
@@ -25,8 +27,12 @@ impl Owner {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        let cluster = marker.cluster.clone();
-        Ok(Self { cluster, guard })
+        let (cluster, database) = (marker.cluster.clone(), marker.database.clone());
+        Ok(Self {
+            cluster,
+            guard,
+            database,
+        })
     }
 
     pub(crate) fn load(path: &Path) -> io::Result<Option<Self>> {
@@ -38,6 +44,7 @@ impl Owner {
         Ok(Some(Self {
             cluster: lines.next().unwrap_or_default(),
             guard: lines.next().unwrap_or_default(),
+            database: lines.next().unwrap_or_default(),
         }))
     }
 
@@ -45,6 +52,9 @@ impl Owner {
         let draft = path.with_extension("new");
         let mut file = File::create(&draft)?;
         file.write_all(format!("{}\n{}\n", self.cluster, self.guard).as_bytes())?;
+        if !self.database.is_empty() {
+            writeln!(file, "{}", self.database)?;
+        }
         file.sync_all()?;
         fs::rename(&draft, path)?;
         File::open(path.with_file_name("."))?.sync_all()

@@ -34,6 +34,16 @@ fn home_name(path: &Path) -> PathBuf {
     with_suffix(Path::new(&name), "-fuse")
 }
 
+/// Returns the database that the link `path` stands for, as its marker names it.
+///
+/// # Errors
+///
+/// Fails if the link's record exists but can't be read.
+pub fn linked_database(path: &Path) -> io::Result<Option<String>> {
+    let record = path.with_file_name(home_name(path)).join(OWNER);
+    Ok(Owner::load(&record)?.map(|owner| owner.database))
+}
+
 /// Creates a directory that every user can search, whatever the umask is.
 fn create_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
@@ -102,12 +112,17 @@ impl Place {
         fs::read_link(&self.path).is_ok_and(|target| target == self.target())
     }
 
-    /// Assigns the path to `owner`, unless its link stands for an unrelated cluster.
+    /// Assigns the path to `owner`, unless its link stands for another database.
     pub(crate) fn assign(&self, owner: &Owner) -> Result<(), MountError> {
         let record = self.home.join(OWNER);
         let failed = |error| MountError::path(&record, error);
         match Owner::load(&record).map_err(failed)? {
             Some(former) if former == *owner => Ok(()),
+            Some(former) if self.is_linked() && former.database != owner.database => {
+                let why = "the link belongs to another database than the marker; to give the \
+                           program this one, delete the link";
+                Err(MountError::path(&self.path, why))
+            }
             Some(former) if self.is_linked() && !owner.succeeds(&former) => {
                 let why = format!(
                     "the link belongs to cluster {}, but the node belongs to cluster {}; start the \

@@ -27,21 +27,27 @@ async function cancelAndReport(id) {
   await update();
 }
 
+/** @param {{ database: string | null, sql: string }} item */
+function statement({ database, sql }) {
+  return element("code", database ? `[${database}] ${sql}` : sql);
+}
+
 /** @param {import("./node.js").Activity} item */
 function activityRow(item) {
   const state = element("span", [item.idle ? "idle " : "active "]);
   if (item.holds_writer) state.append(element("span", "holds writer", "badge bad"));
   const stop = button("Cancel", () => void cancelAndReport(item.id));
   stop.id = `cancel-${item.id}`;
-  const { node, kind, user, client, sql } = item;
-  return [stop, node, kind, state, time(item.age_ms), user ?? "", client, element("code", sql)];
+  const { node, kind, user, client } = item;
+  return [stop, node, kind, state, time(item.age_ms), user ?? "", client, statement(item)];
 }
 
 /** @param {import("./node.js").Totals} totals */
-function statisticsRow({ total_ms, calls, max_ms, rows, errors, sql }) {
+function statisticsRow(totals) {
+  const { total_ms, calls, max_ms, rows, errors } = totals;
   const times = [total_ms, total_ms / calls, max_ms].map(time);
   const counts = [calls, rows, errors].map((count) => count.toLocaleString("en"));
-  return [...times, ...counts, element("code", sql)];
+  return [...times, ...counts, statement(totals)];
 }
 
 export async function update() {

@@ -3,7 +3,7 @@
 
 import * as backups from "./backups.js";
 import * as charts from "./charts.js";
-import { members, PermissionError, problems, status } from "./node.js";
+import { DATABASE, members, PermissionError, problems, status } from "./node.js";
 import { at, element, errorMessage, errorNotice, plural, table } from "./page.js";
 
 const POLL_INTERVAL_MS = 2000;
@@ -42,7 +42,7 @@ function renderSummary({ node, store, sqlrep }) {
   const facts = [
     `node ${store.node_id}`,
     `${sqlrep.mode} mode`,
-    store.sqlite3.db_size_friendly,
+    ...(DATABASE === "" ? [store.sqlite3.db_size_friendly] : []),
     `up ${node.uptime.replace(/^[\d.]+[mµn]s$/, "0s").replace(/\.\d+s$/, "s")}`,
   ];
   at("where", HTMLParagraphElement).textContent = facts.join(" · ");

@@ -1,7 +1,7 @@
 // @ts-check
 // An emulated SQLite connection: a stream of libSQL's Hrana protocol over HTTP.
 
-import { split } from "./node.js";
+import { split, urlOf } from "./node.js";
 
 /**
  * @typedef {{ cols: { name: string }[], rows: import("./values.js").Value[][] }} Rows
@@ -52,7 +52,7 @@ function atomic(statements) {
  * @param {object[]} requests
  */
 async function post(parameters, baton, requests) {
-  const url = new URL(`/v3/pipeline?${parameters}`, location.origin);
+  const url = urlOf(`/v3/pipeline?${parameters}`);
   const response = await fetch(url, { method: "POST", body: JSON.stringify({ baton, requests }) });
   const isJson = response.headers.get("Content-Type") === "application/json";
   const reply = isJson ? await response.json() : { message: await response.text() };
@@ -136,7 +136,7 @@ export class Connection {
   /** Rolls back an open transaction and resets the connection, even while the page unloads. */
   close() {
     const body = JSON.stringify({ baton: this.#baton, requests: [{ type: "close" }] });
-    if (this.inTransaction) navigator.sendBeacon(new URL("/v3/pipeline", location.origin), body);
+    if (this.inTransaction) navigator.sendBeacon(urlOf("/v3/pipeline"), body);
     this.#reset();
   }
 

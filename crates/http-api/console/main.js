@@ -6,6 +6,7 @@
 import * as activity from "./activity.js";
 import * as browse from "./browse.js";
 import * as cluster from "./cluster.js";
+import { DATABASE } from "./node.js";
 import { at, load, store } from "./page.js";
 import * as schema from "./schema.js";
 import { parseSelection } from "./selection.js";
@@ -50,6 +51,10 @@ function initTheme() {
   apply();
 }
 
+if (DATABASE !== "") {
+  at("title", HTMLHeadingElement).textContent = DATABASE;
+  document.title = `${DATABASE} · sqlrep`;
+}
 initTheme();
 sql.init();
 schema.init();

@@ -12,9 +12,10 @@
  *   failing: string | null }} Task
  * @typedef {{ node: string, kind: string, message: string }} Problem
  * @typedef {{ id: string, node: string, kind: string, user: string | null, client: string,
- *   age_ms: number, idle: boolean, holds_writer: boolean, sql: string }} Activity
+ *   age_ms: number, idle: boolean, holds_writer: boolean, database: string | null,
+ *   sql: string }} Activity
  * @typedef {{ sql: string, calls: number, errors: number, rows: number, total_ms: number,
- *   max_ms: number }} Totals
+ *   max_ms: number, database: string | null }} Totals
  * @typedef {object} Status
  * @property {{ uptime: string }} node
  * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
@@ -22,6 +23,20 @@
  * @property {{ mode: string, positions: Record<string, number>,
  *   backup: Backup | null, auto_backup: AutoBackup | null, tasks?: Record<string, Task> }} sqlrep
  */
+
+/** The part of the console's path that selects a database, as in `/dbs/NAME/console/`. */
+const PREFIX = location.pathname.match(/^\/dbs\/[^/]*/)?.[0] ?? "";
+
+/** The name of the database that the path selects, or an empty string. */
+export const DATABASE = decodeURIComponent(PREFIX.slice("/dbs/".length));
+
+/**
+ * Returns the URL of a route, for the selected database.
+ * @param {string} path
+ */
+export function urlOf(path) {
+  return new URL(PREFIX + path, location.origin);
+}
 
 /** The user lacks the permission for a request. */
 export class PermissionError extends Error {}
@@ -32,7 +47,7 @@ export class PermissionError extends Error {}
  * @param {RequestInit} [options]
  */
 async function request(path, permission, options) {
-  const response = await fetch(new URL(path, location.origin), options);
+  const response = await fetch(urlOf(path), options);
   const text = await response.text();
   if (response.status === 401)
     throw new PermissionError(`This needs the ${permission} permission.`);

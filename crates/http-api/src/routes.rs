@@ -229,9 +229,9 @@ routes! {
         Console(Prefix("/console/"), GET_HEAD, Needs(&[Ui])) =>
             console::handle(call),
         ConsoleRedirect(Exact("/console"), ANY, Needs(&[])) =>
-            Ok(console::redirect(StatusCode::MOVED_PERMANENTLY)),
+            console::redirect(call, StatusCode::MOVED_PERMANENTLY),
         Root(Exact("/"), ANY, Needs(&[])) =>
-            Ok(console::redirect(StatusCode::FOUND)),
+            console::redirect(call, StatusCode::FOUND),
     }
 
     streaming {

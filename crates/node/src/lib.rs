@@ -78,6 +78,8 @@ pub use mount::{BoardFile, PageService, PageServiceOptions};
 pub use node::Ancestry;
 pub use node::Node;
 #[doc(hidden)]
+pub use node::{MountedDatabase, NamedMount};
+#[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};
 pub use session::SESSIONS_MAX;

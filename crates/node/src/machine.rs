@@ -336,3 +336,9 @@ impl sqlrep_replica::Mode for Machine {
 }
 
 sqlrep_replica::state_machine!(Machine);
+
+/// Returns the name of the database of `member`, unless that is the default database.
+pub(crate) fn database_name(member: &Member) -> Option<String> {
+    let id = Some(member.binding().id).filter(|id| *id != DatabaseId::DEFAULT)?;
+    Some(member.catalog().borrow().get(id)?.name.clone())
+}

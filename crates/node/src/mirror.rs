@@ -14,9 +14,10 @@
 //!    ahead of this node, so it is not updated until the node has applied every committed entry.
 
 use crate::machine::Member;
-use sqlrep_core::{ClusterId, ReadBound, ReadLevel};
+use sqlrep_core::{ClusterId, ReadBound, ReadLevel, Retry};
 use sqlrep_env::{Actor, Executor};
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
+use sqlrep_service::catalog::DatabaseError;
 use sqlrep_store::{PageNumber, Pin, PinKind, Store, page_hash};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -41,17 +42,22 @@ pub(crate) struct MirrorStatus {
 }
 
 impl MirrorStatus {
-    /// Returns the metric values by name.
-    pub(crate) fn metrics(&self) -> [(&'static str, u64); 2] {
-        [
-            ("mirror_applied_index", self.index.load(Ordering::Relaxed)),
-            (
-                "mirror_failing",
-                u64::from(self.fails.load(Ordering::Relaxed)),
-            ),
-        ]
+    /// Returns the metric values by name, for the mirror that is in the worst state.
+    pub(crate) fn metrics(all: &[Arc<Self>]) -> Option<[(&'static str, u64); 2]> {
+        let index = all
+            .iter()
+            .map(|it| it.index.load(Ordering::Relaxed))
+            .min()?;
+        let fails = all.iter().any(|it| it.fails.load(Ordering::Relaxed));
+        Some([
+            ("mirror_applied_index", index),
+            ("mirror_failing", fails.into()),
+        ])
     }
 }
+
+/// The database of a mirror. A further one is found again when its member is no longer bound.
+pub(crate) type Mirrored = (Member, Arc<Store>);
 
 /// Exposes a pinned applied state as the source of a mirror.
 struct Pinned<'a>(&'a Pin);
@@ -78,7 +84,6 @@ impl Source for Pinned<'_> {
 /// The worker that owns the mirror file.
 struct MirrorWorker {
     path: PathBuf,
-    store: Arc<Store>,
     status: Arc<MirrorStatus>,
     /// The open mirror, and a pin on the state that it contains.
     mirror: Option<(Mirror, Option<Pin>)>,
@@ -87,20 +92,30 @@ struct MirrorWorker {
 }
 
 impl MirrorWorker {
-    /// Updates the mirror to the applied state. Returns whether that succeeded.
-    fn catch_up(&mut self, cluster: ClusterId) -> bool {
-        let updated = self.update(cluster);
-        self.status.fails.store(updated.is_err(), Ordering::Relaxed);
+    /// Updates the mirror to `newest`, which includes the entry `index`. Returns whether that
+    /// succeeded.
+    fn catch_up(&mut self, cluster: ClusterId, newest: Pin, index: u64) -> bool {
+        let index = newest
+            .end()
+            .position
+            .map_or(index, |own| own.index.max(index));
+        if let Err(error) = self.update(cluster, newest) {
+            self.fail(error.to_string());
+            return false;
+        }
+        self.status.index.store(index, Ordering::Relaxed);
+        self.status.fails.store(false, Ordering::Relaxed);
+        if self.failed.take().is_some() {
+            tracing::warn!(path = %self.path.display(), "the mirror is up to date again");
+        }
+        true
+    }
+
+    fn fail(&mut self, why: String) {
+        self.status.fails.store(true, Ordering::Relaxed);
         let path = self.path.display();
-        let Err(error) = updated else {
-            if self.failed.take().is_some() {
-                tracing::warn!(%path, "the mirror is up to date again");
-            }
-            return true;
-        };
         // Close the mirror, so that the next update reopens it and compares all of its pages.
         self.mirror = None;
-        let why = error.to_string();
         if self.failed.as_ref() != Some(&why) {
             tracing::warn!(
                 %path,
@@ -109,11 +124,10 @@ impl MirrorWorker {
             );
             self.failed = Some(why);
         }
-        false
     }
 
-    fn update(&mut self, cluster: ClusterId) -> Result<(), MirrorError> {
-        let page_bytes = self.store.page_size().bytes();
+    fn update(&mut self, cluster: ClusterId, newest: Pin) -> Result<(), MirrorError> {
+        let page_bytes = newest.page_size().bytes();
         let (mut mirror, previous) = match self.mirror.take() {
             Some(open) => open,
             None => (
@@ -121,7 +135,6 @@ impl MirrorWorker {
                 None,
             ),
         };
-        let newest = self.store.pin(PinKind::Sql);
         let changed = previous.and_then(|previous| newest.changed_since(&previous));
         if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
             let changed: Option<Vec<u32>> =
@@ -134,17 +147,15 @@ impl MirrorWorker {
                 );
             }
         }
-        let index = newest.end().position.map_or(0, |position| position.index);
-        self.status.index.store(index, Ordering::Relaxed);
         self.mirror = Some((mirror, Some(newest)));
         Ok(())
     }
 }
 
-/// Keeps the mirror at `path` up to date until the node stops.
-pub(crate) async fn follow(
-    member: Member,
-    store: Arc<Store>,
+/// Keeps the mirror at `path` up to date with the database that `find` returns, until the node
+/// stops.
+pub(crate) async fn follow<F: Future<Output = Result<Mirrored, DatabaseError>>>(
+    find: impl Fn() -> F,
     path: PathBuf,
     status: Arc<MirrorStatus>,
     executor: Arc<dyn Executor>,
@@ -152,15 +163,38 @@ pub(crate) async fn follow(
     let mut may_be_ahead = path.metadata().is_ok_and(|file| file.len() > 0);
     let worker = MirrorWorker {
         path,
-        store,
         status,
         mirror: None,
         failed: None,
     };
     let worker = Actor::start(&*executor, "mirror", 1, worker);
+    loop {
+        match find().await {
+            Ok(database) => follow_database(&worker, database, may_be_ahead).await,
+            Err(error) if error.retry() == Retry::Useless => {
+                call(&worker, move |worker| worker.fail(error.to_string())).await;
+                tokio::time::sleep(RETRY).await;
+            }
+            Err(_) => tokio::time::sleep(CATCH_UP_RETRY).await,
+        }
+        may_be_ahead = true;
+        // Another database can have the same schema cookie, so readers must be told anew.
+        call(&worker, |worker| worker.mirror = None).await;
+    }
+}
+
+/// Updates the mirror until the database loses its name or a snapshot replaces its store.
+async fn follow_database(
+    worker: &Actor<MirrorWorker>,
+    (member, store): Mirrored,
+    mut may_be_ahead: bool,
+) {
     let mut applied = member.applied();
     loop {
-        applied.borrow_and_update();
+        let index = applied.borrow_and_update().map_or(0, |entry| entry.index.0);
+        if !member.is_bound() {
+            return;
+        }
         let cluster = member.cluster();
         if cluster != ClusterId(0) {
             let is_trusted = member.status().out_of_service.is_none();
@@ -169,14 +203,21 @@ pub(crate) async fn follow(
                 tokio::time::sleep(CATCH_UP_RETRY).await;
                 continue;
             }
-            if !run_update(&worker, cluster).await {
+            let (member, store) = (member.clone(), store.clone());
+            let update = move |worker: &mut MirrorWorker| {
+                let newest = store.pin(PinKind::Sql);
+                // The store of a purged or replaced database may no longer have its contents.
+                !member.is_bound() || worker.catch_up(cluster, newest, index)
+            };
+            if call(worker, update).await != Some(true) {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
             tokio::time::sleep(BATCH_INTERVAL).await;
         }
         if applied.changed().await.is_err() {
-            return;
+            // The node is stopping.
+            return std::future::pending().await;
         }
     }
 }
@@ -188,11 +229,16 @@ async fn has_caught_up(member: &Member) -> bool {
     Box::pin(permit).await.is_ok()
 }
 
-async fn run_update(worker: &Actor<MirrorWorker>, cluster: ClusterId) -> bool {
+/// Runs `work` on the worker. Returns `None` if the node is stopping.
+async fn call<T: Send + 'static>(
+    worker: &Actor<MirrorWorker>,
+    work: impl FnOnce(&mut MirrorWorker) -> T + Send + 'static,
+) -> Option<T> {
     let (sender, receiver) = oneshot::channel();
     let queued = worker.send(move |worker| {
         // The send fails only if the node is stopping.
-        sender.send(worker.catch_up(cluster)).ok();
+        sender.send(work(worker)).ok();
     });
-    queued.is_ok() && receiver.await.unwrap_or(false)
+    queued.ok()?;
+    receiver.await.ok()
 }

@@ -7,6 +7,7 @@ use sqlrep_core::{NodeId, Settings, Transport, has_host_name};
 use sqlrep_disk::Disk;
 use sqlrep_env::{Clock, Env};
 use sqlrep_replica::CheckpointPolicy;
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use sqlrep_sql::{Functions, Rules};
 use sqlrep_transport_tcp::{LinkTls, Sockets};
 use std::collections::{BTreeMap, BTreeSet};
@@ -301,6 +302,9 @@ pub struct NodeOptions {
     /// The path of an ordinary SQLite file that follows this node's applied state, for other
     /// applications to read. Defaults to `None`.
     pub mirror: Option<PathBuf>,
+    /// Like `mirror`, for the databases with these names.
+    #[doc(hidden)]
+    pub named_mirrors: Vec<(String, PathBuf)>,
     /// The cluster's continuous backup, which the leader keeps up to date. Defaults to `None`.
     pub backup: Option<ContinuousBackup>,
     /// The owners whose existing backup at the `backup` destination this cluster may replace. Empty
@@ -318,6 +322,17 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Returns the name of each mirror's database, and its path.
+    #[doc(hidden)]
+    pub fn mirrors(&self) -> impl Iterator<Item = (&str, &PathBuf)> {
+        let default = self.mirror.iter().map(|path| (DEFAULT_DATABASE, path));
+        default.chain(
+            self.named_mirrors
+                .iter()
+                .map(|(name, path)| (name.as_str(), path)),
+        )
+    }
+
     /// Returns the options for a single node that stores its data in `directory` and listens on a
     /// free loopback port.
     #[must_use]
@@ -375,6 +390,7 @@ impl NodeOptions {
             tls: None,
             door: None,
             mirror: None,
+            named_mirrors: Vec::new(),
             backup: None,
             backup_takeover: Vec::new(),
             clock: None,

@@ -37,6 +37,9 @@ pub struct Marker {
     pub socket: PathBuf,
     /// `cluster`: the cluster's ID, or an empty string to accept any cluster.
     pub cluster: String,
+    /// `database`: the name of a further database, or an empty string for the default one.
+    #[doc(hidden)]
+    pub database: String,
     /// `level`: `linearizable` or `none`.
     pub level: Level,
     /// `begin`: `deferred` or `immediate`.
@@ -54,6 +57,7 @@ impl Marker {
             path: path.into(),
             socket: socket.into(),
             cluster: String::new(),
+            database: String::new(),
             level: Level::default(),
             begin: BeginMode::default(),
             wait: Duration::from_secs(15),
@@ -127,6 +131,7 @@ impl Marker {
             ("path", _) => self.path = value.into(),
             ("socket", _) => self.socket = value.into(),
             ("cluster", _) => self.cluster = value.into(),
+            ("database", _) => self.database = value.into(),
             ("level", "linearizable") => self.level = Level::Linearizable,
             ("level", "none") => self.level = Level::Local,
             ("level", _) => return Err(invalid("linearizable or none")),
@@ -155,12 +160,17 @@ impl Marker {
             BeginMode::Deferred => "deferred",
             BeginMode::Immediate => "immediate",
         };
+        // Earlier releases reject the option.
+        let database = match representable(Path::new(&self.database))? {
+            "" => String::new(),
+            name => format!("database = {name}\n"),
+        };
         let text = format!(
             "sqlrep marker 1\n\
              # This file represents a replicated database and contains no data.\n\
              # Open it with libsqlrep, for example: sqlrep run -- sqlite3 FILE\n\
              path = {}\nsocket = {}\ncluster = {}\nlevel = {level}\nbegin = {begin}\n\
-             wait_ms = {}\ncache_mib = {}\n",
+             wait_ms = {}\ncache_mib = {}\n{database}",
             representable(&self.path)?,
             representable(&self.socket)?,
             representable(Path::new(&self.cluster))?,

@@ -142,7 +142,7 @@ pub const METRICS: [(&str, &str); 101] = [
 /// Further metrics. The length of [`METRICS`] is part of its public type, so it can't grow.
 #[rustfmt::skip]
 const ADDED_METRICS: &[(&str, &str)] = &[
-    ("mount_check_failing", "1 while a mount has lost one of its files, or its marker belongs to another cluster; /status shows the cause"),
+    ("mount_check_failing", "1 while a mount has lost a file or its database, or its marker belongs to another cluster; /status shows the cause"),
     ("mount_check_failures_total", "Failed checks of this node's mounts"),
     ("mount_check_successes_total", "Successful checks of this node's mounts"),
     ("mount_lease_misses_total", "Reads with --mount-reads=lease that needed a round trip, because the node had no lease"),

@@ -3,12 +3,13 @@
 use crate::Pending;
 use crate::backend::{Backend, Lifecycle, wait_for_end};
 use crate::error::{Error, Result};
+use crate::named::Named;
 use crate::params::Params;
 use crate::restrictions::is_select;
 use crate::row::{self, Extract, Row};
 use crate::session::{Session, Settings, Work};
 use crate::transaction::Transaction;
-use crate::transaction_task::{Access, Next};
+use crate::transaction_task::{Access, Next, TransactionTask};
 use sqlrep_connection::Output;
 use std::fmt;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 
 tokio::task_local! {
-    /// The node whose transaction's closure is running.
-    static IN_TRANSACTION: Lifecycle;
+    /// The databases whose transactions' closures are running.
+    static IN_TRANSACTION: Vec<Database>;
 }
 
 /// How recent the data of a SELECT must be. At every level, it includes the earlier writes through
@@ -52,16 +53,21 @@ pub enum ReadLevel {
 #[derive(Clone)]
 pub struct Database {
     node: Lifecycle,
+    named: Option<Arc<Named>>,
     settings: Settings,
 }
 
 impl Database {
-    pub(crate) fn new(node: Lifecycle) -> Self {
+    pub(crate) fn new(node: Lifecycle, named: Option<Arc<Named>>) -> Self {
         let settings = Settings {
             level: sqlrep_core::ReadLevel::Linearizable,
             timeout: DEFAULT_TIMEOUT,
         };
-        Self { node, settings }
+        Self {
+            node,
+            named,
+            settings,
+        }
     }
 
     /// Returns a handle whose SELECT statements and read transactions use `level`.
@@ -153,19 +159,32 @@ impl Database {
         access: Access,
         body: impl AsyncFnOnce(&Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
-        let transaction = Transaction::begin(self.backend()?, self.settings, access).await?;
+        let task = TransactionTask {
+            backend: self.backend()?,
+            named: self.named.clone(),
+            settings: self.settings,
+            access,
+        };
+        let transaction = Transaction::begin(task).await?;
+        let mut open = IN_TRANSACTION.try_with(Vec::clone).unwrap_or_default();
+        open.push(self.clone());
         loop {
             let attempt = body.clone()(&transaction);
-            let result = IN_TRANSACTION.scope(self.node.clone(), attempt).await;
+            let result = IN_TRANSACTION.scope(open.clone(), attempt).await;
             if transaction.end(result.is_ok()).await? == Next::Return {
                 return result;
             }
         }
     }
 
+    fn name(&self) -> Option<&str> {
+        self.named.as_ref().map(|named| named.name.as_str())
+    }
+
     fn backend(&self) -> Result<Arc<Backend>> {
         // A write would wait for the transaction that awaits it, and a read would miss its changes.
-        if IN_TRANSACTION.try_with(|node| node.same_channel(&self.node)) == Ok(true) {
+        let is_same = |it: &Self| it.node.same_channel(&self.node) && it.name() == self.name();
+        if IN_TRANSACTION.try_with(|open| open.iter().any(is_same)) == Ok(true) {
             return Err(Error::misuse(
                 "the Database was used inside its own transaction; use the closure's argument",
             ));
@@ -182,10 +201,12 @@ impl Database {
         Box::pin(async move {
             let (backend, settings) = (self.backend()?, self.settings);
             let only_reads = matches!(&work, Work::One(statement) if is_select(&statement.sql));
-            let own = backend.clone();
+            let (own, named) = (backend.clone(), self.named);
             let call = backend.run(Box::pin(async move {
                 let _call = own.calls.try_read().map_err(|_| Error::Stopped)?;
-                Session::new(&own, settings).run_alone(work).await
+                let mut session = Session::new(&own, settings);
+                session.select(named.as_deref()).await?;
+                session.run_alone(work).await
             }));
             match call.await {
                 Some(result) => result,

@@ -107,11 +107,15 @@ impl Error {
             // The leader has restarted. A COMMIT reports this only if it didn't take effect.
             Session(NotFound) => Self::Unavailable(message),
             Session(ReadOnly) => Self::misuse("read_transaction can't write; use transaction"),
-            error => match error.retry() {
-                Retry::Safe => Self::Unavailable(message),
-                Retry::Ambiguous => Self::UnknownOutcome(message),
-                Retry::Useless => Self::Rejected(message),
-            },
+            error => Self::by_retry(error.retry(), message),
+        }
+    }
+
+    pub(crate) const fn by_retry(retry: Retry, message: String) -> Self {
+        match retry {
+            Retry::Safe => Self::Unavailable(message),
+            Retry::Ambiguous => Self::UnknownOutcome(message),
+            Retry::Useless => Self::Rejected(message),
         }
     }
 }

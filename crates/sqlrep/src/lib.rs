@@ -16,6 +16,7 @@ mod builder;
 mod database;
 mod error;
 mod host;
+mod named;
 mod node;
 mod params;
 mod restrictions;

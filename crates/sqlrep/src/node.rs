@@ -5,7 +5,7 @@ use crate::backend::{Lifecycle, wait_for_end};
 use crate::database::{DEFAULT_TIMEOUT, Database};
 use crate::error::{Error, Result};
 use crate::host::{Endpoints, Host};
-use sqlrep_core::{NodeId, Retry};
+use sqlrep_core::NodeId;
 use sqlrep_service::Role;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 /// Dropping it has the effect of [`shutdown`](Self::shutdown), but blocks the thread meanwhile.
 #[must_use = "the node shuts down when it is dropped"]
 pub struct Node {
-    lifecycle: Lifecycle,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) endpoints: Endpoints,
     stop: oneshot::Receiver<()>,
     /// The thread to wait for on drop.
@@ -58,10 +58,10 @@ impl Node {
         }
     }
 
-    /// Returns a handle to the database. Handles don't keep the node running.
+    /// Returns a handle to the default database. Handles don't keep the node running.
     #[must_use]
     pub fn database(&self) -> Database {
-        Database::new(self.lifecycle.clone())
+        Database::new(self.lifecycle.clone(), None)
     }
 
     /// Returns the node's ID.
@@ -106,11 +106,7 @@ impl Node {
             let removed = removed
                 .await
                 .ok_or_else(|| Error::interrupted(&Error::Stopped))?;
-            removed.map_err(|error| match error.retry() {
-                Retry::Safe => Error::Unavailable(error.to_string()),
-                Retry::Ambiguous => Error::UnknownOutcome(error.to_string()),
-                Retry::Useless => Error::Rejected(error.to_string()),
-            })
+            removed.map_err(|error| Error::by_retry(error.retry(), error.to_string()))
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::backend::{Backend, Stage};
 use crate::error::{Error, Result};
+use crate::named::Named;
 use crate::params::ParamList;
 use crate::restrictions::{self, History, is_select};
 use sqlrep_connection::{Connection, ConnectionError, Options, Output, Rows, State};
@@ -84,6 +85,19 @@ impl<'a> Session<'a> {
             connection,
             history: History::default(),
         }
+    }
+
+    /// Makes a new session use a further database, if there is one.
+    pub(crate) async fn select(&mut self, named: Option<&Named>) -> Result<()> {
+        if let Some(named) = named {
+            let deadline = Instant::now() + self.settings.timeout;
+            let database = self.backend.open(&named.name, deadline).await?;
+            self.connection.switch_to(database).await;
+            if let Some(index) = *self.backend.written.borrow() {
+                self.connection.observe_index(index);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn is_autocommit(&self) -> bool {

@@ -1,15 +1,13 @@
 //! The application's side of a transaction.
 
 use crate::Pending;
-use crate::backend::Backend;
 use crate::error::{Error, Result};
 use crate::params::Params;
 use crate::restrictions::check_in_transaction;
 use crate::row::{self, Extract, Row};
-use crate::session::{Settings, Work};
-use crate::transaction_task::{Access, Command, Next, TransactionTask};
+use crate::session::Work;
+use crate::transaction_task::{Command, Next, TransactionTask};
 use sqlrep_connection::Output;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
 
@@ -74,20 +72,12 @@ impl Transaction {
             .map_err(|_| Error::Stopped)
     }
 
-    pub(crate) fn begin(
-        backend: Arc<Backend>,
-        settings: Settings,
-        access: Access,
-    ) -> Pending<'static, Self> {
+    pub(crate) fn begin(task: TransactionTask) -> Pending<'static, Self> {
         Box::pin(async move {
             let (commands, received) = mpsc::channel(1);
             let (next, begun) = oneshot::channel();
-            let task = TransactionTask {
-                backend: backend.clone(),
-                settings,
-                access,
-            };
-            backend.runtime.spawn(task.run(received, next));
+            let runtime = task.backend.runtime.clone();
+            runtime.spawn(task.run(received, next));
             begun.await.map_err(|_| Error::Stopped)??;
             let unfinished = AtomicUsize::new(0);
             Ok(Self {

@@ -7,6 +7,7 @@
 
 use crate::backend::{Backend, QUEUED_TRANSACTIONS_MAX};
 use crate::error::{Error, Result};
+use crate::named::Named;
 use crate::session::{BEGIN_READ, Session, Settings, Work};
 use sqlrep_connection::Output;
 use sqlrep_sql::Statement;
@@ -40,6 +41,7 @@ pub(crate) type NextSender = oneshot::Sender<Result<Next>>;
 
 pub(crate) struct TransactionTask {
     pub(crate) backend: Arc<Backend>,
+    pub(crate) named: Option<Arc<Named>>,
     pub(crate) settings: Settings,
     pub(crate) access: Access,
 }
@@ -94,7 +96,8 @@ impl TransactionTask {
             // Where transactions are optimistic, short ones could otherwise starve a long one.
             (Access::Write, _) => QUEUED_TRANSACTIONS_MAX,
         };
-        let turn = timeout_at(deadline, self.backend.transactions.acquire_many(permits)).await;
+        let turns = (self.named.as_ref()).map_or(&self.backend.transactions, |it| &it.transactions);
+        let turn = timeout_at(deadline, turns.acquire_many(permits)).await;
         Ok(Some(
             turn.map_err(|_| timed_out())?
                 .expect("the semaphore is never closed"),
@@ -103,6 +106,7 @@ impl TransactionTask {
 
     async fn begin(&self, session: &mut Session<'_>, deadline: Instant) -> Result<()> {
         let begin = async {
+            session.select(self.named.as_deref()).await?;
             if self.access == Access::Read {
                 return session.send(&Statement::text(BEGIN_READ)).await;
             }

@@ -80,7 +80,9 @@ impl History {
     /// Returns the pages that the entries after `from` and up to `to` changed, with duplicates, or
     /// `None` if they are unknown or the state `from` had another checksum.
     pub(crate) fn changed(&self, from: (u64, Checksum), to: u64) -> Option<Vec<PageNumber>> {
-        let (before, last) = (self.find(from.0)?, self.find(to)?);
+        // A tenant has no state of its own at the entries of other databases.
+        let before = self.states.partition_point(|one| one.index <= from.0);
+        let (before, last) = (before.checked_sub(1)?, self.find(to)?);
         let is_known = before <= last && before + 1 >= self.dropped;
         (is_known && self.states[before].checksum == from.1).then(|| {
             let states = self.states.range(before + 1..last + 1);

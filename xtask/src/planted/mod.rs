@@ -59,7 +59,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-const BUGS: [(&str, Test); 36] = [
+const BUGS: [(&str, Test); 38] = [
     (
         "database-written-under-a-lost-name",
         within(
@@ -74,6 +74,22 @@ const BUGS: [(&str, Test); 36] = [
             "sqlrep-node",
             "node",
             "simulated::databases::catalog::page::an_outdated_node_never_reaches_the_database_that_had_the_name",
+        ),
+    ),
+    (
+        "database-backed-up-too-early",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::backups::page::a_failing_database_holds_back_the_index_but_not_the_other_databases",
+        ),
+    ),
+    (
+        "database-mounted-with-an-old-state",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::pages::named::page::an_idle_database_has_a_recent_state_and_a_valid_lease",
         ),
     ),
     (

@@ -213,8 +213,8 @@ impl Users {
         admitted
     }
 
-    /// Returns whether the client has all permissions in `needs`, for the default database. An empty
-    /// list is always allowed.
+    /// Returns whether the client has all permissions in `needs`, for the default database. An
+    /// empty list is always allowed.
     pub async fn allow(&self, credentials: Option<&Credentials>, needs: &[Permission]) -> bool {
         self.allowed(credentials, needs, &[]).await.is_some()
     }

@@ -31,6 +31,9 @@ use std::sync::Arc;
 
 const MANIFEST_PATH: &str = "dbs/catalog";
 
+/// The file at the root that says that there must be a manifest.
+const MANIFEST_NOTE: &str = "sqlrep-databases";
+
 /// Returns the path of a further database's backup, relative to the destination.
 #[must_use]
 pub fn database_path(id: u64) -> String {
@@ -67,6 +70,16 @@ pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, B
     }
 }
 
+/// Records that the destination `root` has a manifest, so that a restore notices its loss.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn require_manifest(root: &dyn Store) -> Result<(), BackupError> {
+    let text = format!("This backup has further databases, which {MANIFEST_PATH} lists.\n");
+    root.set_note(MANIFEST_NOTE, Some(text.into())).await
+}
+
 /// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
 /// of the live databases.
 ///
@@ -92,7 +105,17 @@ pub async fn read_manifest(
     clock: Arc<dyn Clock>,
 ) -> Result<Option<Manifest>, BackupError> {
     let Some(store) = find_manifest(root).await? else {
-        return Ok(None);
+        // The manifest may have been stored since it was looked for, which a retry finds.
+        return match root.note(MANIFEST_NOTE).await? {
+            None => Ok(None),
+            Some(_) => Err(BackupError::Unknown {
+                what: format!(
+                    "{}: {MANIFEST_PATH} is missing, so only the default database can be restored; \
+                     delete the file {MANIFEST_NOTE} to accept that",
+                    root.name()
+                ),
+            }),
+        };
     };
     let plan = Plan::find(&store, before_ms.map_or(Goal::Newest, Goal::Before)).await?;
     let image = manifest_file::download(&store, plan, clock).await;
@@ -101,8 +124,8 @@ pub async fn read_manifest(
 }
 
 /// Returns the database that had `name` at a time in milliseconds since 1970, or that has it in the
-/// newest manifest. If none had the name then, the one that has it now is used, because it may have
-/// been renamed.
+/// newest manifest. If none had the name then, the one that was last deleted under it is used, or
+/// else the one that has it now, because it may have been renamed.
 ///
 /// # Errors
 ///
@@ -126,7 +149,9 @@ pub async fn find_database(
                 .await?
                 .unwrap_or_default();
             let renamed = || then.databases.get(&newest.find(name)?.id);
-            then.find(name).or_else(renamed).cloned()
+            let had_name = then.databases.values().filter(|row| row.name == name);
+            let deleted = || had_name.max_by_key(|row| row.deleted_ms.or(row.purged_ms));
+            then.find(name).or_else(deleted).or_else(renamed).cloned()
         }
     };
     let was_deleted = newest.databases.values().any(|row| row.name == name);
@@ -134,7 +159,9 @@ pub async fn find_database(
         unknown(match before_ms {
             Some(_) => format!("the backup has no database named {name:?} from before that time"),
             None if was_deleted => {
-                format!("the database {name:?} was deleted; select a time before its deletion")
+                format!(
+                    "the database {name:?} was deleted; --timestamp '0s ago' selects its last state"
+                )
             }
             None => format!("the backup has no database named {name:?}"),
         })

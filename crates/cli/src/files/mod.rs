@@ -4,6 +4,7 @@
 //! Invariant: a downloaded file appears complete or not at all. An uploaded database is a
 //! consistent snapshot, even if another program is writing to it.
 
+mod mounted;
 mod paced;
 mod progress;
 
@@ -168,6 +169,7 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
     if file == Path::new(STDIO) {
         return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
+    mounted::check_same_database(client, file).map_err(file_error(file))?;
     check_no_journal(file)?;
     let directory = file
         .parent()

@@ -4,7 +4,7 @@
 //! Each doc comment is the flag's help. It must end with the default, because
 //! `cargo xtask settings` generates `docs/settings.md` from it.
 
-use super::mount::{Begin, FileMode, Reads};
+use super::mount::{Begin, FileMode, NamedPath, Reads};
 use super::values::{
     DiscoMode, Memory, Mode, Profile, Setting, deserialize_node_id, parse_node_id,
 };
@@ -68,6 +68,11 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MIRROR", value_name = "FILE", help_heading = GENERAL)]
     pub(crate) mirror: Option<PathBuf>,
 
+    /// Like --mirror, for the database NAME. May be repeated. Default: none
+    #[arg(long, env = "SQLREP_MIRROR_DATABASE", value_name = "NAME=FILE", value_delimiter = ',',
+          help_heading = GENERAL)]
+    pub(crate) mirror_database: Vec<NamedPath>,
+
     /// SQLite extensions to load into every connection: shared libraries, directories, and zip or
     /// tar.gz archives, separated by commas. Requires page mode. Default: none
     #[arg(long, env = "SQLREP_EXTENSIONS_PATH", value_name = "PATH,…", value_delimiter = ',',
@@ -102,6 +107,17 @@ pub(crate) struct NodeArguments {
     /// Like --mount, for applications that may only read. Default: none
     #[arg(long, env = "SQLREP_MOUNT_READ_ONLY", value_name = "FILE", help_heading = MOUNTS)]
     pub(crate) mount_read_only: Option<PathBuf>,
+
+    /// Like --mount, for the database NAME, which `sqlrep db create` creates. May be repeated.
+    /// Default: none
+    #[arg(long, env = "SQLREP_MOUNT_DATABASE", value_name = "NAME=FILE", value_delimiter = ',',
+          help_heading = MOUNTS)]
+    pub(crate) mount_database: Vec<NamedPath>,
+
+    /// Like --mount-database, for applications that may only read. Default: none
+    #[arg(long, env = "SQLREP_MOUNT_DATABASE_READ_ONLY", value_name = "NAME=FILE",
+          value_delimiter = ',', help_heading = MOUNTS)]
+    pub(crate) mount_database_read_only: Vec<NamedPath>,
 
     /// Consistency of reads through a mount. Default: linearizable
     #[arg(long, env = "SQLREP_MOUNT_READS", value_name = "LEVEL", help_heading = MOUNTS)]
@@ -570,8 +586,8 @@ pub(crate) struct NodeArguments {
           default_missing_value = "true", help_heading = CLUSTER)]
     pub(crate) databases: Option<bool>,
 
-    /// Let the host name NAME.DOMAIN of an HTTP request select the database NAME, as libSQL's server
-    /// does. Default: the host name selects no database
+    /// Let the host name NAME.DOMAIN of an HTTP request select the database NAME, as libSQL's
+    /// server does. Default: the host name selects no database
     #[arg(long, env = "SQLREP_DATABASE_DOMAIN", value_name = "DOMAIN", help_heading = CLUSTER)]
     pub(crate) database_domain: Option<String>,
 

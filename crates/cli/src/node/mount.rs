@@ -5,6 +5,7 @@ use crate::text::from_text;
 use clap::ValueEnum;
 use serde::Deserialize;
 use sqlrep_server::{BeginMode, Mount, MountReads};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, check_name};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -51,6 +52,29 @@ impl FromStr for FileMode {
 
 from_text!(FileMode);
 
+/// The value of `--mount-database` or `--mirror-database`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct NamedPath {
+    pub(super) name: String,
+    pub(super) path: PathBuf,
+}
+
+impl FromStr for NamedPath {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, path) = text.split_once('=').ok_or("expected NAME=FILE")?;
+        if name != DEFAULT_DATABASE {
+            check_name(name).map_err(|error| error.to_string())?;
+        }
+        let (name, path) = (name.to_owned(), path.into());
+        Ok(Self { name, path })
+    }
+}
+
+from_text!(NamedPath);
+
 pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     let timeout = arguments.mount_writer_timeout.map(|period| period.0);
     if timeout.is_some_and(|timeout| timeout.is_zero()) {
@@ -75,7 +99,22 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
     let writable = arguments.mount.iter().map(|path| mount(path, false));
     let read_only = arguments.mount_read_only.iter();
     let read_only = read_only.map(|path| mount(path, true));
-    Ok(writable.chain(read_only).collect())
+    let named = |(named, read_only): (&NamedPath, bool)| {
+        let mut mount = mount(&named.path, read_only);
+        mount.database = Some(named.name.clone()).filter(|name| name != DEFAULT_DATABASE);
+        mount
+    };
+    let further = arguments.mount_database.iter().map(|it| (it, false));
+    let further = further.chain(
+        arguments
+            .mount_database_read_only
+            .iter()
+            .map(|it| (it, true)),
+    );
+    Ok(writable
+        .chain(read_only)
+        .chain(further.map(named))
+        .collect())
 }
 
 #[cfg(test)]

@@ -121,6 +121,8 @@ fn configure_node(arguments: &NodeArguments, node: &mut NodeOptions) -> Result<(
     node.node_id = arguments.node_id;
     node.cluster_settings = cluster_settings(arguments)?;
     node.mirror.clone_from(&arguments.mirror);
+    let named = arguments.mirror_database.iter().cloned();
+    node.named_mirrors = named.map(|it| (it.name, it.path)).collect();
     node.extensions.clone_from(&arguments.extensions_path);
     node.sync_floor = arguments.sync_floor.map(|delay| delay.0);
 

@@ -46,7 +46,7 @@ pub(crate) struct ReplicaAddress {
     pub(crate) replica: SecretUrl,
 
     /// Name of a database in a cluster's backup. Default: the default database
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, env = "SQLREP_DATABASE", value_name = "NAME")]
     pub(crate) database: Option<String>,
 
     #[command(flatten)]
@@ -68,7 +68,7 @@ pub(crate) struct BackupsArguments {
     pub(crate) level: ChosenLevel,
 
     /// List the databases in a cluster's backup instead of the files
-    #[arg(long, conflicts_with_all = ["database", "level"])]
+    #[arg(long, conflicts_with = "level")]
     pub(crate) list_databases: bool,
 
     /// Print JSON. Default: one line for each file

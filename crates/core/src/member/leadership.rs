@@ -52,23 +52,13 @@ impl<M: StateMachine> Member<M> {
     /// that the transaction that had the writer can reclaim it.
     #[doc(hidden)]
     pub fn allow_reclaims(&self, time: Duration) {
-        self.inner
-            .writes
-            .writers
-            .default
-            .queue
-            .set_reclaim_time(time);
+        (self.inner.writes.writers).for_each_queue(|queue| queue.set_reclaim_time(time));
     }
 
     /// Ends that delay for `leadership`, because no transaction had the writer.
     #[doc(hidden)]
     pub fn skip_reclaims(&self, leadership: &Leadership<M>) {
-        self.inner
-            .writes
-            .writers
-            .default
-            .queue
-            .skip_reclaims(leadership.term);
+        (self.inner.writes.writers).for_each_queue(|queue| queue.skip_reclaims(leadership.term));
     }
 
     /// Waits until this node is the leader. Never returns once this member has stopped.

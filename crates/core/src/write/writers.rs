@@ -136,6 +136,7 @@ impl<M: StateMachine> Writers<M> {
             database: (local.writing.open(id, machine, installs)).ok_or(WriteError::Unbound)?,
             queue: Arc::new(Requests::<M>::new(&local.settings)),
         });
+        writer.queue.copy_reclaims(&self.default.queue);
         (0..state.pauses).for_each(|_| writer.queue.begin_pause());
         if let Some(outdated) = state.further.insert(id, writer.clone()) {
             outdated.queue.close(&WriteError::Unbound);
@@ -178,6 +179,11 @@ impl<M: StateMachine> Writers<M> {
 
     pub(crate) fn all(&self) -> Vec<Arc<Writer<M>>> {
         self.with(&self.state()).cloned().collect()
+    }
+
+    /// Changes all queues, under the lock under which a new one copies the default database's.
+    pub(crate) fn for_each_queue(&self, change: impl Fn(&Requests<M>)) {
+        self.with(&self.state()).for_each(|it| change(&it.queue));
     }
 
     fn with<'a>(&'a self, state: &'a State<M>) -> impl Iterator<Item = &'a Arc<Writer<M>>> {

@@ -76,6 +76,7 @@ fn describe(activity: &Activity) -> Value {
         "age_ms": millis(activity.age),
         "idle": activity.is_idle,
         "holds_writer": activity.holds_writer,
+        "database": activity.database,
         "sql": activity.sql,
     })
 }
@@ -143,6 +144,7 @@ pub(crate) async fn statistics(
         .iter()
         .map(|(sql, totals): &(_, StatementTotals)| {
             json!({
+                "database": totals.database,
                 "sql": sql,
                 "calls": totals.calls,
                 "errors": totals.errors,

@@ -64,11 +64,16 @@ pub(crate) fn handle(call: &Call<'_>) -> Result<Response, ApiError> {
 }
 
 /// Returns a redirect to the console, for users who enter only the node's address.
-pub(crate) fn redirect(status: StatusCode) -> Response {
+pub(crate) fn redirect(call: &Call<'_>, status: StatusCode) -> Result<Response, ApiError> {
+    let prefix = call
+        .full_path
+        .strip_suffix(call.path)
+        .unwrap_or(call.full_path);
+    let location = HeaderValue::try_from(format!("{prefix}/console/"));
     let mut response = empty(status);
-    let location = HeaderValue::from_static("/console/");
+    let location = location.map_err(|_| ApiError::NoSuchPath)?;
     response.headers_mut().insert(LOCATION, location);
-    response
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub(crate) struct Running {
     pub(crate) id: ActivityId,
     pub(crate) kind: ActivityKind,
     pub(crate) caller: Option<Arc<Caller>>,
+    pub(crate) database: Option<Arc<str>>,
     pub(crate) session: Option<SessionId>,
     pub(crate) texts: Texts,
     pub(crate) since: Moment,
@@ -62,11 +63,14 @@ struct State {
 
 /// Tracks the requests of one node. Their number is bounded by the limits on connections and
 /// queued writes.
+#[derive(Clone)]
 pub(crate) struct Tracker {
     pub(crate) clock: Arc<dyn Clock>,
-    next: AtomicU64,
-    state: Mutex<State>,
-    slow_log: SlowLog,
+    /// The further database for which new requests are listed.
+    database: Option<Arc<str>>,
+    next: Arc<AtomicU64>,
+    state: Arc<Mutex<State>>,
+    slow_log: Arc<SlowLog>,
 }
 
 /// Lists a request until it is dropped.
@@ -80,11 +84,20 @@ impl Tracker {
         // IDs must differ between nodes, and between the runs of one node.
         let run = [node.get(), clock.wall().0].map(u64::to_le_bytes);
         Self {
-            next: AtomicU64::new(super::digest(run.as_flattened())),
+            next: Arc::new(super::digest(run.as_flattened()).into()),
             clock,
-            state: Mutex::default(),
-            slow_log: SlowLog::new(slow),
+            database: None,
+            state: Arc::default(),
+            slow_log: Arc::new(SlowLog::new(slow)),
         }
+    }
+
+    /// Returns a tracker that adds to the same lists, for a further database or the default one.
+    pub(crate) fn for_database(&self, name: Option<String>) -> Arc<Self> {
+        Arc::new(Self {
+            database: name.map(Arc::from),
+            ..self.clone()
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -137,6 +150,7 @@ impl Tracker {
             id: ActivityId::new(number),
             kind,
             caller: Caller::current(),
+            database: self.database.clone(),
             session,
             texts,
             since: self.clock.now(),
@@ -187,18 +201,18 @@ impl State {
     /// Adds a request to the statistics.
     fn record<'a>(
         &mut self,
-        texts: &'a Texts,
+        request: &'a Running,
         reply: Option<&Reply>,
         elapsed: Duration,
     ) -> Cost<'a> {
         let (mut cost, mut longest) = (Cost::default(), Duration::ZERO);
-        texts.attribute(reply, elapsed, |text, totals| {
+        request.texts.attribute(reply, elapsed, |text, totals| {
             cost.took += totals.total;
             // Without a reply, any of the statements may have taken the time.
             if reply.is_some() && totals.total > longest {
                 (longest, cost.slowest) = (totals.total, Some(text));
             }
-            self.statistics.add(text, totals);
+            self.statistics.add(&request.database, text, totals);
         });
         cost
     }
@@ -230,8 +244,8 @@ impl Tracked<'_> {
             false if reply.all_failed() => "failed",
             false => "completed",
         };
-        self.end(outcome, |texts, elapsed, state| {
-            state.record(texts, Some(reply), elapsed)
+        self.end(outcome, |request, elapsed, state| {
+            state.record(request, Some(reply), elapsed)
         });
     }
 
@@ -269,8 +283,8 @@ impl Tracked<'_> {
         });
     }
 
-    fn record_failure<'t>(texts: &'t Texts, elapsed: Duration, state: &mut State) -> Cost<'t> {
-        state.record(texts, None, elapsed)
+    fn record_failure<'t>(request: &'t Running, elapsed: Duration, state: &mut State) -> Cost<'t> {
+        state.record(request, None, elapsed)
     }
 
     /// A request that has only waited for another one isn't logged, so that the log shows the
@@ -278,7 +292,7 @@ impl Tracked<'_> {
     fn end<'t>(
         &'t self,
         outcome: &str,
-        record: impl FnOnce(&'t Texts, Duration, &mut State) -> Cost<'t>,
+        record: impl FnOnce(&'t Running, Duration, &mut State) -> Cost<'t>,
     ) {
         let (tracker, running) = (self.tracker, &self.running);
         if running.ended.set(outcome == "canceled").is_err() {
@@ -291,12 +305,15 @@ impl Tracked<'_> {
             if let Some(session) = running.session {
                 state.remember(session, running);
             }
-            record(&running.texts, now.since(running.since), &mut state)
+            record(running, now.since(running.since), &mut state)
         };
         if tracker.slow_log.is_slow(took) {
             let sql = slowest.map_or_else(|| running.texts.summary(), str::to_owned);
             let caller = running.caller.as_deref();
-            tracker.slow_log.write(now, took, caller, &sql, outcome);
+            let database = running.database.as_deref();
+            tracker
+                .slow_log
+                .write(now, took, caller, (database, &sql), outcome);
         }
     }
 }

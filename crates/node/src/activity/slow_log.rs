@@ -61,7 +61,7 @@ impl SlowLog {
         now: Moment,
         took: Duration,
         caller: Option<&Caller>,
-        sql: &str,
+        (database, sql): (Option<&str>, &str),
         outcome: &str,
     ) {
         self.count.fetch_add(1, Ordering::Relaxed);
@@ -75,6 +75,7 @@ impl SlowLog {
             user = caller.and_then(|caller| caller.user.as_deref()),
             client = caller.map(|caller| caller.client.as_str()),
             omitted = (omitted > 0).then_some(omitted),
+            database,
             sql,
             "slow query"
         );

@@ -2,6 +2,7 @@
 
 use sqlrep_service::monitor::StatementTotals;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Maximum number of statements for which a node keeps totals.
 const STATEMENTS_MAX: usize = 1000;
@@ -10,36 +11,58 @@ const STATEMENTS_MAX: usize = 1000;
 /// search the table for each of them.
 const DROPPED: usize = STATEMENTS_MAX / 10;
 
+/// The name of a database, or `None` for the default one.
+type Database = Option<Arc<str>>;
+
 #[derive(Default)]
-pub(super) struct Statistics(BTreeMap<String, StatementTotals>);
+pub(super) struct Statistics {
+    databases: BTreeMap<Database, BTreeMap<String, StatementTotals>>,
+    statements: usize,
+}
 
 impl Statistics {
-    pub(super) fn add(&mut self, text: &str, totals: &StatementTotals) {
-        if let Some(known) = self.0.get_mut(text) {
+    pub(super) fn add(&mut self, database: &Database, text: &str, totals: &StatementTotals) {
+        if let Some(known) = self
+            .databases
+            .get_mut(database)
+            .and_then(|all| all.get_mut(text))
+        {
             return known.add(totals);
         }
-        if self.0.len() >= STATEMENTS_MAX {
+        if self.statements >= STATEMENTS_MAX {
             self.drop_cheapest();
         }
-        self.0.insert(text.to_owned(), totals.clone());
+        let totals = StatementTotals {
+            database: database.as_deref().map(str::to_owned),
+            ..*totals
+        };
+        let all = self.databases.entry(database.clone()).or_default();
+        all.insert(text.to_owned(), totals);
+        self.statements += 1;
     }
 
     fn drop_cheapest(&mut self) {
-        let mut times: Vec<_> = self.0.values().map(|totals| totals.total).collect();
+        let all = self.databases.values().flat_map(BTreeMap::values);
+        let mut times: Vec<_> = all.map(|totals| totals.total).collect();
         let (cheaper, &mut limit, _) = times.select_nth_unstable(DROPPED);
         let mut ties = cheaper.iter().filter(|time| **time == limit).count();
-        self.0.retain(|_, totals| {
-            let is_dropped_tie = totals.total == limit && ties > 0;
-            ties -= usize::from(is_dropped_tie);
-            totals.total >= limit && !is_dropped_tie
+        self.databases.retain(|_, all| {
+            all.retain(|_, totals| {
+                let is_dropped_tie = totals.total == limit && ties > 0;
+                ties -= usize::from(is_dropped_tie);
+                totals.total >= limit && !is_dropped_tie
+            });
+            !all.is_empty()
         });
+        self.statements -= DROPPED;
     }
 
     pub(super) fn read(&mut self, reset: bool) -> Vec<(String, StatementTotals)> {
-        match reset {
-            true => std::mem::take(&mut self.0).into_iter().collect(),
-            false => self.0.clone().into_iter().collect(),
+        let all = self.databases.values().flat_map(Clone::clone).collect();
+        if reset {
+            *self = Self::default();
         }
+        all
     }
 }
 
@@ -56,14 +79,16 @@ mod tests {
             ..StatementTotals::default()
         };
         let mut statistics = Statistics::default();
-        statistics.add("expensive", &once(9));
+        statistics.add(&None, "expensive", &once(9));
         for number in 0..5000 {
-            statistics.add(&number.to_string(), &once(1));
-            assert!(statistics.0.len() <= STATEMENTS_MAX);
+            let database = Some((number / 3).to_string().into());
+            statistics.add(&database, &number.to_string(), &once(1));
+            assert!(statistics.statements <= STATEMENTS_MAX);
         }
-        statistics.add("expensive", &once(9));
-        assert!(statistics.0.len() > STATEMENTS_MAX - DROPPED);
-        assert_eq!(statistics.0["expensive"].calls, 2);
+        statistics.add(&None, "expensive", &once(9));
+        assert_eq!(statistics.read(false).len(), statistics.statements);
+        assert!(statistics.statements > STATEMENTS_MAX - DROPPED);
+        assert_eq!(statistics.databases[&None]["expensive"].calls, 2);
         assert!(!statistics.read(true).is_empty() && statistics.read(false).is_empty());
     }
 }

@@ -80,6 +80,7 @@ impl Texts {
             rows: 0,
             total: took,
             max: took,
+            database: None,
         };
         // A canceled query has a single outcome, whatever precedes its statement.
         let reply = reply.filter(|reply| reply.outcomes.len() > 1 || !reply.is_interrupted());

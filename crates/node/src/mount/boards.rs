@@ -182,8 +182,12 @@ impl Boards {
     }
 
     /// Like [`pin_newest`](Self::pin_newest), after a linearizable permit for which the node's read
-    /// lease had `remaining` time left.
-    pub(super) fn pin_under_lease(&self, remaining: Duration) -> (Arc<Pin>, u64) {
+    /// lease had `remaining` time left. The entry `applied` was applied before this call.
+    pub(super) fn pin_under_lease(
+        &self,
+        remaining: Duration,
+        applied: Option<EntryId>,
+    ) -> (Arc<Pin>, u64) {
         let mut state = self.state();
         let pin = self.store.pin(PinKind::Sql);
         state.follow(&pin);
@@ -191,6 +195,7 @@ impl Boards {
             term: Term(position.term),
             index: LogIndex(position.index),
         });
+        let position = position.max(applied);
         let is_leased = remaining >= board::LEASE && position >= state.frontier;
         if is_leased {
             state.leased = position;

@@ -92,7 +92,7 @@ impl Claim {
         let until = Instant::now() + limit.min(Duration::from_secs(u32::MAX.into()));
         let (mounts, client) = (self.mounts.clone(), self.client.clone());
         let process = client.process.into();
-        mounts.writer_process.store(process, Ordering::Relaxed);
+        mounts.node.writer_process.store(process, Ordering::Relaxed);
         let (mut task, is_decided) = (JoinSet::new(), Arc::<AtomicBool>::default());
         let was_extended = is_decided.clone();
         task.spawn(async move {
@@ -106,7 +106,7 @@ impl Claim {
                 return;
             }
             if is_in_use {
-                mounts.writer_timeouts.fetch_add(1, Ordering::Relaxed);
+                mounts.node.writer_timeouts.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     client = %client.description,
                     ?limit,
@@ -171,7 +171,7 @@ impl Claim {
 
 impl Mounts {
     fn forget_writer_process(&self, client: &Client) {
-        let (process, order) = (&self.writer_process, Ordering::Relaxed);
+        let (process, order) = (&self.node.writer_process, Ordering::Relaxed);
         // The exchange fails if another client has obtained the writer in the meantime.
         process
             .compare_exchange(client.process.into(), 0, order, order)

@@ -12,7 +12,7 @@ use sqlrep_core::{EntryId, LogIndex, WriteError};
 use sqlrep_pages_wire::{
     Commit, CommitKey, Failure, FailureKind, Pages, Response, State, commit_time,
 };
-use sqlrep_wal_sm::{PageChunk, StagedPages};
+use sqlrep_wal_sm::{DATABASE_FULL, PageChunk, StagedPages};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,6 +75,9 @@ pub(super) fn write_failure(error: &WriteError) -> Failure {
             ),
         ),
         WriteError::DiskFull => Failure::new(FailureKind::TooLarge, error.to_string()),
+        WriteError::Unsupported { what } if what.starts_with(DATABASE_FULL) => {
+            Failure::new(FailureKind::TooLarge, what)
+        }
         WriteError::Unsupported { what } => Failure::new(FailureKind::Rejected, what),
         WriteError::KeyReused => Failure::new(FailureKind::Unknown, error.to_string()),
         _ if error.is_rejection() => unavailable(error),
@@ -90,6 +93,7 @@ impl Mounts {
         (commit, written): (Commit, Written),
         wait_max: Duration,
     ) -> Result<Response, Failure> {
+        self.check_name(commit.base, FailureKind::Conflict)?;
         let header = CommitHeader {
             key: commit.key.0,
             base_index: LogIndex(commit.base.index),
@@ -103,12 +107,24 @@ impl Mounts {
             self.replicate_pages(claim, header, &pages, deadline).await
         };
         let at = committed.await.map_err(|error| write_failure(&error))?;
-        self.commits.fetch_add(1, Ordering::Relaxed);
+        self.node.commits.fetch_add(1, Ordering::Relaxed);
         let time_left = deadline.saturating_duration_since(Instant::now());
         self.expose_commit(at.index, time_left.min(wait_max)).await;
         Ok(Response::Committed(
             self.reader.state_after(at, commit.size),
         ))
+    }
+
+    /// Fails if a transaction began before this database got its name. A fork would otherwise
+    /// accept it, because it has the same checksum.
+    fn check_name(&self, base: State, kind: FailureKind) -> Result<(), Failure> {
+        match LogIndex(base.index) < self.peers.member.binding().since {
+            true => Err(Failure::new(
+                kind,
+                "the database was renamed or deleted during the transaction",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Makes attempts until one of them succeeds, or fails for a lasting reason (invariant 2).
@@ -152,7 +168,10 @@ impl Mounts {
         pages: &Arc<StagedPages>,
     ) -> Result<EntryId, WriteError> {
         let progress = if leader == self.peers.node {
-            self.holds.commit_hold(hold, commit, pages.clone()).await?
+            self.node
+                .holds
+                .commit_hold(hold, commit, pages.clone())
+                .await?
         } else {
             let (mut first, count) = (0, pages.chunk_count());
             while count - first > CHUNKS_PER_CALL {
@@ -198,7 +217,7 @@ impl Mounts {
             })
         };
         match has_spilled {
-            true => self.workers.run(read).await?,
+            true => self.node.workers.run(read).await?,
             false => read(),
         }
     }
@@ -209,6 +228,8 @@ impl Mounts {
         (key, base): (CommitKey, State),
         wait_max: Duration,
     ) -> Result<Response, Failure> {
+        // The commit and its key may be in the database that had the name.
+        self.check_name(base, FailureKind::Unknown)?;
         let key = commit_key(key.0, LogIndex(base.index));
         // The look-up doesn't wait for the writer, and a commit that is found needs no fence.
         let recorded = match Box::pin(self.peers.member.find_key(&key)).await {

@@ -130,7 +130,7 @@ impl Connection {
 
     fn open(mount: Arc<Mount>, hello: Hello) -> Self {
         let mounts = mount.mounts.clone();
-        mounts.connections.fetch_add(1, Ordering::Relaxed);
+        mounts.node.connections.fetch_add(1, Ordering::Relaxed);
         let client = Arc::new(Client::new(&hello, mounts.peers.node));
         let board = mount.board.filter(|_| hello.wants_slot);
         let slot = board.and_then(|board| Some((board, mounts.reader.boards.take_slot(board)?)));
@@ -198,7 +198,7 @@ impl Connection {
             Request::Hello(_) => return Err(incompatible("the connection is already open")),
             Request::End => self.set_pin(None),
             Request::Write(_) if self.mount.options.read_only => {}
-            Request::Write(pages) => self.written.add(&self.mounts.workers, pages).await,
+            Request::Write(pages) => self.written.add(&self.mounts.node.workers, pages).await,
             Request::Release => return Ok(Some(self.release().await)),
             Request::Status => return Ok(Some(self.status())),
             Request::Begin { level, since } => {
@@ -282,17 +282,13 @@ impl Connection {
     async fn begin(&mut self, level: Level, since: Option<State>) -> Result<Response, Halt> {
         self.set_pin(None);
         self.check_cluster()?;
-        let (pin, counter) = self
+        let newest = self
             .mounts
             .reader
             .pin_newest(level, self.mount.options.leases, self.client.wait_max)
             .await?;
-        self.set_pin(Some(pin.clone()));
-        let pinned = self
-            .mounts
-            .reader
-            .describe_pin((&pin, counter), since)
-            .await;
+        self.set_pin(Some(newest.pin.clone()));
+        let pinned = self.mounts.reader.describe_pin(newest, since).await;
         Ok(Response::Pinned(
             pinned.inspect_err(|_| self.set_pin(None))?,
         ))
@@ -413,7 +409,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.mounts.connections.fetch_sub(1, Ordering::Relaxed);
+        self.mounts.node.connections.fetch_sub(1, Ordering::Relaxed);
         if let PinOwner::Slot(board, slot) = self.pin {
             self.mounts.reader.boards.free_slot(board, slot);
         }

@@ -31,9 +31,12 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Holds(Mutex<BTreeMap<HoldId, Hold>>);
 
+/// The description of a client, and the name of its database unless that is the default one.
+type Holder = (String, Option<String>);
+
 /// Dropping a hold releases the writer and aborts its task.
 struct Hold {
-    client: String,
+    holder: Holder,
     since: Instant,
     progress: watch::Receiver<WriterResult>,
     writer: Option<Reserved<Machine>>,
@@ -120,30 +123,31 @@ impl HoldTask {
     }
 }
 
-/// Serves the claims on the writer while this node is the leader.
+/// Serves the claims on the writers of all databases while this node is the leader.
 pub(crate) struct HoldService {
-    member: Member,
-    store: Arc<Store>,
     workers: Arc<PageWorkers>,
     holds: Arc<Holds>,
 }
 
 impl HoldService {
-    pub(super) fn new(member: Member, store: Arc<Store>, workers: Arc<PageWorkers>) -> Self {
+    pub(super) fn new(workers: Arc<PageWorkers>) -> Self {
         Self {
-            member,
-            store,
             workers,
             holds: Arc::default(),
         }
     }
 
-    /// Serves a call as the leader.
-    pub(crate) async fn serve(&self, call: WriterCall) -> WriterResult {
+    /// Serves a call as the leader. A new hold is for the database of `member` and `store`.
+    pub(crate) async fn serve(
+        &self,
+        member: &Member,
+        store: &Arc<Store>,
+        call: WriterCall,
+    ) -> WriterResult {
         let reclaims = matches!(call, WriterCall::Reclaim { .. });
         match call {
             WriterCall::Reserve { hold, client } | WriterCall::Reclaim { hold, client } => {
-                self.start_hold(hold, client, reclaims);
+                self.start_hold((member, store), hold, client, reclaims);
                 self.wait_for_hold(hold, |now| now != Progress::Waiting)
                     .await
             }
@@ -177,10 +181,10 @@ impl HoldService {
     }
 
     /// Returns the ID, the client and the age of each hold, and whether it has the writer.
-    pub(crate) fn list(&self) -> Vec<(HoldId, String, Duration, bool)> {
+    pub(crate) fn list(&self) -> Vec<(HoldId, Holder, Duration, bool)> {
         let describe = |(id, hold): (&HoldId, &Hold)| {
             let has_writer = hold.writer.is_some();
-            (*id, hold.client.clone(), hold.since.elapsed(), has_writer)
+            (*id, hold.holder.clone(), hold.since.elapsed(), has_writer)
         };
         self.holds.lock().iter().map(describe).collect()
     }
@@ -190,19 +194,25 @@ impl HoldService {
         self.holds.remove(id).is_some()
     }
 
-    fn start_hold(&self, id: HoldId, client: String, reclaims: bool) {
+    fn start_hold(
+        &self,
+        (member, store): (&Member, &Arc<Store>),
+        id: HoldId,
+        client: String,
+        reclaims: bool,
+    ) {
         let (sender, progress) = watch::channel(Ok(Progress::Waiting));
         let task = HoldTask {
             id,
             client: client.clone(),
             reclaims,
             holds: Arc::downgrade(&self.holds),
-            member: self.member.clone(),
-            store: self.store.clone(),
+            member: member.clone(),
+            store: store.clone(),
             progress: sender,
         };
         let mut hold = Hold {
-            client,
+            holder: (client, crate::machine::database_name(member)),
             since: Instant::now(),
             progress,
             writer: None,

@@ -1,4 +1,4 @@
-//! Serves the database's pages to applications that run their own SQLite with `libsqlrep`, and
+//! Serves a database's pages to applications that run their own SQLite with `libsqlrep`, and
 //! commits the pages that they change (safety rule 46: page commits). `sqlrep_pages_wire` specifies
 //! the protocol.
 //!
@@ -34,10 +34,10 @@ mod workers;
 
 pub use boards::BoardFile;
 pub use service::PageService;
-pub(crate) use service::PagesStop;
+pub(crate) use service::{PagesStop, check_mode};
 pub use shared_cache::CacheMemory;
 pub use socket::PageServiceOptions;
-pub(crate) use state::Mounts;
+pub(crate) use state::{Mounts, NodeMounts};
 
 use sqlrep_pages_wire::{Failure, FailureKind};
 use std::time::Duration;

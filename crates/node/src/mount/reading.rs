@@ -38,6 +38,27 @@ fn read_images(pin: &Pin, numbers: Vec<u32>) -> Result<Pages, StoreError> {
     Ok(Pages { numbers, images })
 }
 
+/// Names a state after the entry `applied`, if that is later. A further database's own last entry
+/// may be so old that the key of a commit on that state would count as expired.
+fn at_least(state: State, applied: Option<EntryId>) -> State {
+    match applied.filter(|applied| applied.index.0 > state.index) {
+        Some(EntryId { term, index }) => State {
+            term: term.0,
+            index: index.0,
+            ..state
+        },
+        None => state,
+    }
+}
+
+/// The newest state, as a transaction begins with it.
+pub(super) struct Newest {
+    pub(super) pin: Arc<Pin>,
+    state: State,
+    /// The board's counter for this state.
+    counter: u64,
+}
+
 pub(super) struct PageReader {
     member: Member,
     store: Arc<Store>,
@@ -51,8 +72,7 @@ pub(super) struct PageReader {
     /// One more than the last generation that a linearizable read has found to be current.
     current_generation: AtomicU64,
     cache: OnceLock<SharedCache>,
-    /// Number of reads that needed a round trip although their mount uses leases.
-    pub(super) lease_misses: AtomicU64,
+    lease_misses: Arc<AtomicU64>,
 }
 
 impl PageReader {
@@ -61,6 +81,7 @@ impl PageReader {
         storage: &Storage,
         gate: Arc<Gate>,
         workers: Arc<PageWorkers>,
+        lease_misses: Arc<AtomicU64>,
     ) -> Self {
         Self {
             member,
@@ -72,7 +93,7 @@ impl PageReader {
             boot: storage.env().entropy.next(),
             current_generation: AtomicU64::new(0),
             cache: OnceLock::new(),
-            lease_misses: AtomicU64::new(0),
+            lease_misses,
         }
     }
 
@@ -98,7 +119,13 @@ impl PageReader {
 
     /// Returns the newest applied state, whose generation is only valid for comparing pages.
     pub(super) fn newest_state(&self) -> State {
-        self.describe_state(0, &self.store.committed())
+        let applied = self.applied();
+        at_least(self.describe_state(0, &self.store.committed()), applied)
+    }
+
+    /// Returns the last applied entry. A state that is read afterwards includes it.
+    fn applied(&self) -> Option<EntryId> {
+        *self.member.applied().borrow()
     }
 
     /// Returns the state after the entry `at`, if this node has applied that entry recently.
@@ -141,13 +168,13 @@ impl PageReader {
         }
     }
 
-    /// Pins the newest state once it satisfies `level`. Also returns the board's counter.
+    /// Pins the newest state once it satisfies `level`.
     pub(super) async fn pin_newest(
         &self,
         level: Level,
         has_leases: bool,
         wait_max: Duration,
-    ) -> Result<(Arc<Pin>, u64), Failure> {
+    ) -> Result<Newest, Failure> {
         let wait_max = self.gate.admit(wait_max).await.map_err(unavailable)?;
         // After a restart or a repair, this node may lack entries that it has served before.
         let current = &self.current_generation;
@@ -164,19 +191,25 @@ impl PageReader {
             _ => ReadLevel::Linearizable,
         };
         let bound = self.bound(self.boards.required(), wait_max);
-        let pinned = if has_leases && level == ReadLevel::Linearizable {
+        let (applied, (pin, counter)) = if has_leases && level == ReadLevel::Linearizable {
             let remaining = self.member.permit_by_lease(bound).await;
             let remaining = remaining.map_err(unavailable)?;
             (self.lease_misses).fetch_add(remaining.is_zero().into(), Ordering::Relaxed);
-            self.boards.pin_under_lease(remaining)
+            let applied = self.applied();
+            (applied, self.boards.pin_under_lease(remaining, applied))
         } else {
             let permit = self.member.permit(level, bound).await;
             permit.map_err(unavailable)?;
-            self.boards.pin_newest()
+            (self.applied(), self.boards.pin_newest())
         };
         current.fetch_max(generation, Ordering::AcqRel);
         self.check_in_service(wait_max).await?;
-        Ok(pinned)
+        let state = at_least(self.pinned_state(&pin), applied);
+        Ok(Newest {
+            pin,
+            state,
+            counter,
+        })
     }
 
     /// Fails if this node must not expose its state (safety rule 16: repair below Raft).
@@ -187,10 +220,13 @@ impl PageReader {
     /// Describes a new pin to a client whose cache has the state `since`.
     pub(super) async fn describe_pin(
         &self,
-        (pin, counter): (&Arc<Pin>, u64),
+        Newest {
+            pin,
+            state,
+            counter,
+        }: Newest,
         since: Option<State>,
     ) -> Result<Pinned, Failure> {
-        let state = self.pinned_state(pin);
         let changed: Option<Vec<u32>> = since
             .filter(|since| since.generation == state.generation)
             .and_then(|since| match since.has_same_pages(&state) {
@@ -208,7 +244,7 @@ impl PageReader {
             state,
             counter,
             changed,
-            pages: self.read_pages(pin, likely).await?,
+            pages: self.read_pages(&pin, likely).await?,
         })
     }
 

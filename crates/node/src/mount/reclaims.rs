@@ -1,12 +1,11 @@
 //! Makes a new leader keep the writer free for the transaction that had it, but only if there is
 //! one.
 
-use super::state::Mounts;
 use super::stopped;
+use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse};
 use futures_util::future::join_all;
 use sqlrep_core::{NodeId, PeerError};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -15,19 +14,18 @@ use tokio::sync::watch;
 const RECLAIM_TIME: Duration = Duration::from_millis(300);
 
 /// Starts to allow reclaims, until the node stops.
-pub(super) fn allow(mounts: Arc<Mounts>, mut stopping: watch::Receiver<bool>) {
-    mounts.peers.member.allow_reclaims(RECLAIM_TIME);
+pub(super) fn allow(member: Member, mut stopping: watch::Receiver<bool>) {
+    member.allow_reclaims(RECLAIM_TIME);
     tokio::spawn(async move {
         tokio::select! {
             biased;
             () = stopped(&mut stopping) => {}
-            () = survey_each_term(&mounts) => {}
+            () = survey_each_term(&member) => {}
         }
     });
 }
 
-async fn survey_each_term(mounts: &Mounts) {
-    let member = &mounts.peers.member;
+async fn survey_each_term(member: &Member) {
     loop {
         member.wait_for_leadership().await;
         let Ok(leadership) = member.leadership() else {
@@ -37,7 +35,7 @@ async fn survey_each_term(mounts: &Mounts) {
         let surveys = cluster
             .members
             .keys()
-            .map(|node| may_reclaim(mounts, *node));
+            .map(|node| may_reclaim(member, *node));
         if !join_all(surveys).await.contains(&true) {
             member.skip_reclaims(&leadership);
         }
@@ -45,8 +43,7 @@ async fn survey_each_term(mounts: &Mounts) {
     }
 }
 
-async fn may_reclaim(mounts: &Mounts, node: NodeId) -> bool {
-    let member = &mounts.peers.member;
+async fn may_reclaim(member: &Member, node: NodeId) -> bool {
     match peer::call(member, node, &PeerRequest::HasWriter, RECLAIM_TIME).await {
         Ok(PeerResponse::HasWriter(has_writer)) => has_writer,
         Err(PeerError::Unreachable { .. }) => false,

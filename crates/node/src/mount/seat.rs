@@ -67,6 +67,8 @@ pub(super) const fn is_transient(error: &WriteError) -> bool {
             | WriteError::NotDone
             | WriteError::Overloaded
             | WriteError::Stopped
+            // One of the two nodes is about to apply a change of the catalog or a snapshot.
+            | WriteError::Unbound
     )
 }
 
@@ -100,7 +102,7 @@ impl Seat {
         loop {
             let error = match self.call_for_writer(deadline).await {
                 Ok(Progress::Granted { index, checksum }) => {
-                    self.writer.get_or_init(|| self.mounts.writers.clone());
+                    self.writer.get_or_init(|| self.mounts.node.writers.clone());
                     let mut state = self.state();
                     (state.is_granted, state.reclaims) = (true, true);
                     return Ok(Turn::Granted { index, checksum });
@@ -224,7 +226,12 @@ impl Mounts {
     /// Sends a call to `leader`, which may be this node.
     pub(super) async fn call_writer(&self, leader: NodeId, call: WriterCall) -> WriterResult {
         if leader == self.peers.node {
-            return Box::pin(self.holds.serve(call)).await;
+            return Box::pin(
+                self.node
+                    .holds
+                    .serve(&self.peers.member, self.storage.store(), call),
+            )
+            .await;
         }
         let wait_max = match call {
             WriterCall::Commit { .. } | WriterCall::Stage { .. } => WRITE_WAIT_MAX + LEASE,

@@ -4,11 +4,13 @@ use super::connection::Connection;
 use super::frames::{Frames, Stream};
 use super::socket::{Mount, PageServiceOptions};
 use super::state::Mounts;
-use super::{boards, reclaims, unavailable};
+use super::{boards, reclaims, stopped, unavailable};
+use crate::machine::Member;
 use crate::{Mode, NodeError};
 use futures_util::future::BoxFuture;
+use sqlrep_core::DatabaseId;
 use sqlrep_pages_wire::{Failure, FailureKind, Response};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, watch};
@@ -28,6 +30,11 @@ impl PagesStop {
         Self(Arc::new(watch::Sender::new(false)))
     }
 
+    /// Returns a reference that doesn't keep the services from stopping when the node is dropped.
+    pub(crate) fn downgrade(&self) -> Weak<watch::Sender<bool>> {
+        Arc::downgrade(&self.0)
+    }
+
     /// Closes all connections, after the transactions in progress have had time to finish.
     pub(crate) async fn drain(&self) {
         self.0.send_replace(true);
@@ -39,14 +46,17 @@ impl PagesStop {
 impl PageService {
     pub(crate) fn start(
         mounts: Arc<Mounts>,
-        stop: &PagesStop,
+        node_stop: &Weak<watch::Sender<bool>>,
         options: PageServiceOptions,
     ) -> Result<Self, NodeError> {
-        if mounts.storage.mode != Mode::Page {
-            return Err(NodeError::refused(
-                "a mount requires page mode, but this cluster uses statement mode",
-            ));
-        }
+        check_mode(mounts.storage.mode)?;
+        let node_stop = node_stop.upgrade().filter(|stop| !*stop.borrow());
+        let node_stop = node_stop.ok_or_else(|| NodeError::refused("the node is stopping"))?;
+        let member = &mounts.peers.member;
+        let stop = match member.binding().id {
+            DatabaseId::DEFAULT => node_stop.clone(),
+            _ => stop_with_database(member.clone(), node_stop.subscribe()),
+        };
         let attach = |file| {
             let id = mounts.storage.env().entropy.next();
             mounts.reader.boards.attach(file, id, options.leases)
@@ -55,27 +65,40 @@ impl PageService {
         let board = board
             .map_err(|error| NodeError::refused(format!("failed to write the board: {error}")))?;
         if let Some(board) = board {
-            let stopping = stop.0.subscribe();
+            let stopping = stop.subscribe();
             let (member, boards) = (mounts.peers.member.clone(), mounts.reader.boards.clone());
             if options.leases {
-                let boards = boards.clone();
-                member.observe_frontier(move |entry| boards.raise_frontier(entry));
+                mounts.node.add_leased(&boards);
+                // The member owns the observer, and `node` owns a handle of the member.
+                let node = Arc::downgrade(&mounts.node);
+                member.observe_frontier(move |entry| {
+                    node.upgrade()
+                        .map_or(Duration::ZERO, |node| node.raise_frontier(entry))
+                });
             }
             tokio::spawn(boards::maintain(member, boards, board, stopping));
         }
         if let Some(memory) = &options.cache {
             mounts.reader.share_pages(memory.clone());
         }
-        if mounts.mark_mounted() {
-            reclaims::allow(mounts.clone(), stop.0.subscribe());
+        if mounts.node.mark_mounted() {
+            reclaims::allow(member.clone(), node_stop.subscribe());
         }
         Ok(Self(Arc::new(Mount {
             mounts,
             board,
             connections: Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)),
             options,
-            stopping: Arc::downgrade(&stop.0),
+            stopping: Arc::downgrade(&stop),
         })))
+    }
+
+    /// Waits until the service accepts no more connections.
+    #[doc(hidden)]
+    pub async fn stopped(&self) {
+        if let Some(mut stopping) = self.0.stopping.upgrade().map(|it| it.subscribe()) {
+            stopped(&mut stopping).await;
+        }
     }
 
     /// Serves one connection until the client closes it or the node stops.
@@ -107,6 +130,40 @@ impl PageService {
     fn serve_boxed(&self, stream: Box<dyn Stream>) -> BoxFuture<'static, ()> {
         Box::pin(serve(self.0.clone(), Frames::new(stream)))
     }
+}
+
+pub(crate) fn check_mode(mode: Mode) -> Result<(), NodeError> {
+    match mode {
+        Mode::Page => Ok(()),
+        Mode::Statement => Err(NodeError::refused(
+            "a mount requires page mode, but this cluster uses statement mode",
+        )),
+    }
+}
+
+/// Returns the signal for the service of a further database. The service stops with the node, and
+/// also when the database loses its name or a snapshot replaces its store.
+fn stop_with_database(member: Member, mut node: watch::Receiver<bool>) -> Arc<watch::Sender<bool>> {
+    let stop = PagesStop::new();
+    let signal = stop.0.clone();
+    tokio::spawn(async move {
+        let (mut catalog, mut dropped) = (member.catalog(), node.clone());
+        let drained = async {
+            let unbound = async { while member.is_bound() && catalog.changed().await.is_ok() {} };
+            tokio::select! {
+                biased;
+                () = stopped(&mut node) => {}
+                () = unbound => {}
+            }
+            stop.drain().await;
+        };
+        tokio::select! {
+            biased;
+            _ = async { dropped.wait_for(|_| false).await.map(drop) } => {}
+            () = drained => {}
+        }
+    });
+    signal
 }
 
 async fn serve(mount: Arc<Mount>, mut frames: Frames) {

@@ -1,47 +1,109 @@
-//! The state that all page services of the database share.
+//! The state that the page services of one database share, and the state that those of all
+//! databases share.
 
+use super::boards::Boards;
 use super::holds::HoldService;
 use super::reading::PageReader;
 use super::workers::PageWorkers;
 use crate::peer::Peers;
 use crate::requests::Gate;
 use crate::storage::Storage;
+use sqlrep_core::EntryId;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
-/// The mounts of the database.
+/// The mounts of one database.
 pub(crate) struct Mounts {
     pub(super) peers: Peers,
     pub(super) storage: Storage,
-    pub(super) workers: Arc<PageWorkers>,
     pub(super) reader: PageReader,
+    pub(crate) node: Arc<NodeMounts>,
+}
+
+/// What the mounts of a node have in common.
+pub(crate) struct NodeMounts {
+    gate: Arc<Gate>,
+    pub(super) workers: Arc<PageWorkers>,
     pub(crate) holds: HoldService,
+    /// The databases that are mounted. All sockets of a database must see the same commits.
+    databases: Mutex<Vec<Weak<Mounts>>>,
+    /// The boards of the databases that are mounted with leases.
+    leased: Mutex<Vec<Weak<Boards>>>,
     is_mounted: OnceLock<()>,
     /// Each transaction that has had the writer keeps a clone.
     pub(super) writers: Arc<()>,
     pub(super) connections: AtomicU64,
     pub(super) commits: AtomicU64,
+    /// Number of reads that needed a round trip although their mount uses leases.
+    lease_misses: Arc<AtomicU64>,
     pub(super) writer_timeouts: AtomicU64,
-    /// The process ID of the local client that has the writer, or 0.
+    /// The process ID of the local client that last obtained a writer and still has it, or 0.
     pub(super) writer_process: AtomicU64,
 }
 
-impl Mounts {
-    pub(crate) fn new(peers: Peers, storage: Storage, gate: Arc<Gate>) -> Self {
-        let (member, workers) = (&peers.member, Arc::new(PageWorkers::new(storage.clone())));
-        Self {
-            reader: PageReader::new(member.clone(), &storage, gate, workers.clone()),
-            holds: HoldService::new(member.clone(), storage.store().clone(), workers.clone()),
-            peers,
-            storage,
+fn lock<T>(list: &Mutex<Vec<Weak<T>>>) -> MutexGuard<'_, Vec<Weak<T>>> {
+    let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
+    list.retain(|one| one.strong_count() > 0);
+    list
+}
+
+impl NodeMounts {
+    pub(crate) fn new(storage: Storage, gate: Arc<Gate>) -> Arc<Self> {
+        let workers = Arc::new(PageWorkers::new(storage));
+        Arc::new(Self {
+            gate,
+            holds: HoldService::new(workers.clone()),
             workers,
+            databases: Mutex::default(),
+            leased: Mutex::default(),
             is_mounted: OnceLock::new(),
             writers: Arc::default(),
             connections: AtomicU64::new(0),
             commits: AtomicU64::new(0),
+            lease_misses: Arc::default(),
             writer_timeouts: AtomicU64::new(0),
             writer_process: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns the mounts of the database of `peers` and `storage`.
+    pub(crate) fn of(self: &Arc<Self>, peers: &Peers, storage: &Storage) -> Arc<Mounts> {
+        let mut databases = lock(&self.databases);
+        let is_same = |it: &Arc<Mounts>| {
+            it.peers.member.binding() == peers.member.binding() && it.peers.member.is_bound()
+        };
+        if let Some(mounts) = databases.iter().filter_map(Weak::upgrade).find(is_same) {
+            return mounts;
         }
+        let (gate, workers, misses) = (
+            self.gate.clone(),
+            self.workers.clone(),
+            self.lease_misses.clone(),
+        );
+        let mounts = Arc::new(Mounts {
+            reader: PageReader::new(peers.member.clone(), storage, gate, workers, misses),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            node: self.clone(),
+        });
+        databases.push(Arc::downgrade(&mounts));
+        mounts
+    }
+
+    /// Includes `boards` in [`raise_frontier`](Self::raise_frontier).
+    pub(super) fn add_leased(&self, boards: &Arc<Boards>) {
+        lock(&self.leased).push(Arc::downgrade(boards));
+    }
+
+    /// See [`Boards::raise_frontier`].
+    pub(super) fn raise_frontier(&self, entry: EntryId) -> Duration {
+        let leased = lock(&self.leased);
+        let delays = leased
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|it| it.raise_frontier(entry));
+        delays.max().unwrap_or_default()
     }
 
     /// Returns whether this is the first mount.
@@ -59,7 +121,7 @@ impl Mounts {
         let metrics = [
             ("mount_connections", &self.connections),
             ("mount_commits_total", &self.commits),
-            ("mount_lease_misses_total", &self.reader.lease_misses),
+            ("mount_lease_misses_total", &*self.lease_misses),
             ("mount_writer_timeouts_total", &self.writer_timeouts),
             ("mount_writer_process_id", &self.writer_process),
         ];

@@ -8,7 +8,7 @@ use crate::cluster::{Members, Probes, Roles, SettingsChanges};
 use crate::extensions::ExtensionState;
 use crate::files::ScratchSpace;
 use crate::initial_data::InitialState;
-use crate::mount::Mounts;
+use crate::mount::NodeMounts;
 use crate::peer::{AdvertisedAddresses, Description, Peers};
 use crate::requests::Gate;
 use crate::service::{DatabaseFactory, Extras, NodeInfo, NodeService, Problems, Tenants};
@@ -157,7 +157,7 @@ fn extras(
             opened.recorder.clone(),
             &opened.env,
         ),
-        mounts: Arc::new(Mounts::new(peers.clone(), storage.clone(), gate.clone())),
+        mounts: NodeMounts::new(storage.clone(), gate.clone()),
         initial_data: Arc::new(InitialState::open(
             peers.clone(),
             storage.clone(),
@@ -170,6 +170,6 @@ fn extras(
             opened.store.clone(),
             options.backup.as_ref(),
         )),
-        mirror: options.mirror.is_some().then(Arc::default),
+        mirrors: options.mirrors().map(|_| Arc::default()).collect(),
     })
 }

@@ -2,6 +2,7 @@
 //! such as VACUUM and uploads of the whole database.
 
 use super::handle::Node;
+use super::named_mount::NamedMount;
 use crate::backup::confirm_leadership;
 use crate::initial_data::InitialData;
 use crate::{NodeError, PageService, PageServiceOptions};
@@ -18,8 +19,19 @@ impl Node {
     ///
     /// Returns [`NodeError::Refused`] in statement mode, or if the board can't be written.
     pub fn page_service(&self, options: PageServiceOptions) -> Result<PageService, NodeError> {
-        let mounts = self.service.extras.mounts.clone();
-        PageService::start(mounts, &self.pages_stop, options)
+        let database = &self.service.database;
+        let mounts = (self.service.extras.mounts).of(&database.peers, &database.storage);
+        PageService::start(mounts, &self.pages_stop.downgrade(), options)
+    }
+
+    /// Returns the source of the page services for the further database `name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::Refused`] in statement mode, or if no database can have that name.
+    #[doc(hidden)]
+    pub fn named_mount(&self, name: &str) -> Result<NamedMount, NodeError> {
+        NamedMount::new(&self.service, self.pages_stop.downgrade(), name)
     }
 
     /// Returns the databases of the cluster.

@@ -19,9 +19,12 @@ mod ancestry;
 mod assemble;
 mod features;
 mod handle;
+mod named_mount;
 mod open;
 mod start;
 mod stop;
 
 pub use ancestry::Ancestry;
 pub use handle::Node;
+#[doc(hidden)]
+pub use named_mount::{MountedDatabase, NamedMount};

@@ -149,7 +149,6 @@ fn run(
         lock,
         identity,
         log,
-        replica,
         machine,
         failed,
         setting_options,
@@ -185,16 +184,11 @@ fn run(
         service.info.extensions.clone(),
     ));
     tasks.spawn(initial_data::watch(extras.initial_data.clone()));
-    if let (Some(path), Some(status)) = (&options.mirror, &extras.mirror) {
-        let (store, executor) = (replica.store().clone(), env.executor.clone());
-        let (member, status) = (member.clone(), status.clone());
-        tasks.spawn(mirror::follow(
-            member,
-            store,
-            path.clone(),
-            status,
-            executor,
-        ));
+    for ((name, path), status) in options.mirrors().zip(&extras.mirrors) {
+        let (tenants, name) = (service.tenants.clone(), name.to_owned());
+        let find = move || tenants.clone().mirrored(name.clone());
+        let (path, status, executor) = (path.clone(), status.clone(), env.executor.clone());
+        tasks.spawn(mirror::follow(find, path, status, executor));
     }
     let backup = (options.backup.clone())
         .zip(extras.backups.continuous.clone())

@@ -101,6 +101,10 @@ impl PeerRequest {
             Self::Load(_) | Self::Compact { .. } => {
                 Some(|error| PeerResponse::Loaded(Err(unopened(error))))
             }
+            // A hold knows its database from then on.
+            Self::Writer(WriterCall::Reserve { .. } | WriterCall::Reclaim { .. }) => {
+                Some(|error| PeerResponse::Writer(Err(unopened(error))))
+            }
             _ => None,
         }
     }

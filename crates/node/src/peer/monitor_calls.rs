@@ -86,6 +86,7 @@ mod tests {
                 is_idle: false,
                 holds_writer: true,
                 sql: "s".to_owned(),
+                database: Some("d".to_owned()),
             },
             link: id,
             is_client_side: true,
@@ -96,11 +97,12 @@ mod tests {
             rows: 3,
             total: Duration::new(4, 5),
             max: Duration::new(6, 7),
+            database: None,
         };
         for (response, expected) in [
             (
                 MonitorResponse::Activity(vec![reported]),
-                &b"\x00\x01\x07\x02\x03\x01\x01u\x01c\x04\x05\x00\x01\x01s\x07\x01"[..],
+                &b"\x00\x01\x07\x02\x03\x01\x01u\x01c\x04\x05\x00\x01\x01s\x01\x01d\x07\x01"[..],
             ),
             (
                 MonitorResponse::Canceled(CancelOutcome::NotFound),
@@ -108,7 +110,7 @@ mod tests {
             ),
             (
                 MonitorResponse::Statistics(vec![("s".to_owned(), totals)]),
-                b"\x02\x01\x01s\x01\x02\x03\x04\x05\x06\x07",
+                b"\x02\x01\x01s\x01\x02\x03\x04\x05\x06\x07\x00",
             ),
             (
                 MonitorResponse::Problems(vec![ProblemKind::NoLeader.with("m")]),

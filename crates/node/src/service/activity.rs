@@ -50,6 +50,7 @@ impl LocalActivity<'_> {
                 is_idle: kind == ActivityKind::Transaction,
                 holds_writer,
                 sql: String::new(),
+                database: None,
             },
             link: id,
             is_client_side: false,
@@ -64,6 +65,7 @@ impl LocalActivity<'_> {
             activity.user = caller.and_then(|caller| caller.user.clone());
             activity.client = caller.map_or("this process", |it| &it.client).to_owned();
             (activity.is_idle, activity.sql) = (call.ended.get().is_some(), call.texts.summary());
+            activity.database = call.database.as_deref().map(str::to_owned);
             part.is_client_side = true;
             part
         };
@@ -80,10 +82,10 @@ impl LocalActivity<'_> {
             let holds_writer = open.holds_writer.load(Ordering::Relaxed);
             all.push(executing(id, ActivityKind::Transaction, age, holds_writer));
         }
-        for (hold, client, age, holds_writer) in self.extras.mounts.holds.list() {
+        for (hold, (client, database), age, holds_writer) in self.extras.mounts.holds.list() {
             let id = ActivityId::new(hold);
             let mut part = executing(id, ActivityKind::Mount, age, holds_writer);
-            part.activity.client = client;
+            (part.activity.client, part.activity.database) = (client, database);
             all.push(part);
         }
         for replica in self.machine.open_replicas() {

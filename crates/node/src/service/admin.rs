@@ -134,6 +134,7 @@ impl Admin for NodeService {
         values: BTreeMap<String, String>,
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
+        self.check_aliases(&values).await?;
         self.settings.change(&values, wait_max).await
     }
 

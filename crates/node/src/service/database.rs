@@ -3,7 +3,7 @@
 use crate::activity::{QueuedWrite, Tracker};
 use crate::files::{Downloads, Loads, Vacuum, is_vacuum};
 use crate::machine::Member;
-use crate::peer::SessionCall;
+use crate::peer::{Peers, SessionCall};
 use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
@@ -21,6 +21,7 @@ use std::sync::Arc;
 /// The components that every database has.
 pub(crate) struct DatabaseService {
     pub(crate) member: Member,
+    pub(crate) peers: Peers,
     pub(crate) storage: Storage,
     pub(crate) gate: Arc<Gate>,
     pub(crate) tracker: Arc<Tracker>,

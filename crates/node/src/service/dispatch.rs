@@ -151,7 +151,10 @@ async fn dispatch(
             let opened = database.sessions.open_as_leader(&options, Some(wait)).await;
             PeerResponse::Session(opened.map(SessionResponse::Opened))
         }
-        PeerRequest::Writer(call) => PeerResponse::Writer(extras.mounts.holds.serve(call).await),
+        PeerRequest::Writer(call) => {
+            let (member, store) = (&database.member, database.storage.store());
+            PeerResponse::Writer(extras.mounts.holds.serve(member, store, call).await)
+        }
         PeerRequest::Changes(call) => PeerResponse::Changes(extras.feed.serve(call).await),
         PeerRequest::HasWriter => PeerResponse::HasWriter(extras.mounts.has_writer()),
         PeerRequest::Monitor(call) => {

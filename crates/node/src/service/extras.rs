@@ -1,17 +1,17 @@
-//! The features that only the default database has.
+//! The features that a node has once. The feed serves only the default database.
 
 use crate::backup::Backups;
 use crate::changes::Feed;
 use crate::initial_data::InitialState;
 use crate::mirror::MirrorStatus;
-use crate::mount::Mounts;
+use crate::mount::NodeMounts;
 use std::sync::Arc;
 
 pub(crate) struct Extras {
-    pub(crate) mounts: Arc<Mounts>,
+    pub(crate) mounts: Arc<NodeMounts>,
     pub(crate) initial_data: Arc<InitialState>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) feed: Arc<Feed>,
-    /// `None` if no mirror is configured.
-    pub(crate) mirror: Option<Arc<MirrorStatus>>,
+    /// In the order of `NodeOptions::mirrors`.
+    pub(crate) mirrors: Vec<Arc<MirrorStatus>>,
 }

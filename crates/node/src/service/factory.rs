@@ -32,7 +32,8 @@ impl DatabaseFactory {
         readers: Readers,
         had_earlier_release: bool,
     ) -> DatabaseService {
-        let (gate, tracker, member) = (&self.gate, &self.router.tracker, &peers.member);
+        let router = self.router.for_database(peers.clone());
+        let (gate, tracker, member) = (&self.gate, &router.tracker, &peers.member);
         let (clock, budget) = (&storage.env().clock, &self.read_budget);
         let context = SessionContext::new(
             member.clone(),
@@ -66,6 +67,7 @@ impl DatabaseFactory {
         ));
         let registry = self.router.registry.clone();
         DatabaseService {
+            peers: peers.clone(),
             member: member.clone(),
             sessions: SessionOpener::new(peers.clone(), gate.clone(), registry, context),
             downloads: Downloads {
@@ -85,7 +87,7 @@ impl DatabaseFactory {
             },
             tracker: tracker.clone(),
             gate: gate.clone(),
-            router: self.router.for_database(peers.clone()),
+            router,
             storage,
             queries,
             writes,

@@ -1,6 +1,7 @@
 //! Lookups and changes of the catalog, and the purge of deleted databases.
 
 use super::tenants::Tenants;
+use crate::mirror::Mirrored;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{Binding, CatalogChange, DatabaseId, DatabaseRow, ReadError};
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError};
@@ -44,8 +45,17 @@ impl Tenants {
         Ok(is_enabled())
     }
 
+    /// Finds the database of a mirror. The default one needs no leader for that.
+    pub(crate) async fn mirrored(self: Arc<Self>, name: String) -> Result<Mirrored, DatabaseError> {
+        let database = match name == DEFAULT_DATABASE {
+            true => self.default.clone(),
+            false => self.service(self.look_up(&name).await?.binding).await?,
+        };
+        Ok((database.member.clone(), database.storage.store().clone()))
+    }
+
     /// Returns the current row of a live database.
-    pub(super) async fn look_up(&self, name: &str) -> Result<DatabaseRow, DatabaseError> {
+    pub(crate) async fn look_up(&self, name: &str) -> Result<DatabaseRow, DatabaseError> {
         self.catch_up().await?;
         let found = self.peers.member.catalog().borrow().find(name).cloned();
         match found {

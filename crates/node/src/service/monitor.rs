@@ -127,11 +127,13 @@ impl Monitor for NodeService {
             _ => None,
         });
         let Gathered { items, missing } = gather.await;
-        let mut sums = BTreeMap::<String, StatementTotals>::new();
+        let mut sums = BTreeMap::<_, StatementTotals>::new();
         for (text, totals) in items {
-            sums.entry(text).or_default().add(&totals);
+            let sum = sums.entry((text, totals.database.clone())).or_default();
+            sum.add(&totals);
+            sum.database = totals.database;
         }
-        let mut items = Vec::from_iter(sums);
+        let mut items = Vec::from_iter(sums.into_iter().map(|((text, _), sum)| (text, sum)));
         items.sort_by_key(|(_, totals)| Reverse(totals.total));
         Gathered { items, missing }
     }

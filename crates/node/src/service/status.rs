@@ -6,6 +6,7 @@ use super::problems::is_reachable;
 use crate::cluster::Members;
 use crate::extensions::ExtensionState;
 use crate::machine::Machine;
+use crate::mirror::MirrorStatus;
 use crate::peer::Peers;
 use crate::tasks::Tasks;
 use sqlrep_core::{DirectoryId, LogIndex, LogStore, MemberStatus, NodeId, Role};
@@ -291,7 +292,7 @@ fn database_metrics(
     for (word, count) in sessions.ended {
         metrics.insert(format!("sessions_ended_{word}_total"), number(count));
     }
-    let mirror = extras.mirror.iter().flat_map(|mirror| mirror.metrics());
+    let mirror = MirrorStatus::metrics(&extras.mirrors).into_iter().flatten();
     let counts = mirror
         .chain(extras.mounts.metrics())
         .chain(database.loads.replicator.metrics());

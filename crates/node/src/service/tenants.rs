@@ -70,7 +70,7 @@ impl Tenants {
     }
 
     /// Returns the components of a database, if this node's catalog has `binding`.
-    pub(super) async fn service(
+    pub(crate) async fn service(
         &self,
         binding: Binding,
     ) -> Result<Arc<DatabaseService>, ReadError> {

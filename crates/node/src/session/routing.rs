@@ -5,6 +5,7 @@ use super::resolve_commit::{find_commit, is_uncertain, named_key, resolve, sessi
 use super::task::canceled;
 use crate::WRITE_WAIT_MAX;
 use crate::activity::Tracker;
+use crate::machine::database_name;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionResponse};
 use async_trait::async_trait;
 use sqlrep_core::{DatabaseId, NodeId, PeerError, WriteError};
@@ -87,6 +88,7 @@ impl SessionRouter {
     pub(crate) fn for_database(&self, peers: Peers) -> Self {
         Self {
             database: peers.member.binding().id,
+            tracker: self.tracker.for_database(database_name(&peers.member)),
             peers,
             ..self.clone()
         }

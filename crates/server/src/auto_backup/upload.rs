@@ -153,6 +153,11 @@ impl AutoBackup {
                 Role::Leader => Some(self.upload_if_changed(node, uploaded).await),
                 _ => None,
             };
+            if result.is_some() && node.catalog().is_enabled_here() {
+                tracing::warn!(
+                    "--auto-backup uploads only the default database; use --backup for all"
+                );
+            }
             status.failing = None;
             let outcome = match result {
                 None => TaskOutcome::Idle,

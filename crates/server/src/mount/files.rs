@@ -96,10 +96,27 @@ impl MountFiles {
         let mut socket = path.clone().into_os_string();
         socket.push("-socket");
         let mut marker = Marker::new(&path, socket);
+        marker.database = mount.database.clone().unwrap_or_default();
+        if mount.database.is_some()
+            && read_start(&path)?.is_some_and(|it| it.starts_with(header::MAGIC))
+        {
+            return Err(io::Error::other(
+                "the file is a SQLite database; move it away, start the node, and use sqlrep load \
+                 --database",
+            ));
+        }
         let old = read_marker(&path)?.unwrap_or_default();
         let cluster = named_cluster(&String::from_utf8_lossy(&old));
         // Keep the options that have no flag, which an operator may have edited.
         if let Ok(old) = Marker::parse(&old) {
+            if old.database != marker.database {
+                let name = Some(&*old.database).filter(|name| !name.is_empty());
+                return Err(io::Error::other(format!(
+                    "the marker belongs to the database {:?}; to give its applications another \
+                     one, delete the marker",
+                    name.unwrap_or(sqlrep_service::catalog::DEFAULT_DATABASE)
+                )));
+            }
             (marker.wait, marker.cache_mib) = (old.wait, old.cache_mib);
         }
         (marker.level, marker.begin) = (mount.reads, mount.begin);

@@ -2,10 +2,12 @@
 
 use super::Mount;
 use super::files::MountFiles;
+use super::named::{Current, Follower};
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
 use crate::{ServerError, ServerOptions};
+use futures_util::future::OptionFuture;
 use sqlrep_node::{CacheMemory, Node, PageService, PageServiceOptions};
 use sqlrep_pages_wire::{Failure, FailureKind, HEADER_BYTES, Message, Response, body_length};
 use std::io;
@@ -112,7 +114,11 @@ impl Mounts {
         };
         Ok(Self {
             bound: options.mounts.iter().map(bind).collect::<Result<_, _>>()?,
-            cache: match options.mounts.iter().any(Mount::has_board) {
+            cache: match options
+                .mounts
+                .iter()
+                .any(|it| it.has_board() && it.database.is_none())
+            {
                 true => Cache::create(options),
                 false => Cache::default(),
             },
@@ -137,20 +143,35 @@ impl Mounts {
             options.connections_max = self.connections_max;
             options.leases = mount.leases;
             let mut cache = Cache::default();
-            if mount.has_board() {
+            if mount.has_board() && mount.database.is_none() {
                 options.board = Some(Arc::new(files.create_board().map_err(failed)?));
                 cache = self.cache.clone();
             }
             options.cache = cache.memory();
-            let service = node.page_service(options);
-            let service = service.map_err(|error| mount.error(error))?;
+            let (current, service) = watch::channel(Err("the node is starting".to_owned()));
             let marker = WatchedMarker::new(mount, files.clone(), node)?;
+            let follower = match &mount.database {
+                Some(name) => Some(Follower {
+                    name: name.clone(),
+                    source: node.named_mount(name).map_err(|error| mount.error(error))?,
+                    problem: marker.report_problem(),
+                    options,
+                    board: mount.has_board().then(|| files.clone()),
+                    current,
+                }),
+                None => {
+                    let service = node.page_service(options);
+                    drop(current.send_replace(Ok(service.map_err(|error| mount.error(error))?)));
+                    None
+                }
+            };
             let obstacle = marker.obstacle();
             self.markers.push(marker);
             let listener = UnixListener::from_std(listener).map_err(failed)?;
             self.tasks.spawn(async move {
                 reject_until_admitted(&listener, obstacle).await;
-                accept(listener, service, cache).await;
+                let follow = OptionFuture::from(follower.map(Follower::run));
+                tokio::join!(follow, accept(listener, service, cache));
             });
             tracing::info!(path = %mount.path.display(), mount.read_only, "mounted the database");
         }
@@ -203,7 +224,7 @@ async fn reject(mut stream: UnixStream, reason: String) -> io::Result<()> {
     stream.write_all(&response).await
 }
 
-async fn accept(listener: UnixListener, service: PageService, cache: Cache) {
+async fn accept(listener: UnixListener, service: watch::Receiver<Current>, cache: Cache) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -214,8 +235,17 @@ async fn accept(listener: UnixListener, service: PageService, cache: Cache) {
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    if let Some(stream) = PageService::admit(stream).await {
-                        connections.spawn(service.serve(cache.send_on(stream)));
+                    let current = service.borrow().clone();
+                    match (PageService::admit(stream).await, current) {
+                        (Some(stream), Ok(service)) => {
+                            connections.spawn(service.serve(cache.send_on(stream)));
+                        }
+                        (Some(stream), Err(reason)) => {
+                            // The application retries whether or not it receives the reason.
+                            let rejection = timeout(REJECTION_TIMEOUT, reject(stream, reason));
+                            connections.spawn(async { drop(rejection.await) });
+                        }
+                        (None, _) => {}
                     }
                 }
                 Err(error) => {

@@ -17,6 +17,8 @@ mod inspect;
 #[cfg(unix)]
 mod listener;
 mod move_in;
+#[cfg(unix)]
+mod named;
 mod origin;
 #[cfg(unix)]
 mod reads;
@@ -60,6 +62,9 @@ pub struct Mount {
     pub permissions: u32,
     /// Maximum time for which one transaction may hold the cluster's writer. Default: 30 s.
     pub writer_timeout: Duration,
+    /// The name of a further database to mount. Default: `None`, which mounts the default database.
+    #[doc(hidden)]
+    pub database: Option<String>,
 }
 
 impl Mount {
@@ -74,6 +79,7 @@ impl Mount {
             begin: BeginMode::default(),
             permissions: 0o600,
             writer_timeout: sqlrep_node::PageServiceOptions::default().writer_timeout,
+            database: None,
         }
     }
 
@@ -85,6 +91,18 @@ impl Mount {
             true => std::fs::remove_file(guard),
             false => Ok(()),
         }
+    }
+
+    /// Returns the database that the marker at `path` names, or `None` if there is no marker.
+    #[doc(hidden)]
+    pub fn database_of_marker(path: &Path) -> io::Result<Option<String>> {
+        let start = match Marker::guard_path(path).exists() {
+            true => inspect::read_start(path)?,
+            false => None,
+        };
+        Ok(start
+            .and_then(|start| Marker::parse(&start).ok())
+            .map(|marker| marker.database))
     }
 
     /// Lets a new cluster that loads `file` take the markers of `cluster`, whose data it contains.
@@ -107,7 +125,7 @@ impl Mount {
         if options.node.mode == Some(Mode::Statement) {
             return Err(self.error("a mount requires page mode, and the mode is statement"));
         }
-        if options.node.mirror.as_ref() == Some(&self.path) {
+        if options.node.mirrors().any(|(_, path)| *path == self.path) {
             return Err(self.error("the mirror has the same path"));
         }
         match cfg!(unix) {

@@ -60,6 +60,11 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
         return Ok(moving);
     };
     mount.check(options)?;
+    if mount.database.is_some() {
+        return Err(
+            mount.error("--init-from fills the default database; use sqlrep load --database")
+        );
+    }
     let mut kept = file.clone().into_os_string();
     kept.push(SUFFIX);
     let kept = PathBuf::from(kept);

@@ -34,6 +34,8 @@ pub(super) struct WatchedMarker {
     files: MountFiles,
     /// The reason why applications aren't served yet.
     obstacle: watch::Sender<Option<String>>,
+    /// The reason why a further database can't be served.
+    reported: watch::Sender<Option<String>>,
     /// The problem that was last logged.
     problem: Option<String>,
     reads: ReadWatch,
@@ -61,6 +63,7 @@ impl WatchedMarker {
             mount: mount.clone(),
             files,
             obstacle: watch::Sender::new(obstacle),
+            reported: watch::Sender::new(None),
             problem: None,
             reads: ReadWatch::default(),
             warned: None,
@@ -69,6 +72,11 @@ impl WatchedMarker {
 
     pub(super) fn obstacle(&self) -> watch::Receiver<Option<String>> {
         self.obstacle.subscribe()
+    }
+
+    /// Returns the sender of a problem that the checks then report.
+    pub(super) fn report_problem(&self) -> watch::Sender<Option<String>> {
+        self.reported.clone()
     }
 
     /// Fails if the marker belongs to a cluster that the node's cluster doesn't continue.
@@ -152,7 +160,8 @@ pub(super) async fn run(
                 Err(error) if node.status().members.len() == 1 => return error,
                 Err(error) => Err(error.to_string()),
             };
-            marker.log_change(checked.err());
+            let reported = marker.reported.borrow().clone();
+            marker.log_change(checked.err().or(reported));
         }
         if cluster.is_some() {
             node.initial_data().hold_clients(false);

@@ -83,6 +83,8 @@ pub struct Activity {
     pub holds_writer: bool,
     /// Its running or most recent statement, without literals.
     pub sql: String,
+    /// Its database, unless that is the default one or its client is unknown.
+    pub database: Option<String>,
 }
 
 /// The result of an attempt to cancel an [`Activity`].
@@ -113,6 +115,8 @@ pub struct StatementTotals {
     pub total: Duration,
     /// The longest execution time.
     pub max: Duration,
+    /// The statement's database, unless that is the default one.
+    pub database: Option<String>,
 }
 
 impl StatementTotals {

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod cluster;
+mod databases;
 mod differential;
 mod lifecycle;
 mod transactions;

@@ -62,6 +62,10 @@ impl From<StoreError> for Halt {
     }
 }
 
+/// Begins the rejection of a commit that exceeds its database's size limit. Nodes match on it.
+#[doc(hidden)]
+pub const DATABASE_FULL: &str = "the size limit of this database is";
+
 fn invalid(why: impl std::fmt::Display) -> WriteError {
     let what = format!("the transaction was rejected: {why}");
     WriteError::Unsupported { what }
@@ -157,9 +161,8 @@ impl PageEpoch {
             )));
         }
         if let Some(bytes_max) = self.lead.replica.store().exceeded_limit(before, count) {
-            return Err(invalid(format!(
-                "the size limit of this database is {bytes_max} bytes"
-            )));
+            let what = format!("{DATABASE_FULL} {bytes_max} bytes");
+            return Err(WriteError::Unsupported { what });
         }
         // New pages count even if they weren't written, because they are replicated as zeros.
         let rewritten = pages.numbers().take_while(|page| *page <= before.0).count() as u64;

@@ -209,4 +209,76 @@ fn a_cluster_that_lacks_later_writes_to_a_further_database_does_not_take_the_bac
     assert_eq!(restored_sum(destination, &["--database=a"]), 3);
 }
 
-test_in_both_modes!(a_new_cluster_restores_all_databases_and_continues_their_backups);
+#[test]
+fn the_last_state_of_a_purged_database_can_be_restored() {
+    let destination = tempfile::tempdir().unwrap();
+    let backup = format!("--backup={}", destination.path().display());
+    let mut cluster = Cluster::with_flags(1, &["--databases", &backup, "--backup-interval=1h"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    create(node, "a", 1);
+    insert_durably(node, "a", 2);
+    write(node, "a", "INSERT INTO t (x) VALUES (4)");
+    succeed(node, &["db", "delete", "a"]);
+    succeed(node, &["db", "purge", "a"]);
+    write_with(node, "default", "durable=backup", "CREATE TABLE t (x)");
+    assert_eq!(
+        restored_sum(destination.path(), &["--database=a", "--timestamp", &now()]),
+        7
+    );
+}
+
+#[test]
+fn a_lost_manifest_is_an_error() {
+    let destination = tempfile::tempdir().unwrap();
+    let mut cluster = start(1, destination.path(), &["--databases"]);
+    create(&cluster.nodes[0], "a", 1);
+    insert_durably(&cluster.nodes[0], "a", 2);
+    cluster.nodes[0].kill();
+    std::fs::remove_dir_all(destination.path().join("dbs/catalog")).unwrap();
+    let (url, says) = (
+        destination.path().to_str().unwrap(),
+        "dbs/catalog is missing",
+    );
+    let run = sqlrep(&["backups", "--list-databases", url], "");
+    assert!(run.code == Some(1) && run.err.contains(says), "{run:?}");
+    let mut restored = Cluster::with_flags(1, &["--restore-from", url]);
+    let node = &mut restored.nodes[0];
+    node.spawn(&[]);
+    until("the restore fails", || {
+        node.stderr().contains(says).then_some(())
+    });
+    assert!(!node.is_ready());
+}
+
+fn a_survivor_keeps_all_databases_and_continues_their_backups() {
+    let destination = tempfile::tempdir().unwrap();
+    let mut cluster = start(3, destination.path(), &["--databases"]);
+    create(&cluster.nodes[0], "a", 1);
+    create(&cluster.nodes[0], "b", 10);
+    insert_durably(&cluster.nodes[0], "a", 1);
+    write(&cluster.nodes[0], "b", "INSERT INTO t (x) VALUES (10)");
+    assert_eq!(sum(&cluster.nodes[1], "b"), 20);
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    let directory = cluster.nodes[1].directory.to_str().unwrap();
+    let run = sqlrep(&["recover", "--new-cluster", directory], "");
+    assert_eq!(run.code, Some(0), "{run:?}");
+    let (flags, survivor) = (cluster.bootstrap_flags(), &mut cluster.nodes[1]);
+    survivor.spawn(&flags);
+    until("the survivor is ready", || {
+        survivor.is_ready().then_some(())
+    });
+    insert_durably(survivor, "a", 1);
+    for (name, expected) in [("a", 3), ("b", 20)] {
+        assert_eq!(sum(survivor, name), expected);
+        assert_eq!(
+            restored_sum(destination.path(), &["--database", name]),
+            expected
+        );
+    }
+}
+
+test_in_both_modes!(
+    a_new_cluster_restores_all_databases_and_continues_their_backups,
+    a_survivor_keeps_all_databases_and_continues_their_backups,
+);

@@ -16,7 +16,7 @@ fn an_operator_creates_copies_renames_and_deletes_databases() {
     fail(two, &["settings", "databases=false"], "can't be turned off");
     create(two, "a", 1);
     fail(three, &["db", "create", "a"], "`a` already exists");
-    let (odd, escaped) = ("../<b> é+%/?", "..%2F%3Cb%3E%20%C3%A9+%25%2F%3F");
+    let (odd, escaped) = ("..<b> é+%?", "..%3Cb%3E%20%C3%A9+%25%3F");
     succeed(three, &["db", "fork", "a", odd, "--max-size", "100KiB"]);
     let shell = |name, sql| command(one, &["shell", "--database", name], sql);
     assert_eq!(shell(odd, "INSERT INTO t (x) VALUES (2);").code, Some(0));
@@ -168,6 +168,29 @@ fn dqlite_names_become_databases_without_hiding_existing_data() {
     new.execute_ok("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT");
     assert_eq!(names(node), ["default"]);
     assert_eq!(pooled.number("SELECT count(*) FROM sqlite_schema"), 0);
+}
+
+#[test]
+fn a_name_that_could_reach_another_database_is_rejected() {
+    let mut cluster = Cluster::with_flags(1, &["--databases"]);
+    cluster.start_all();
+    let node = &cluster.nodes[0];
+    create(node, "a", 1);
+    succeed(node, &["db", "delete", "a"]);
+    create(node, "b", 1);
+    fail(node, &["settings", "default_aliases=a, b"], "\"b\"");
+    succeed(node, &["settings", "default_aliases=a,default"]);
+    for words in [
+        &["create", "a"][..],
+        &["fork", "b", "a"],
+        &["rename", "b", "a"],
+        &["undelete", "a"],
+    ] {
+        fail(node, &[&["db"], words].concat(), "default_aliases");
+    }
+    for name in ["x/../b", "x\\..\\b"] {
+        fail(node, &["db", "create", name], "slash");
+    }
 }
 
 test_in_both_modes!(an_operator_creates_copies_renames_and_deletes_databases);

@@ -2,6 +2,7 @@
 
 mod backups;
 mod clients;
+mod mirrors;
 
 use crate::command::{Run, sqlrep};
 use crate::process::NodeProcess;

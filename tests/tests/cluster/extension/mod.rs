@@ -12,6 +12,7 @@ mod leases;
 mod limits;
 mod markers;
 mod mounted;
+mod named;
 mod replacement;
 #[path = "../../../../crates/extension/tests/extension/semantics.rs"]
 mod semantics;

@@ -77,6 +77,12 @@ impl<Q, R, G> Queue<Q, R, G> {
         self.state().reclaim_time = time;
     }
 
+    /// Gives a new queue the treatment of reclaims that `other` has.
+    pub(crate) fn copy_reclaims(&self, other: &Self) {
+        let (other, mut own) = (other.state(), self.state());
+        (own.reclaim_time, own.unclaimed) = (other.reclaim_time, other.unclaimed);
+    }
+
     pub(crate) fn skip_reclaims(&self, term: Term) {
         self.state().unclaimed = Some(term);
         self.filled.notify_one();

@@ -15,10 +15,13 @@
 //! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
 
 mod backlog;
+mod further;
 mod rows;
 mod upkeep;
 mod upload;
 mod uploader;
+
+pub(super) use further::Further;
 
 use super::backups::LastNode;
 use super::manager::BackupManager;
@@ -28,45 +31,9 @@ use sqlrep_backup::BackupError;
 use sqlrep_backup::databases::find_manifest;
 use sqlrep_core::ClusterId;
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
-use tokio::sync::{Notify, SetOnce};
 use tokio::time::sleep;
 use upload::Raft;
 use uploader::Uploader;
-
-/// The connection between the upload loops of the default database and of the further ones.
-#[derive(Default)]
-pub(super) struct Further {
-    started: SetOnce<()>,
-    progress: Mutex<Progress>,
-    changed: Notify,
-}
-
-impl Further {
-    /// Lets the uploads begin (invariant 1).
-    pub(super) fn start(&self) {
-        // An error means that they have begun.
-        self.started.set(()).ok();
-    }
-
-    pub(super) fn progress(&self) -> Progress {
-        let progress = self.progress.lock();
-        progress.unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Waits until the progress has changed.
-    pub(super) async fn changed(&self) {
-        self.changed.notified().await;
-    }
-
-    fn report(&self, new: Progress) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if *progress != new {
-            *progress = new;
-            self.changed.notify_one();
-        }
-    }
-}
 
 impl BackupManager {
     /// Keeps the backups of the further databases up to date, and retries after any error.

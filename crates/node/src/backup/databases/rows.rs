@@ -3,7 +3,7 @@
 use crate::backup::manager::BackupManager;
 use crate::settings::{DATABASES, DEFAULT_ALIASES};
 use sqlrep_backup::BackupError;
-use sqlrep_backup::databases::{Listed, ManifestWriter, Upload};
+use sqlrep_backup::databases::{Listed, ManifestWriter, Upload, require_manifest};
 use sqlrep_core::{Catalog, ClusterId, DatabaseId};
 use std::sync::Arc;
 
@@ -164,6 +164,9 @@ impl Rows {
             let applied = self.catalog.as_ref().map_or(0, |it| it.1);
             self.writer.set_setting(CATALOG_INDEX, applied.to_string());
             self.writer.store((cluster.0, complete), now_ms).await?;
+            if self.stored_ms.is_none() {
+                require_manifest(&*self.manager.backup.store).await?;
+            }
             (self.is_outdated, self.stored_ms) = (false, Some(now_ms));
         }
         Ok(())

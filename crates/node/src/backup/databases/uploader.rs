@@ -1,7 +1,7 @@
 //! The loop that uploads the changed databases and then the manifest.
 
-use super::Further;
 use super::backlog::{Backlog, Care, Pending};
+use super::further::Further;
 use super::rows::Rows;
 use super::upkeep::Jobs;
 use super::upload::{Raft, TenantBackup};

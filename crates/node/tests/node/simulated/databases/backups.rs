@@ -246,7 +246,6 @@ fn lost_files_are_noticed_by_a_restore_and_replaced_by_the_cluster() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the manual cites these figures")]
 fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
     select(Mode::Page);
     let idle_requests = |databases: usize| {

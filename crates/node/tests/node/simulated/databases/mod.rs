@@ -4,7 +4,7 @@ mod backups;
 mod catalog;
 mod limits;
 mod races;
-mod storage;
+pub(super) mod storage;
 mod writers;
 
 use super::sessions::{integers, request_of};
@@ -29,7 +29,7 @@ async fn open(node: &Node, name: &str) -> Handle {
 }
 
 /// Starts a cluster in which each of `names` is a database with the table `t`.
-async fn start(world: &mut World, names: &[&str]) -> Vec<Node> {
+pub(super) async fn start(world: &mut World, names: &[&str]) -> Vec<Node> {
     let nodes = world.ready().await;
     enable(&nodes[0]).await.unwrap();
     for name in names {
@@ -47,7 +47,7 @@ async fn try_write(database: &Handle, sql: &str) -> Result<Response, WriteError>
         .await
 }
 
-async fn write(node: &Node, name: &str, sql: &str) {
+pub(super) async fn write(node: &Node, name: &str, sql: &str) {
     let reply = try_write(&open(node, name).await, sql).await.unwrap().reply;
     assert!(!reply.all_failed(), "{reply:?}");
 }
@@ -79,7 +79,7 @@ async fn sum_at(database: &Handle, level: ReadLevel) -> i64 {
 }
 
 /// Returns the sum of `x`, which must be the same on all nodes.
-async fn sum(nodes: &[Node], name: &str) -> i64 {
+pub(super) async fn sum(nodes: &[Node], name: &str) -> i64 {
     let mut sums = Vec::new();
     for node in nodes {
         sums.push(sum_at(&open(node, name).await, ReadLevel::Linearizable).await);

@@ -266,7 +266,7 @@ async fn race(seed: u64) {
     options.levels.merge = [2, 5].map(Duration::from_secs).into();
     options.levels.snapshot = Duration::from_secs(11);
     backup.contents().upload_time = Duration::from_millis(seed % 4 * 40);
-    backup.contents().lost_responses = [0, 13, 101][seed as usize % 3];
+    backup.contents().lost_responses = [0, 13, 101][usize::try_from(seed).unwrap() % 3];
     let mut nodes = start(&mut world, &["default", "template"]).await;
     write(&nodes[0], "template", "CREATE INDEX i ON t (x)").await;
     for name in &NAMES[1..] {

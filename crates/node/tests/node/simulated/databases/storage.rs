@@ -43,7 +43,7 @@ fn busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing() {
 }
 
 /// Isolates a follower until the leader has purged what `change` writes, and returns both nodes.
-async fn lag<'a>(
+pub(crate) async fn lag<'a>(
     world: &World,
     nodes: &'a [Node],
     change: impl AsyncFnOnce(&Node),

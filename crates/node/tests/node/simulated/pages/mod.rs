@@ -3,6 +3,7 @@
 mod faults;
 mod leases;
 mod memory;
+mod named;
 mod reading;
 mod writing;
 
