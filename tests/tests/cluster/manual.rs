@@ -287,6 +287,11 @@ fn shell_page_lists_every_dot_command() {
 }
 
 #[test]
+fn database_examples_match() {
+    Terminal::open(free_addresses(6)).run_page("docs/databases.md");
+}
+
+#[test]
 fn migration_from_rqlite_runs_from_start_to_end() {
     let mut terminal = Terminal::open(free_addresses(6));
     crate::rqlite_start::unpack_rqlite_data(terminal.directory.path());
