@@ -156,7 +156,12 @@ async fn a_websocket_is_authorized_for_its_database_before_that_is_looked_up() {
                 .unwrap();
             let hello = json!({"type": "hello", "jwt": token}).to_string();
             socket.send(Message::text(hello)).await.unwrap();
-            let response = socket.next().await.unwrap().unwrap().to_string();
+            let response = loop {
+                // The first keepalive ping can precede the response.
+                if let Message::Text(text) = socket.next().await.unwrap().unwrap() {
+                    break text;
+                }
+            };
             let expected = match name {
                 _ if name != own => "AUTH_FAILED",
                 "default" => "hello_ok",

@@ -242,9 +242,10 @@ fn a_lost_manifest_is_an_error() {
     );
     let run = sqlrep(&["backups", "--list-databases", url], "");
     assert!(run.code == Some(1) && run.err.contains(says), "{run:?}");
-    let mut restored = Cluster::with_flags(1, &["--restore-from", url]);
+    let mut restored = Cluster::new(1);
     let node = &mut restored.nodes[0];
-    node.spawn(&[]);
+    node.spawn(&[format!("--restore-from={url}")]);
+    node.expect_exit();
     until("the restore fails", || {
         node.stderr().contains(says).then_some(())
     });

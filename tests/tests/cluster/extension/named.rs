@@ -157,12 +157,12 @@ fn a_marker_keeps_its_database() {
         "{wrong:?}"
     );
     restart(&mut cluster, "default", &path);
-    until("the node rejects the marker", || {
+    assert!(!cluster.nodes[0].wait_for_exit().success());
+    assert!(
         cluster.nodes[0]
             .stderr()
             .contains("belongs to the database \"a\"")
-            .then_some(())
-    });
+    );
     restart(&mut cluster, "a", &path);
     cluster.wait_until_ready();
     assert_eq!(back_up(&["--database=a"]).code, Some(0));

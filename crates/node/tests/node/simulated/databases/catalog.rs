@@ -22,7 +22,7 @@ async fn names(node: &Node) -> Vec<String> {
 fn databases_are_separate_on_every_node_and_an_unknown_name_is_an_error() {
     simulated(async || {
         let mut world = World::new(1);
-        let all = ["default", "a", "A", "../ä b/c"];
+        let all = ["default", "a", "A", "..ä b:c"];
         let nodes = start(&mut world, &all).await;
         for (x, name) in (1..).zip(all) {
             for node in &nodes {
@@ -48,7 +48,7 @@ fn databases_are_separate_on_every_node_and_an_unknown_name_is_an_error() {
             assert!(matches!(error, DatabaseError::InvalidName(_)), "{error}");
         }
         assert_eq!(catalog.delete("default").await, Err(DatabaseError::Default));
-        assert_eq!(names(&nodes[2]).await, ["default", "../ä b/c", "A", "a"]);
+        assert_eq!(names(&nodes[2]).await, ["default", "..ä b:c", "A", "a"]);
         assert_equal(&nodes).await;
     });
 }
