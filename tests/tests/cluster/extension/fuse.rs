@@ -3,6 +3,7 @@
 
 use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
+use super::named;
 use crate::command::{Run, program, run, sqlrep};
 use crate::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
@@ -387,4 +388,40 @@ fn the_command_gets_signals_and_decides_the_exit_code() {
     let _daemon = Daemon::start(&cluster, 0);
     let second = run_under_mount(&cluster, 0, "true");
     assert!(second.err.contains("another sqlrep mount"), "{second:?}");
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_link_stands_for_the_database_of_its_marker() {
+    let cluster = named::start();
+    let python = |node, name, sql: &str| {
+        let path = named::marker(&cluster, node, &format!("{name}-app"));
+        let script = "import sqlite3, sys; \
+                      print(sqlite3.connect(sys.argv[1]).execute(sys.argv[2]).fetchall())";
+        let mut command = program();
+        command
+            .arg("mount")
+            .arg(named::marker(&cluster, node, name))
+            .arg(&path);
+        command
+            .args(["--", "python3", "-c", script])
+            .arg(path)
+            .arg(sql);
+        let run = run(command, "");
+        assert_eq!(run.code, Some(0), "{}", run.err);
+        run.out
+    };
+    for name in named::NAMES {
+        python(0, name, &format!("CREATE TABLE t AS SELECT '{name}' v"));
+        assert_eq!(
+            python(1, name, "SELECT v FROM t"),
+            format!("[('{name}',)]\n")
+        );
+    }
+    let (link, address) = (
+        named::marker(&cluster, 0, "cache-app"),
+        &cluster.nodes[0].client.http,
+    );
+    let wrong = sqlrep(&["backup", link.to_str().unwrap(), "--addr", address], "");
+    assert!(wrong.err.contains("database \"cache\""), "{wrong:?}");
 }

@@ -2,15 +2,15 @@
 
 use super::application::Application;
 use crate::cluster::Cluster;
-use crate::command::{program, run, sqlrep};
+use crate::command::sqlrep;
 use crate::waiting::until;
 use rusqlite::ffi::SQLITE_FULL;
 use std::path::{Path, PathBuf};
 
-const NAMES: [&str; 3] = ["default", "cache", "queue"];
+pub(super) const NAMES: [&str; 3] = ["default", "cache", "queue"];
 const READ: &str = "SELECT v FROM t";
 
-fn marker(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
+pub(super) fn marker(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
     cluster.nodes[node].directory.with_extension(name)
 }
 
@@ -26,7 +26,7 @@ fn spawn(cluster: &mut Cluster, node: usize) {
     cluster.nodes[node].spawn(&flags);
 }
 
-fn start() -> Cluster {
+pub(super) fn start() -> Cluster {
     let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
     (0..3).for_each(|node| spawn(&mut cluster, node));
     cluster.wait_until_ready();
@@ -110,7 +110,9 @@ fn start_one() -> (Cluster, PathBuf) {
 }
 
 fn restart(cluster: &mut Cluster, name: &str, path: &Path) {
-    cluster.nodes[0].kill();
+    if cluster.nodes[0].is_running() {
+        cluster.nodes[0].kill();
+    }
     cluster.nodes[0].spawn(&[format!("--mount-database={name}={}", path.display())]);
 }
 
@@ -185,38 +187,4 @@ fn a_transaction_is_not_committed_to_a_fork_that_has_taken_the_name() {
     assert_eq!(application.open(&path).run(READ), "old");
     connection.try_run("COMMIT").unwrap_err();
     assert_eq!(application.open(&path).run(READ), "old");
-}
-
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "needs FUSE"]
-fn fuse_serves_the_database_of_its_marker() {
-    let cluster = start();
-    let python = |node, name, sql: &str| {
-        let path = marker(&cluster, node, &format!("{name}-app"));
-        let script = "import sqlite3, sys; \
-                      print(sqlite3.connect(sys.argv[1]).execute(sys.argv[2]).fetchall())";
-        let mut command = program();
-        command
-            .arg("mount")
-            .arg(marker(&cluster, node, name))
-            .arg(&path);
-        command
-            .args(["--", "python3", "-c", script])
-            .arg(path)
-            .arg(sql);
-        let run = run(command, "");
-        assert_eq!(run.code, Some(0), "{}", run.err);
-        run.out
-    };
-    for name in NAMES {
-        python(0, name, &format!("CREATE TABLE t AS SELECT '{name}' v"));
-        assert_eq!(python(1, name, READ), format!("[('{name}',)]\n"));
-    }
-    let (link, address) = (
-        marker(&cluster, 0, "cache-app"),
-        &cluster.nodes[0].client.http,
-    );
-    let wrong = sqlrep(&["backup", link.to_str().unwrap(), "--addr", address], "");
-    assert!(wrong.err.contains("database \"cache\""), "{wrong:?}");
 }
