@@ -81,7 +81,7 @@ const BUGS: [(&str, Test); 38] = [
         within(
             "sqlrep-node",
             "node",
-            "simulated::databases::backups::page::a_failing_database_holds_back_the_index_but_not_the_other_databases",
+            "simulated::databases::backups::a_failing_database_holds_back_the_index_but_not_the_other_databases",
         ),
     ),
     (
