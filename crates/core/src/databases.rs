@@ -3,9 +3,10 @@
 //! Each database is a [`StateMachine`](crate::StateMachine) with its own writer. All of them share
 //! the log, the idempotency keys, the checkpoints and the snapshots of the default one.
 
-use crate::{EntryId, LogIndex, MachineError, Retry, WriteError};
+use crate::{AppliedState, EntryId, LogIndex, MachineError, Retry, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sqlrep_env::UnixMillis;
 use std::fmt;
 use std::sync::Arc;
 
@@ -119,6 +120,18 @@ impl CatalogChange {
             | Self::Purge { database } => Some(*database),
         }
     }
+
+    /// Returns the existing database that this change affects or copies.
+    pub(crate) fn existing(&self) -> Option<DatabaseId> {
+        match self {
+            Self::Create {
+                contents: Contents::CopyOf(database),
+                ..
+            }
+            | Self::Limit { database, .. } => Some(database.id),
+            _ => Some(self.target()?.id),
+        }
+    }
 }
 
 /// The reason why the catalog was not changed. Only [`Write`](Self::Write) can be ambiguous.
@@ -171,6 +184,9 @@ pub struct DatabaseSummary {
 ///    databases. They use only states after which every machine
 ///    [is settled](crate::StateMachine::is_settled).
 /// 3. A settled machine can be dropped and opened again without any effect on later entries.
+/// 4. Unless its epochs execute requests, a machine may prepare and finish its next entries on
+///    another thread before the default one has finished the earlier entries of other databases. A
+///    cut that it thereby passes is only a call of `cut`. No anchor reflects a later entry.
 pub trait Databases<M>: Send + Sync {
     /// Returns the machine of a database, which is empty until it has finished an entry. While that
     /// machine is in use, every call returns it, unless a snapshot is installed. The call may
@@ -181,20 +197,45 @@ pub trait Databases<M>: Send + Sync {
     /// Errors are local to this node.
     fn open(&self, id: DatabaseId) -> Result<Arc<M>, MachineError>;
 
-    /// Gives the new database `target` the contents of `source`, as of the entry `at`.
+    /// Gives the new database `target` the contents of `source`, as of the entry `at`, which also
+    /// has a time.
     ///
     /// # Errors
     ///
     /// Errors are local to this node, and leave `target` empty.
-    fn fork(&self, source: DatabaseId, target: DatabaseId, at: EntryId)
-    -> Result<(), MachineError>;
+    fn fork(
+        &self,
+        source: DatabaseId,
+        target: DatabaseId,
+        at: (EntryId, UnixMillis),
+    ) -> Result<(), MachineError>;
 
     /// Like [`fork`](Self::fork), with the contents of `file`.
     ///
     /// # Errors
     ///
     /// Errors are local to this node, and leave `target` empty.
-    fn fill(&self, file: &Bytes, target: DatabaseId, at: EntryId) -> Result<(), MachineError>;
+    fn fill(
+        &self,
+        file: &Bytes,
+        target: DatabaseId,
+        at: (EntryId, UnixMillis),
+    ) -> Result<(), MachineError>;
+
+    /// Finishes an entry of the default database before earlier entries of other databases. The
+    /// result is no anchor, so `end` needs no keys.
+    ///
+    /// # Errors
+    ///
+    /// Errors are local to this node.
+    fn finish_early(&self, end: AppliedState) -> Result<(), MachineError>;
+
+    /// Takes the place of the default machine's `finish` for the entries up to one that it has
+    /// begun early.
+    fn pass(&self, at: EntryId);
+
+    /// Returns whether there is memory for the results of further early entries.
+    fn has_room_ahead(&self) -> bool;
 
     /// Sets the size limit of each database for all later entries, with 0 for no limit.
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>);

@@ -239,9 +239,9 @@ impl<'a> RequestHandler<'a> {
             .further
             .as_ref()
             .filter(|it| has_committed && it.database.has_name());
-        match (opened, self.dqlite.admin.catalog()) {
-            (Some(opened), Some(catalog)) => Ok(catalog.delete(&opened.name).await.map(drop)?),
-            _ => Ok(()),
+        match opened {
+            Some(opened) => Ok(opened.database.delete().await?),
+            None => Ok(()),
         }
     }
 

@@ -142,14 +142,31 @@ impl Databases<Self> for Machine {
         &self,
         source: DatabaseId,
         target: DatabaseId,
-        at: EntryId,
+        at: (EntryId, UnixMillis),
     ) -> Result<(), MachineError> {
         let source = (source != DatabaseId::DEFAULT).then_some(source.0);
         Ok(self.replica().fork(source, target.0, at)?)
     }
 
-    fn fill(&self, file: &Bytes, target: DatabaseId, at: EntryId) -> Result<(), MachineError> {
+    fn fill(
+        &self,
+        file: &Bytes,
+        target: DatabaseId,
+        at: (EntryId, UnixMillis),
+    ) -> Result<(), MachineError> {
         Ok(self.replica().fill(file, target.0, at)?)
+    }
+
+    fn finish_early(&self, end: AppliedState) -> Result<(), MachineError> {
+        self.replica().early(|| StateMachine::finish(self, end))
+    }
+
+    fn pass(&self, at: EntryId) {
+        self.replica().pass(at);
+    }
+
+    fn has_room_ahead(&self) -> bool {
+        self.replica().has_room_ahead()
     }
 
     fn limit(&self, bytes_max: Box<dyn Fn(DatabaseId) -> u64 + Send + Sync>) {

@@ -14,10 +14,14 @@
 use bytes::Bytes;
 use sqlrep_changes::{EntryChanges, Item};
 use sqlrep_env::UnixMillis;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const PREFIX: u8 = u8::MAX;
+
+/// Size in bytes of the deferred events from which no further entry is executed early.
+const DEFERRED_BYTES_MAX: usize = 32 << 20;
 
 /// Receives the events of the entries that a replica applies.
 ///
@@ -44,6 +48,13 @@ pub trait ChangeSink: Send + Sync {
     /// too.
     fn append(&self, changes: EntryChanges);
 
+    /// Like [`append`](Self::append), for an entry of a tenant. By default, its events are dropped.
+    #[doc(hidden)]
+    fn append_for_tenant(&self, _tenant: u64, changes: EntryChanges) {
+        let items = Vec::new();
+        self.append(EntryChanges { items, ..changes });
+    }
+
     /// Reports that this node could not determine the events of the entry at `index`, although
     /// other nodes may have.
     fn skip(&self, index: u64);
@@ -65,6 +76,21 @@ pub enum EntryEvents {
 impl EntryEvents {
     /// The events of an entry that changes nothing.
     pub const NONE: Self = Self::Known(UnixMillis(0), Vec::new());
+
+    const fn is_empty(&self) -> bool {
+        matches!(self, Self::Known(_, items) if items.is_empty())
+    }
+
+    fn bytes(&self) -> usize {
+        let bytes = |item: &Item| match item {
+            Item::Transaction(bytes) => bytes.len(),
+            Item::Replaced | Item::Gap(_) => 0,
+        };
+        match self {
+            Self::Known(_, items) => items.iter().map(bytes).sum(),
+            Self::Unknown => 0,
+        }
+    }
 }
 
 /// Splits the mode's metadata of an applied state into the index of the entry that turned the
@@ -92,6 +118,14 @@ pub(crate) struct Feed {
     /// The cluster setting. It differs from the applied state only while the entry that changes it
     /// is being applied.
     is_on: AtomicBool,
+    deferred: Mutex<Deferred>,
+}
+
+/// The events of finished entries that the sink can't receive before those of earlier entries.
+#[derive(Default)]
+struct Deferred {
+    entries: BTreeMap<u64, (Option<u64>, EntryEvents)>,
+    bytes: usize,
 }
 
 impl Feed {
@@ -106,11 +140,38 @@ impl Feed {
     /// Adopts the setting of a state that this node didn't reach by applying entries.
     pub(crate) fn resume(&self, index: u64, since: Option<u64>) {
         self.set_on(since.is_some());
+        *self.deferred() = Deferred::default();
         self.notify(|sink| sink.resume(index, since));
     }
 
-    /// Reports the entry at `index`. `since` describes the state before the entry, as in
-    /// [`ChangeSink::resume`], and the result describes the state after it.
+    fn deferred(&self) -> MutexGuard<'_, Deferred> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the events of a tenant, or of the default database, until their entry is reported.
+    pub(crate) fn defer(&self, index: u64, tenant: Option<u64>, events: EntryEvents) {
+        if self.is_on() && !events.is_empty() {
+            let mut deferred = self.deferred();
+            deferred.bytes += events.bytes();
+            let failed = deferred.entries.insert(index, (tenant, events));
+            deferred.bytes -= failed.map_or(0, |(_, events)| events.bytes());
+        }
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.deferred().bytes < DEFERRED_BYTES_MAX
+    }
+
+    fn take_deferred(&self, index: u64) -> Option<(Option<u64>, EntryEvents)> {
+        let mut deferred = self.deferred();
+        let (tenant, events) = deferred.entries.remove(&index)?;
+        deferred.bytes -= events.bytes();
+        Some((tenant, events))
+    }
+
+    /// Reports the entry at `index`, with its deferred events or else `events`. `since` describes
+    /// the state before the entry, as in [`ChangeSink::resume`], and the result describes the state
+    /// after it.
     pub(crate) fn report(
         &self,
         index: u64,
@@ -118,16 +179,24 @@ impl Feed {
         events: EntryEvents,
     ) -> Option<u64> {
         let is_on = self.is_on();
+        let deferred = is_on.then(|| self.take_deferred(index)).flatten();
+        let (tenant, events) = deferred.unwrap_or((None, events));
         self.notify(|sink| match (since.is_some(), is_on, events) {
             (false, false, _) => {}
             (false, true, _) => sink.turn_on(index),
             (true, false, _) => sink.turn_off(index),
             (true, true, EntryEvents::Unknown) => sink.skip(index),
-            (true, true, EntryEvents::Known(time, items)) => sink.append(EntryChanges {
-                index,
-                timestamp_millis: time.0,
-                items,
-            }),
+            (true, true, EntryEvents::Known(time, items)) => {
+                let changes = EntryChanges {
+                    index,
+                    timestamp_millis: time.0,
+                    items,
+                };
+                match tenant {
+                    Some(tenant) => sink.append_for_tenant(tenant, changes),
+                    None => sink.append(changes),
+                }
+            }
         });
         is_on.then(|| since.unwrap_or(index))
     }

@@ -3,8 +3,8 @@
 //! This module is internal to sqlrep.
 
 use crate::{
-    Backup, BackupOptions, ByteStream, Database, FileError, LoadOptions, Loaded, RewindOptions,
-    Rewound,
+    Backup, BackupOptions, ByteStream, ChangeFeed, Database, FileError, LoadOptions, Loaded,
+    RewindOptions, Rewound,
 };
 use async_trait::async_trait;
 use sqlrep_core::{Binding, CatalogError, DatabaseId, ReadError, Retry};
@@ -120,6 +120,12 @@ pub trait NamedDatabase: Database {
 
     /// Returns false once this node knows that the database has lost its name.
     fn has_name(&self) -> bool;
+
+    /// Returns the feed of the database that has the name now. Its reads fail once that changes.
+    async fn change_feed(&self) -> Result<Arc<dyn ChangeFeed>, DatabaseError>;
+
+    /// Deletes this database, and fails if it has lost its name.
+    async fn delete(&self) -> Result<(), DatabaseError>;
 
     /// See [`Admin::backup`](crate::Admin::backup).
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError>;

@@ -73,8 +73,11 @@ impl History {
         found.ok()
     }
 
+    /// A database has no state of its own at some entries of other databases.
     pub(crate) fn checksum_at(&self, index: u64) -> Option<Checksum> {
-        Some(self.states[self.find(index)?].checksum)
+        let after = self.states.partition_point(|one| one.index <= index);
+        let state = self.states.get(after.checked_sub(1)?)?;
+        (state.index == index || after < self.states.len()).then_some(state.checksum)
     }
 
     /// Returns the pages that the entries after `from` and up to `to` changed, with duplicates, or

@@ -24,10 +24,33 @@ pub use schema::{Placement, SchemaEvents};
 pub use writer::{EventWriter, RowFormat};
 
 use crate::{ChangesError, Cursor, EntryChanges, Event, Item, LogRead, Position, Record};
+use bytes::{Buf, Bytes};
+
+/// The first byte of a tag. It is no format of encoded items.
+const DATABASE_TAG: u8 = 128;
+
+/// Returns the bytes that precede the items of a database. The default one has ID 0 and no tag.
+#[must_use]
+pub fn database_tag(database: u64) -> Vec<u8> {
+    match database {
+        0 => Vec::new(),
+        id => [&[DATABASE_TAG][..], &id.to_le_bytes()].concat(),
+    }
+}
+
+/// Removes a [tag](database_tag) from the front of `items`, and returns its database.
+pub fn take_database_tag(items: &mut Bytes) -> u64 {
+    let Some(&[DATABASE_TAG, id @ ..]) = items.first_chunk::<9>() else {
+        return 0;
+    };
+    items.advance(9);
+    u64::from_le_bytes(id)
+}
 
 /// Consecutive events of one log entry.
 #[derive(Clone, Debug)]
 pub struct EncodedEntry {
+    database: u64,
     /// The position of the first item.
     first: Position,
     /// The items up to this position are left out.
@@ -37,13 +60,25 @@ pub struct EncodedEntry {
 }
 
 impl EncodedEntry {
-    pub(crate) const fn new(index: u64, timestamp_millis: u64, items: Extent) -> Self {
+    pub(crate) const fn new(
+        database: u64,
+        index: u64,
+        timestamp_millis: u64,
+        items: Extent,
+    ) -> Self {
         Self {
+            database,
             first: Position { index, sequence: 0 },
             after: None,
             timestamp_millis,
             items,
         }
+    }
+
+    /// Returns the ID of the database that the events belong to, which is 0 for the default one.
+    #[must_use]
+    pub const fn database(&self) -> u64 {
+        self.database
     }
 
     /// Returns the entry's log index.
@@ -107,6 +142,7 @@ impl From<&Record> for EncodedEntry {
         let mut items = Vec::new();
         Item::encode_all(&[item], &mut items);
         Self {
+            database: 0,
             first: record.position,
             after: None,
             timestamp_millis: record.timestamp_millis,
@@ -167,7 +203,8 @@ impl From<LogRead> for EncodedRead {
 impl EncodedRead {
     pub(crate) fn load(mut self) -> Result<LogRead, ChangesError> {
         if let LogRead::Entries { entries, .. } = &mut self.outcome {
-            let loaded = self.entries.iter().map(EncodedEntry::load);
+            let own = self.entries.iter().filter(|entry| entry.database == 0);
+            let loaded = own.map(EncodedEntry::load);
             *entries = loaded.collect::<Result<_, _>>()?;
         }
         Ok(self.outcome)

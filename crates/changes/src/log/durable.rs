@@ -41,13 +41,28 @@ impl ChangeLog {
         through: u64,
         entries: &[EntryChanges],
     ) -> Result<(), ChangesError> {
-        let mut indexes = entries.iter().map(|entry| entry.index);
+        let entries: Vec<_> = entries.iter().map(|entry| (0, entry.clone())).collect();
+        self.fill_for(after, through, &entries)
+    }
+
+    /// Like [`fill`](Self::fill), with the ID of each entry's database.
+    #[doc(hidden)]
+    pub fn fill_for(
+        &self,
+        after: u64,
+        through: u64,
+        entries: &[(u64, EntryChanges)],
+    ) -> Result<(), ChangesError> {
+        let mut indexes = entries.iter().map(|(_, entry)| entry.index);
         let last = indexes.try_fold(after, |last, index| (last < index).then_some(index));
         if last.is_none_or(|last| last > through) {
             let what = format!("the entries are not in order between {after} and {through}");
             return Err(ChangesError::Malformed { what });
         }
-        let frames: Vec<_> = entries.iter().filter_map(Frame::of).collect();
+        let frames: Vec<_> = entries
+            .iter()
+            .filter_map(|(id, it)| Frame::of(*id, it))
+            .collect();
         let mut writer = lock(&self.writer);
         let through = through.min(lock(&self.state).head);
         let stored = self.store(&mut writer, after, through, &frames);

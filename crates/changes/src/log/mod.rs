@@ -172,7 +172,14 @@ impl ChangeLog {
     /// reports the failure, and the entries become a hole unless a later write succeeds while they
     /// are still in memory.
     pub fn append(&self, previous: u64, changes: &EntryChanges) {
-        let (index, frame) = (changes.index, Frame::of(changes));
+        self.append_for(0, previous, changes);
+    }
+
+    /// Like [`append`](Self::append), for the database with this ID. Only the encoded reads return
+    /// the entries of databases other than 0.
+    #[doc(hidden)]
+    pub fn append_for(&self, database: u64, previous: u64, changes: &EntryChanges) {
+        let (index, frame) = (changes.index, Frame::of(database, changes));
         let mut state = lock(&self.state);
         let is_missing = |(after, ..): (u64, u64, bool)| after < index;
         if index <= state.head && !state.missing(previous).next().is_some_and(is_missing) {

@@ -4,7 +4,7 @@
 //! body only extends the coverage. Every valid prefix of a segment is therefore a valid segment.
 
 use super::{DIRECTORY, record};
-use crate::encoded::{EncodedEntry, Extent};
+use crate::encoded::{EncodedEntry, Extent, database_tag, take_database_tag};
 use crate::{ChangesError, EntryChanges, Item};
 use bytes::{Buf, BufMut, Bytes};
 use sqlrep_disk::{Disk, DiskError, File};
@@ -20,8 +20,8 @@ pub(super) const BLOCK_BYTES: u64 = 64 << 10;
 /// Size above which a frame is *large*. A large frame is neither copied nor kept in memory.
 pub(super) const LARGE_BYTES: u64 = 256 << 10;
 
-/// Size of the timestamp with which a frame's body begins.
-const TIMESTAMP_BYTES: u64 = 8;
+/// Size of the timestamp and the tag of a database, with which a frame's body begins.
+const PREFIX_BYTES_MAX: u64 = 17;
 
 pub(super) fn path(number: u64) -> String {
     format!("{DIRECTORY}/{number:016x}.seg")
@@ -84,7 +84,7 @@ impl Frame {
 
     /// Returns the frame of an entry, or `None` if the entry has no events. The events are copied,
     /// because they may be slices of a much larger log entry.
-    pub(super) fn of(changes: &EntryChanges) -> Option<Self> {
+    pub(super) fn of(database: u64, changes: &EntryChanges) -> Option<Self> {
         if changes.items.is_empty() {
             return None;
         }
@@ -92,8 +92,9 @@ impl Frame {
             Item::Transaction(bytes) => bytes.len() + 6,
             Item::Replaced | Item::Gap(_) => 2,
         };
-        let mut body = Vec::with_capacity(12 + changes.items.iter().map(size).sum::<usize>());
+        let mut body = Vec::with_capacity(21 + changes.items.iter().map(size).sum::<usize>());
         body.put_u64_le(changes.timestamp_millis);
+        body.extend(database_tag(database));
         Item::encode_all(&changes.items, &mut body);
         Some(Self {
             index: changes.index,
@@ -116,8 +117,14 @@ impl Frame {
         let timestamp_millis = timestamp.map_err(|error| ChangesError::Malformed {
             what: error.to_string(),
         })?;
+        let database = take_database_tag(&mut body);
         let items = Extent::in_memory(body);
-        Ok(EncodedEntry::new(self.index, timestamp_millis, items))
+        Ok(EncodedEntry::new(
+            database,
+            self.index,
+            timestamp_millis,
+            items,
+        ))
     }
 
     /// Appends the bytes that precede the body in the segment `number`.
@@ -159,15 +166,21 @@ impl StoredFrame {
     pub(super) fn entry(&self, disk: &Arc<dyn Disk>) -> Option<EncodedEntry> {
         let mut body = self.body.clone();
         let timestamp_millis = body.try_get_u64_le().ok()?;
+        let database = take_database_tag(&mut body);
         let items = if self.size > LARGE_BYTES {
-            let skipped = FRAME_HEADER_BYTES + TIMESTAMP_BYTES;
+            let skipped = FRAME_HEADER_BYTES + (self.body.len() - body.len()) as u64;
             let size = usize::try_from(self.size - skipped).ok()?;
             Extent::in_file(disk, path(self.number), self.offset + skipped, size)
         } else {
             Item::decode_all(&body).ok()?;
             Extent::in_memory(body)
         };
-        Some(EncodedEntry::new(self.index, timestamp_millis, items))
+        Some(EncodedEntry::new(
+            database,
+            self.index,
+            timestamp_millis,
+            items,
+        ))
     }
 }
 
@@ -232,7 +245,7 @@ impl<'a> Frames<'a> {
         let (offset, size) = (self.place.offset, length.checked_add(FRAME_HEADER_BYTES)?);
         let end = offset.checked_add(size).filter(|end| *end <= self.length)?;
         let kept = match size > LARGE_BYTES {
-            true => FRAME_HEADER_BYTES + TIMESTAMP_BYTES,
+            true => FRAME_HEADER_BYTES + PREFIX_BYTES_MAX,
             false => size,
         };
         let body = self.peek(kept)?.slice(header_bytes..);

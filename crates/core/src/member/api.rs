@@ -299,8 +299,28 @@ impl<M: StateMachine> Member<M> {
         level: ReadLevel,
         bound: ReadBound,
     ) -> Result<ReadPermit, ReadError> {
+        self.permit_for(level, bound, None).await
+    }
+
+    /// Like [`permit`](Self::permit), for a read of nothing but the contents of this handle's
+    /// database. The applied position, the keys and the catalog may lag behind the permit.
+    #[doc(hidden)]
+    pub async fn permit_contents(
+        &self,
+        level: ReadLevel,
+        bound: ReadBound,
+    ) -> Result<ReadPermit, ReadError> {
+        self.permit_for(level, bound, Some(self.binding().id)).await
+    }
+
+    async fn permit_for(
+        &self,
+        level: ReadLevel,
+        bound: ReadBound,
+        only: Option<crate::DatabaseId>,
+    ) -> Result<ReadPermit, ReadError> {
         let inner = &self.inner;
-        let permit = inner.reads.permit(level, bound).await?;
+        let permit = inner.reads.permit(level, bound, only).await?;
         self.check_bound()?;
         // The other levels need a leader, and a node that has one has joined again.
         if permit.level == ReadLevel::None

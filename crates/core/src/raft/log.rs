@@ -16,6 +16,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 /// Adapts a [`LogStore`] for openraft. Clones share the log.
 #[derive(Clone)]
@@ -30,6 +31,7 @@ pub(crate) struct LogAdapter {
     /// One past the last entry that is replayed at startup. Set by `read_committed`.
     replayed: Arc<AtomicU64>,
     gate: Option<Arc<Gate>>,
+    committed: watch::Sender<Option<LogIndex>>,
 }
 
 /// Maximum number of bytes in one read when openraft requests a whole range.
@@ -54,6 +56,7 @@ impl LogAdapter {
             applied,
             replayed: Arc::new(AtomicU64::new(u64::MAX)),
             gate: None,
+            committed: watch::Sender::new(None),
         }
     }
 
@@ -61,6 +64,11 @@ impl LogAdapter {
     pub(super) fn with_gate(self, gate: Arc<Gate>) -> Self {
         let gate = Some(gate);
         Self { gate, ..self }
+    }
+
+    /// Publishes the commit position in `committed`.
+    pub(super) fn with_committed(self, committed: watch::Sender<Option<LogIndex>>) -> Self {
+        Self { committed, ..self }
     }
 
     /// Reads entries from the start of `range` and advances it. Returns `None` if the log has no
@@ -223,7 +231,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.log.save_committed(committed.as_ref().map(entry_id));
+        let committed = committed.as_ref().map(entry_id);
+        self.log.save_committed(committed);
+        self.committed.send_replace(committed.map(|id| id.index));
         Ok(())
     }
 

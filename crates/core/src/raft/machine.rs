@@ -66,17 +66,23 @@ impl<M: StateMachine> MachineAdapter<M> {
         let mut last_failed = None;
         while state.trust.borrow().applies() {
             let applied = self.shared.worker.call(|applier| applier.apply(entries));
-            let Err(Unapplied { rest, halt }) = applied.await.map_err(io::Error::other)? else {
+            let applied = state.with_lookahead(applied).await;
+            let Err(Unapplied { rest, halt }) = applied.map_err(io::Error::other)? else {
                 // If these entries replaced the state, new epochs are allowed again.
                 state.writing.keep_only(term).await;
                 return Ok(());
             };
             let failed = rest.front().map(|entry| entry.id);
+            let next = failed.map_or(LogIndex(0), |id| id.index);
             let error = match halt {
                 Halt::Failed(error) => error,
                 Halt::Gap => {
-                    let next = failed.map_or(LogIndex(0), |id| id.index);
                     state.applied_before(next).await;
+                    entries = rest;
+                    continue;
+                }
+                Halt::Running => {
+                    state.with_lookahead(state.lookahead.wait_for(next)).await;
                     entries = rest;
                     continue;
                 }
@@ -225,6 +231,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for MachineAdapter<M> {
             return Err(io::Error::other(what));
         };
         self.shared.state.writing.block().await;
+        let _pause = self.shared.state.lookahead.pause().await;
         let end = sink.end().id;
         let installed = self
             .shared

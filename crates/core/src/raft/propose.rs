@@ -11,6 +11,8 @@ use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use std::sync::atomic::Ordering;
 
+type Responder = ProgressResponder<TypeConfig, ClientWriteResult<TypeConfig>>;
+
 /// A command that has been submitted to Raft.
 pub(crate) struct Proposal(OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>);
 
@@ -52,11 +54,35 @@ impl<M: StateMachine> Raft<M> {
     /// holes). Returns `None` if Raft has stopped.
     pub(crate) async fn propose(&self, term: Term, command: Bytes) -> Option<Proposal> {
         let (responder, result) = ProgressResponder::complete_only();
+        self.submit(term, command, responder).await?;
+        Some(Proposal(result))
+    }
+
+    async fn submit(&self, term: Term, command: Bytes, responder: Responder) -> Option<()> {
         let write = self.openraft.write(Command(command));
         let write = write.with_leader(CommittedLeaderId::new(term.0));
         self.shared.proposed.fetch_add(1, Ordering::Relaxed);
-        let taken = write.responder(responder).await;
-        taken.ok().map(|()| Proposal(result))
+        write.responder(responder).await.ok()
+    }
+
+    /// Proposes a barrier, and waits until it is applied or the lookahead has reached it.
+    pub(crate) async fn commit_barrier(&self, term: Term) -> Result<EntryId, ProposalError> {
+        let (responder, committed, result) = ProgressResponder::new();
+        let submitted = self.submit(term, self.seal_own(Content::Barrier, &[]), responder);
+        submitted.await.ok_or(ProposalError::Stopped)?;
+        let reached = async {
+            let (id, lookahead) = (entry_id(&committed.await.ok()?), &self.state().lookahead);
+            let mut progress = lookahead.progress.subscribe();
+            while lookahead.seen() < Some(id.index) {
+                progress.changed().await.ok()?;
+            }
+            Some(id)
+        };
+        tokio::select! {
+            biased;
+            result = result => outcome(result),
+            Some(id) = reached => Ok(id),
+        }
     }
 
     /// Like `propose`, for an internal command that no client is waiting for.
@@ -66,12 +92,16 @@ impl<M: StateMachine> Raft<M> {
         content: Content,
         body: &[u8],
     ) -> Option<Proposal> {
+        self.propose(term, self.seal_own(content, body)).await
+    }
+
+    fn seal_own(&self, content: Content, body: &[u8]) -> Bytes {
         let envelope = Envelope {
             origin: self.state().writing.origin(),
             sequence: 0,
             content,
         };
-        self.propose(term, envelope.seal(body)).await
+        envelope.seal(body)
     }
 }
 

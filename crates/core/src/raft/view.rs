@@ -233,6 +233,7 @@ impl<M: StateMachine> Raft<M> {
         let delivered = self.state().delivered.load(Ordering::SeqCst);
         let end = self.shared.lease.announced_end().max(delivered);
         let index = LogIndex(end.saturating_sub(1));
+        let index = index.max(self.state().lookahead.seen().unwrap_or(index));
         Some(EntryId { term, index })
     }
 }

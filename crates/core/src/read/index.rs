@@ -9,7 +9,6 @@
 use crate::peers::{PeerError, PeerRequest, PeerResponse, Peers};
 use crate::raft::{ProposalError, Raft, StepDown, Tasks};
 use crate::read::rounds::{Rounds, rounds};
-use crate::state::Content;
 use crate::{EntryId, ReadError, StateMachine};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +106,7 @@ impl<M: StateMachine> RoundExecutor<M> {
         }
     }
 
-    /// Proposes a barrier entry and waits until it is applied on this node.
+    /// Proposes a barrier entry and waits until it is committed.
     async fn barrier(&self) -> Result<EntryId, ReadError> {
         let (raft, state) = (&self.raft, self.raft.state());
         let Some(term) = raft.leader_term() else {
@@ -125,14 +124,14 @@ impl<M: StateMachine> RoundExecutor<M> {
                 ),
             });
         }
-        let proposal = raft.propose_own(term, Content::Barrier, &[]).await;
-        let mut proposal = proposal.ok_or(ReadError::Stopped)?;
-        proposal.applied().await.map_err(|error| match error {
-            ProposalError::NotLeader(_) | ProposalError::Discarded => {
-                ReadError::NotLeader { leader: None }
-            }
-            ProposalError::Stopped | ProposalError::Failed(_) => ReadError::Stopped,
-        })
+        raft.commit_barrier(term)
+            .await
+            .map_err(|error| match error {
+                ProposalError::NotLeader(_) | ProposalError::Discarded => {
+                    ReadError::NotLeader { leader: None }
+                }
+                ProposalError::Stopped | ProposalError::Failed(_) => ReadError::Stopped,
+            })
     }
 }
 

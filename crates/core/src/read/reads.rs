@@ -8,7 +8,9 @@ use crate::read::holder::LeaseHolder;
 use crate::read::index::{Index, IndexKind, disk_full_error};
 use crate::read::rounds::{Rounds, rounds};
 use crate::state::LocalState;
-use crate::{ClusterId, EntryId, LogIndex, ReadBound, ReadError, ReadLevel, Role, StateMachine};
+use crate::{
+    ClusterId, DatabaseId, EntryId, LogIndex, ReadBound, ReadError, ReadLevel, Role, StateMachine,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,7 +31,11 @@ pub struct ReadPermit {
     pub level: ReadLevel,
     /// The deadline of the read.
     until: Instant,
+    only: Only,
 }
+
+/// The database that a read is confined to, if it is. That read needn't wait for other databases.
+pub(crate) type Only = Option<DatabaseId>;
 
 /// The read path of one member.
 pub(crate) struct Reads<M: StateMachine> {
@@ -96,23 +102,34 @@ impl<M: StateMachine> Reads<M> {
         &self,
         level: ReadLevel,
         bound: ReadBound,
+        only: Only,
     ) -> Result<ReadPermit, ReadError> {
         let level = self.effective(level);
         let until = after(Instant::now(), bound.wait_max.unwrap_or(WAIT_MAX));
         if let Some(at) = self.try_fast_path(level, bound) {
             let at = Some(at);
-            return Ok(ReadPermit { at, level, until });
+            return Ok(ReadPermit {
+                at,
+                level,
+                until,
+                only,
+            });
         }
-        let ready = self.wait_until_ready(level, bound);
+        let ready = self.wait_until_ready(level, bound, only);
         let at = self.with_deadline(level, until, ready).await?;
-        Ok(ReadPermit { at, level, until })
+        Ok(ReadPermit {
+            at,
+            level,
+            until,
+            only,
+        })
     }
 
     /// See [`Member::permit_by_lease`](crate::Member::permit_by_lease).
     pub(crate) async fn permit_by_lease(&self, bound: ReadBound) -> Result<Duration, ReadError> {
         let (level, remaining) = (ReadLevel::Linearizable, self.holder.use_lease());
         if remaining.is_zero() {
-            return self.permit(level, bound).await.map(|_| remaining);
+            return self.permit(level, bound, None).await.map(|_| remaining);
         }
         let frontier = self.state.frontier.entry();
         if self
@@ -122,7 +139,7 @@ impl<M: StateMachine> Reads<M> {
             return Ok(remaining);
         }
         let until = after(Instant::now(), bound.wait_max.unwrap_or(WAIT_MAX));
-        let ready = self.wait_until_applied(frontier, bound);
+        let ready = self.wait_until_applied(frontier, bound, None);
         self.with_deadline(level, until, ready).await?;
         Ok(remaining)
     }
@@ -149,11 +166,14 @@ impl<M: StateMachine> Reads<M> {
             if Some(index) <= permit.at {
                 return Ok(None);
             }
-            self.applied(Some(index)).await.map(Some)
+            self.applied(Some(index), permit.only).await.map(Some)
         };
         let again = self.with_deadline(level, permit.until, checked).await?;
-        let until = permit.until;
-        Ok(again.map(|at| ReadPermit { at, level, until }))
+        Ok(again.map(|at| ReadPermit {
+            at,
+            level,
+            ..*permit
+        }))
     }
 
     /// Waits for `ready`. Fails if the deadline passes or this node goes out of service first.
@@ -223,6 +243,7 @@ impl<M: StateMachine> Reads<M> {
         &self,
         level: ReadLevel,
         bound: ReadBound,
+        only: Only,
     ) -> Result<Option<EntryId>, ReadError> {
         let index = match level {
             ReadLevel::None => {
@@ -233,18 +254,19 @@ impl<M: StateMachine> Reads<M> {
             ReadLevel::Linearizable => Some(self.confirmed_index(&self.read_index).await?),
             ReadLevel::Strong => Some(self.confirmed_index(&self.barriers).await?),
         };
-        self.wait_until_applied(index, bound).await
+        self.wait_until_applied(index, bound, only).await
     }
 
     async fn wait_until_applied(
         &self,
         index: Option<EntryId>,
         bound: ReadBound,
+        only: Only,
     ) -> Result<Option<EntryId>, ReadError> {
         if let Some((cluster, index)) = bound.at_least {
-            self.wait_for_index(cluster, index).await?;
+            self.wait_for_index(cluster, index, only).await?;
         }
-        self.applied(index).await
+        self.applied(index, only).await
     }
 
     /// Returns the index for a lease read, querying Raft's task if the lease cannot be checked
@@ -308,13 +330,18 @@ impl<M: StateMachine> Reads<M> {
             ..ReadBound::default()
         };
         let requested = Instant::now();
-        self.permit(ReadLevel::Linearizable, bound).await?;
+        self.permit(ReadLevel::Linearizable, bound, None).await?;
         self.state.contact.record_read_index(requested);
         Ok(())
     }
 
     /// Checks that `theirs` is this cluster, and waits until `index` is applied on this node.
-    async fn wait_for_index(&self, theirs: ClusterId, index: LogIndex) -> Result<(), ReadError> {
+    async fn wait_for_index(
+        &self,
+        theirs: ClusterId,
+        index: LogIndex,
+        only: Only,
+    ) -> Result<(), ReadError> {
         // A node that has just started may not know its cluster id yet.
         self.state.wait_for_cluster_id().await;
         let ours = self.state.metadata.borrow().cluster;
@@ -323,19 +350,44 @@ impl<M: StateMachine> Reads<M> {
         }
         let mut applied = self.state.applied.subscribe();
         let there = |now: &Option<EntryId>| now.is_some_and(|now| now.index >= index);
-        let reached = applied.wait_for(there).await;
-        reached.map(|_| ()).map_err(|_| ReadError::Stopped)
+        tokio::select! {
+            biased;
+            reached = applied.wait_for(there) => reached.map(|_| ()).map_err(|_| ReadError::Stopped),
+            _ = self.executed_early(index, only) => Ok(()),
+        }
+    }
+
+    /// Waits until the lookahead has brought the database of a confined read up to `index`.
+    async fn executed_early(&self, index: LogIndex, only: Only) -> EntryId {
+        if let Some(database) = only {
+            let lookahead = &self.state.lookahead;
+            let mut progress = lookahead.progress.subscribe();
+            loop {
+                if let Some(at) = lookahead.reflects(database, index) {
+                    return at;
+                }
+                // This cannot fail, because `lookahead` owns the sender.
+                progress.changed().await.ok();
+            }
+        }
+        std::future::pending().await
     }
 
     /// Waits until the state machine has applied `at`. Openraft's applied position may be ahead of
     /// it (safety rule 16: repair below Raft).
-    async fn applied(&self, at: Option<EntryId>) -> Result<Option<EntryId>, ReadError> {
+    async fn applied(&self, at: Option<EntryId>, only: Only) -> Result<Option<EntryId>, ReadError> {
         let mut applied = self.state.applied.subscribe();
+        let early = async {
+            let reached = Some(self.executed_early(at?.index, only).await);
+            // The index of a lease read may be from an earlier term than the lease.
+            reached.filter(|_| reached >= at)
+        };
         tokio::select! {
             biased;
             reached = applied.wait_for(|now| *now >= at) => {
                 reached.map(|at| *at).map_err(|_| ReadError::Stopped)
             }
+            Some(reached) = early => Ok(Some(reached)),
             () = self.wait_until_full(at) => {
                 Err(disk_full_error("this node cannot store newer entries; try another node"))
             }

@@ -9,6 +9,7 @@
 use crate::codec::{self, CodecError};
 use crate::state::in_flight::CommandOutcome;
 use crate::state::keys::{KeyOutcome, Plan};
+use crate::state::lookahead::{Early, Failure, Turn};
 use crate::state::replay::{Progress, Replay, Summary};
 use crate::state::tenants::{Unsettled, end_at};
 use crate::state::{
@@ -17,8 +18,8 @@ use crate::state::{
 };
 use crate::worker::Worker;
 use crate::{
-    Applied, AppliedState, Committed, DatabaseId, Entry, EntryId, KeyTable, MachineError, Mismatch,
-    Payload, Retry, SnapshotKind, SnapshotSink, StateMachine, WriteError,
+    Applied, AppliedState, Committed, DatabaseId, Entry, EntryId, KeyTable, MachineError, Payload,
+    Retry, SnapshotKind, SnapshotSink, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -65,8 +66,16 @@ pub(crate) enum Halt {
     Failed(MachineError),
     /// Earlier entries are missing, and a repair is still replaying them.
     Gap,
+    /// The lookahead is executing the entry.
+    Running,
     /// The entry replaces the state, which requires a call to `make_replaceable` first.
     Replaces,
+}
+
+impl From<MachineError> for Halt {
+    fn from(error: MachineError) -> Self {
+        Self::Failed(error)
+    }
 }
 
 /// What an installed state replaces.
@@ -147,7 +156,14 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Applies `entries` in order.
-    pub(crate) fn apply(&mut self, mut entries: VecDeque<Entry>) -> Result<(), Unapplied> {
+    pub(crate) fn apply(&mut self, entries: VecDeque<Entry>) -> Result<(), Unapplied> {
+        self.state.lookahead.set_exclusive(true);
+        let applied = self.apply_all(entries);
+        self.state.lookahead.set_exclusive(false);
+        applied
+    }
+
+    fn apply_all(&mut self, mut entries: VecDeque<Entry>) -> Result<(), Unapplied> {
         while let Some(entry) = entries.pop_front() {
             let applied = match self.has_gap_before(entry.id) {
                 true => Err(Halt::Gap),
@@ -179,7 +195,7 @@ impl<M: StateMachine> Applier<M> {
             tenant,
             result,
             load,
-        } = self.prepare(entry).map_err(Halt::Failed)?;
+        } = self.prepare(entry)?;
         if matches!(load, Some(LoadStep::Replace { .. })) && self.replaceable < Some(entry.id) {
             return Err(Halt::Replaces);
         }
@@ -188,11 +204,10 @@ impl<M: StateMachine> Applier<M> {
         {
             return Ok(());
         }
-        let machine = tenant
-            .as_ref()
-            .map_or(&self.state.machine, |(_, it)| it)
-            .clone();
-        if let Some(what) = machine.unforeseen() {
+        let is_ahead = (self.state.lookahead).is_ahead(DatabaseId::DEFAULT, entry.id.index);
+        let default = (!is_ahead).then_some(&self.state.machine);
+        let machine = tenant.as_ref().map(|(_, it)| it).or(default).cloned();
+        if let Some(what) = machine.as_ref().and_then(|it| it.unforeseen()) {
             self.state.withhold(entry.id, &what);
         }
         if let Some((database, machine)) = &tenant {
@@ -210,7 +225,10 @@ impl<M: StateMachine> Applier<M> {
             side: encoded.clone().unwrap_or_else(|| self.encoded.clone()),
             keys: table.clone().unwrap_or_else(|| self.table.clone()),
         };
-        self.state.machine.finish(end).map_err(Halt::Failed)?;
+        match is_ahead {
+            true => self.state.databases()?.pass(entry.id),
+            false => self.state.machine.finish(end)?,
+        }
         if let (Some(metadata), Some(encoded)) = (metadata, encoded) {
             self.publish_metadata(metadata, encoded);
         }
@@ -237,17 +255,8 @@ impl<M: StateMachine> Applier<M> {
                 );
             }
         }
-        if let Some(Mismatch {
-            index,
-            ours,
-            recorded,
-        }) = machine.mismatch()
-        {
-            let why = format!(
-                "this node's checksum at entry {index} is {ours:016x}, but the log records \
-                 {recorded:016x}"
-            );
-            self.state.suspect(why);
+        if let Some(machine) = machine {
+            self.state.check_mismatch(&machine);
         }
         Ok(())
     }
@@ -283,7 +292,7 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    fn prepare(&mut self, entry: &Entry) -> Result<Prepared<M>, MachineError> {
+    fn prepare(&mut self, entry: &Entry) -> Result<Prepared<M>, Halt> {
         let mut prepared = Prepared::default();
         match &entry.payload {
             Payload::Blank => {}
@@ -334,17 +343,18 @@ impl<M: StateMachine> Applier<M> {
                         prepared.load = Some(LoadStep::Replace { load, parts });
                     }
                     Content::Catalog { change, new, key } => {
-                        let (keys, catalog) = self.change_catalog(entry.id, (&change, new), key)?;
+                        let (keys, catalog) =
+                            self.change_catalog((entry.id, &body), (&change, new), key)?;
                         (prepared.keys, prepared.catalog) = (Some(keys), Some(catalog));
                     }
-                    Content::Cut => {
-                        self.unsettled.cut(entry.id)?;
-                        self.state.machine.cut();
-                    }
+                    Content::Cut => self.cut(entry.id)?,
                     Content::Requests { items } | Content::DatabaseRequests { items, .. } => {
                         let (origin, sequence) = (envelope.origin, envelope.sequence);
                         let mut settled = CommandOutcome::Refused;
-                        if let Some(machine) = self.machine_of(database)? {
+                        if let Some(early) = self.take_early(database, entry.id)? {
+                            prepared.keys = self.record_early(entry.id, &items, &early);
+                            settled = CommandOutcome::Part;
+                        } else if let Some(machine) = self.machine_of(database)? {
                             if database != DatabaseId::DEFAULT {
                                 self.unsettled.keep(database, &machine);
                                 prepared.tenant = Some((database, machine.clone()));
@@ -371,6 +381,40 @@ impl<M: StateMachine> Applier<M> {
         exists.then(|| self.state.machine_of(id)).transpose()
     }
 
+    /// Returns the result of an entry that the lookahead has executed, if it has.
+    fn take_early(&mut self, database: DatabaseId, id: EntryId) -> Result<Option<Early<M>>, Halt> {
+        let is_further = database != DatabaseId::DEFAULT;
+        match self.state.lookahead.turn(database, id.index) {
+            Turn::ApplyWorker => Ok(None),
+            Turn::Running => Err(Halt::Running),
+            Turn::Done(Ok(mut early)) => {
+                if is_further {
+                    self.unsettled.set(database, early.unsettled.take());
+                }
+                Ok(Some(early))
+            }
+            Turn::Done(Err(Failure { error, machine })) => {
+                if let Some(machine) = machine.filter(|_| is_further) {
+                    self.unsettled.keep(database, &machine);
+                }
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Returns the key tables after an entry that was executed early, if the entry has keys.
+    fn record_early(&self, id: EntryId, items: &[Item], early: &Early<M>) -> Option<Keys> {
+        items.iter().find(|item| item.key.is_some())?;
+        let (limits, mut keys) = (self.state.key_limits, self.keys.clone());
+        let plan = Plan::of(&keys, limits, id, items);
+        assert!(plan.skip().is_empty(), "entry {id} must not have run early");
+        if let Some(replies) = &early.key_replies {
+            plan.record(&mut keys, items, |at, _| replies.get(at).cloned().flatten());
+        }
+        keys.expire(id.index, limits);
+        Some(keys)
+    }
+
     /// Executes the requests of an entry that are not duplicates. Returns the updated key tables,
     /// if the entry has keys, and the outcome for its clients.
     fn apply_requests(
@@ -384,11 +428,14 @@ impl<M: StateMachine> Applier<M> {
         let limits = self.state.key_limits;
         let plan = Plan::of(&self.keys, limits, id, items);
         let skip = plan.skip();
+        self.state.lookahead.set_exclusive(false);
         let applied = machine.prepare(Committed {
             id,
             body,
             skip: &skip,
-        })?;
+        });
+        self.state.lookahead.set_exclusive(true);
+        let applied = applied?;
         let is_keyed = items.iter().any(|item| item.key.is_some());
         let keys = is_keyed.then(|| self.record_keys(&plan, items, &applied));
         let recorded = keys.as_ref().unwrap_or(&self.keys);
@@ -502,6 +549,7 @@ impl<M: StateMachine> Applier<M> {
             (self.state.term_began).send_replace(tokio::time::Instant::now());
         }
         self.state.applied.send_replace(Some(id));
+        self.state.lookahead.record_applied(id.index);
     }
 
     /// Installs a Raft snapshot, which also clears any suspicion or quarantine of the previous
@@ -541,6 +589,7 @@ impl<M: StateMachine> Applier<M> {
             catalog,
         } = Start::at(&end).map_err(malformed)?;
         self.state.machine.install(sink)?;
+        self.state.lookahead.clear();
         if let Replaced::AllDatabases = replaced {
             self.unsettled = Unsettled::default();
             self.state.writing.close_outdated();

@@ -52,6 +52,10 @@ impl Catalog {
         self.deleted.iter().map(|(_, id)| &self.rows[id])
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
     /// Returns whether `other` is a clone of this catalog, in constant time.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {

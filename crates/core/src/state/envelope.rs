@@ -71,7 +71,7 @@ pub(crate) enum Content {
         exclusive: bool,
     },
     /// Changes the catalog, and stores the outcome under `key`. `new` is the ID for a database that
-    /// the change creates. No body.
+    /// the change creates. The body is the leader's time.
     Catalog {
         change: CatalogChange,
         new: DatabaseId,

@@ -3,11 +3,11 @@
 use crate::codec::CodecError;
 use crate::state::{
     Catalog, Contact, CutNeed, Done, Fault, Frontier, KeyLimits, Keys, LeaseClock, Loads, LogSize,
-    Metadata, Origin, Retention, Ticker, Trust, TrustEvent, Writing,
+    Lookahead, Metadata, Origin, Retention, Ticker, Trust, TrustEvent, Writing,
 };
 use crate::{
     AppliedState, Binding, DatabaseId, DirectoryId, EntryId, LogIndex, LogStore, MachineError,
-    MemberError, NodeId, Settings, StateMachine, WriteError,
+    MemberError, Mismatch, NodeId, Settings, StateMachine, WriteError,
 };
 use bytes::Bytes;
 use sqlrep_env::{Env, Pool};
@@ -62,6 +62,11 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub writing: Writing<M>,
     /// The workers that open further databases, which are started for the first of them.
     openers: OnceLock<Pool>,
+    pub lookahead: Lookahead<M>,
+    /// The workers that execute entries early, which are started for the first of them.
+    pub(super) early_workers: OnceLock<Pool>,
+    /// The last entry that was in the log when this process started.
+    pub(super) stored_at_start: Option<LogIndex>,
     /// The state machine's applied position, which may differ from openraft's (safety rule 16:
     /// repair below Raft).
     pub applied: watch::Sender<Option<EntryId>>,
@@ -120,6 +125,9 @@ impl<M: StateMachine> LocalState<M> {
             directory,
             writing: Writing::new(&env, machine.clone(), Origin { node, boot }),
             openers: OnceLock::new(),
+            lookahead: Lookahead::default(),
+            early_workers: OnceLock::new(),
+            stored_at_start: log.state().last.map(|id| id.index),
             frontier: Arc::default(),
             lease_clock: LeaseClock::new(env.clock.clone(), &settings),
             machine,
@@ -199,6 +207,21 @@ impl<M: StateMachine> LocalState<M> {
         self.update_trust(TrustEvent::Suspect(why));
     }
 
+    /// Marks the state as suspect if the last entry of `machine` recorded another checksum.
+    pub(super) fn check_mismatch(&self, machine: &M) {
+        if let Some(Mismatch {
+            index,
+            ours,
+            recorded,
+        }) = machine.mismatch()
+        {
+            self.suspect(format!(
+                "this node's checksum at entry {index} is {ours:016x}, but the log records \
+                 {recorded:016x}"
+            ));
+        }
+    }
+
     /// Handles an internal error that occurred while applying `entry`. All results from that entry
     /// onward are withheld until the state has been compared with the other nodes.
     pub(crate) fn withhold(&self, entry: EntryId, what: &str) {
@@ -243,6 +266,12 @@ impl<M: StateMachine> LocalState<M> {
 
     pub(crate) fn applied_index(&self) -> LogIndex {
         self.applied.borrow().map_or(LogIndex(0), |id| id.index)
+    }
+
+    /// Returns the newest entry whose effects this node may have shown.
+    pub(crate) fn exposed_index(&self) -> LogIndex {
+        let seen = self.lookahead.seen().unwrap_or(LogIndex(0));
+        seen.max(self.applied_index())
     }
 
     /// Returns the index after the last applied entry.

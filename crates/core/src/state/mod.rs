@@ -10,6 +10,7 @@
 //! | `loads` | replacing the state through the log |
 //! | `envelope`, `members`, `keys` | replicated metadata: cluster, membership, idempotency keys |
 //! | `catalog`, `tenants` | the further databases, and applying their entries |
+//! | `lookahead`, `early` | executing other databases' entries during a long one |
 //! | `writing` | the leader's state of each database that it is writing |
 //! | `in_flight` | proposed entries and their waiting clients |
 //! | `commit_delay` | the adaptive group-commit delay |
@@ -25,6 +26,7 @@ mod catalog;
 pub(crate) mod checkpoint;
 mod commit_delay;
 mod contact;
+mod early;
 mod envelope;
 pub(crate) mod epochs;
 mod frontier;
@@ -34,6 +36,7 @@ mod lease_clock;
 mod loads;
 mod local;
 mod log_size;
+mod lookahead;
 mod members;
 mod replace;
 mod replay;
@@ -57,6 +60,7 @@ pub(crate) use lease_clock::LeaseClock;
 pub(crate) use loads::{LoadEnd, LoadStep, Loads, Staged};
 pub(crate) use local::{LocalState, Start, StateInputs};
 pub(crate) use log_size::LogSize;
+pub(crate) use lookahead::Lookahead;
 pub(crate) use members::Members;
 pub use members::{Cluster, ClusterMember};
 pub(crate) use replace::Replacer;

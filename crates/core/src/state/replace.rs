@@ -87,6 +87,7 @@ impl<M: StateMachine> Replacer<M> {
         let state = &self.state;
         state.update_trust(TrustEvent::Installing);
         state.writing.block().await;
+        let _pause = state.lookahead.pause().await;
         let installed = self.worker.call(|applier| applier.install_repair(sink));
         let installed = installed.await.unwrap_or_else(|error| Err(ended(error)));
         let event = match installed {
@@ -150,6 +151,7 @@ impl<M: StateMachine> Replacer<M> {
             match halt {
                 Halt::Failed(error) => return Err(error),
                 Halt::Replaces => self.state.make_replaceable(&self.worker, &rest).await,
+                Halt::Running => unreachable!("the lookahead is paused"),
                 Halt::Gap => unreachable!("entries read from the log are consecutive"),
             }
             entries = rest;

@@ -12,6 +12,7 @@ use crate::{
     AppliedState, Binding, CatalogChange, CatalogError, Contents, DatabaseId, EntryId,
     MachineError, StateMachine, codec,
 };
+use sqlrep_env::UnixMillis;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,10 +55,15 @@ pub(super) fn end_at(at: EntryId) -> AppliedState {
 impl<M: StateMachine> Unsettled<M> {
     /// Records that a further database has finished an entry.
     pub(super) fn record(&mut self, id: DatabaseId, machine: &Arc<M>) {
+        self.set(id, (!machine.is_settled()).then(|| machine.clone()));
+    }
+
+    /// Like [`record`](Self::record), with the machine only if the entry left it unsettled.
+    pub(super) fn set(&mut self, id: DatabaseId, unsettled: Option<Arc<M>>) {
         self.has_changed = true;
-        match machine.is_settled() {
-            true => self.machines.remove(&id),
-            false => self.machines.insert(id, machine.clone()),
+        match unsettled {
+            None => self.machines.remove(&id),
+            Some(machine) => self.machines.insert(id, machine),
         };
     }
 
@@ -89,11 +95,24 @@ impl<M: StateMachine> Unsettled<M> {
 }
 
 impl<M: StateMachine> Applier<M> {
+    /// Settles all databases, except those that the lookahead has already taken past the cut.
+    pub(super) fn cut(&mut self, at: EntryId) -> Result<(), MachineError> {
+        let lookahead = &self.state.lookahead;
+        let is_due = |id| !lookahead.is_ahead(id, at.index);
+        self.unsettled.machines.retain(|id, _| is_due(*id));
+        self.unsettled.cut(at)?;
+        if is_due(DatabaseId::DEFAULT) {
+            self.state.machine.cut();
+        }
+        lookahead.record_cut(at.index);
+        Ok(())
+    }
+
     /// Applies a change of the catalog, unless its key is known. Returns the keys with its outcome,
     /// and the new catalog.
     pub(super) fn change_catalog(
         &mut self,
-        at: EntryId,
+        (at, body): (EntryId, &[u8]),
         (change, new): (&CatalogChange, DatabaseId),
         key: Key,
     ) -> Result<(Keys, Catalog), MachineError> {
@@ -105,13 +124,14 @@ impl<M: StateMachine> Applier<M> {
         }
         let state = self.state.clone();
         let databases = state.databases()?;
+        let time = UnixMillis(body.first_chunk().map_or(0, |it| u64::from_le_bytes(*it)));
         let outcome: Result<Binding, CatalogError> =
             catalog.apply(change, (at.index, new), |id| databases.summary(id).bytes);
         match (change, &outcome) {
             (CatalogChange::Create { contents, .. }, Ok(_)) => match contents {
                 Contents::Empty => {}
-                Contents::CopyOf(source) => databases.fork(source.id, new, at)?,
-                Contents::File(file) => databases.fill(file, new, at)?,
+                Contents::CopyOf(source) => databases.fork(source.id, new, (at, time))?,
+                Contents::File(file) => databases.fill(file, new, (at, time))?,
             },
             (CatalogChange::Purge { database }, Ok(_)) => {
                 if self

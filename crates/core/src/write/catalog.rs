@@ -143,7 +143,8 @@ impl<M: StateMachine> Writes<M> {
             new,
             key: key.clone(),
         };
-        self.propose_in(term, content, &[]).await?;
+        let time = self.state.env.clock.wall().0.to_le_bytes();
+        self.propose_in(term, content, &time).await?;
         let cause = "the change was committed, but this node hasn't applied it".to_owned();
         (self.outcome_of(&key)).unwrap_or(Err(WriteError::Unknown { cause }.into()))
     }

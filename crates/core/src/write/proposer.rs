@@ -466,7 +466,9 @@ impl<M: StateMachine> Proposer<M> {
             };
         }
         let (database, cut) = (self.database.clone(), next.is_none().then_some(refused));
-        let watch = async move { watch_proposals(&database, epoch, last, proposals, cut).await };
+        let state = self.state.clone();
+        let watch =
+            async move { watch_proposals(&state, &database, (epoch, last), proposals, cut).await };
         self.writers.tasks.spawn(watch);
     }
 
@@ -534,23 +536,27 @@ pub(super) fn not_proposed<M: StateMachine>(steps: Vec<(Waiting<M>, Step<M::Repl
 /// Waits for the proposals of one set, and fails its clients unless the apply worker has responded
 /// to them. If the last part was never submitted, `cut` gives the reason.
 async fn watch_proposals<M: StateMachine>(
+    local: &LocalState<M>,
     state: &WriteState<M>,
-    epoch: EpochId,
-    last: u64,
+    (epoch, last): (EpochId, u64),
     proposals: VecDeque<Proposal>,
     cut: Option<WriteError>,
 ) {
-    let (begun, mut outcome) = (Instant::now(), Ok(()));
+    let (begun, mut outcome) = (Instant::now(), Ok(None));
     for mut proposal in proposals {
         let applied = proposal.applied().await;
         outcome = applied
-            .map(|_at| ())
+            .map(|at| Some(at.index))
             .map_err(|error| proposal_error_to_write_error(epoch.node, error));
         if outcome.is_err() {
             state.epochs.end(epoch).await;
         }
     }
-    if outcome.is_ok() {
+    // The clients of an entry that ran early haven't waited this long.
+    if outcome
+        .as_ref()
+        .is_ok_and(|at| *at > local.lookahead.seen())
+    {
         state.in_flight.commit_delay.record_latency(begun.elapsed());
     }
     if let Some(refused) = cut {

@@ -196,7 +196,7 @@ impl<M: StateMachine> Writes<M> {
         let counter = self.gateway_keys.fetch_add(1, Ordering::Relaxed);
         let origin = self.state.writing.origin();
         let name = (origin.node.get(), origin.boot, counter);
-        Key::of_gateway(name, request, self.state.applied_index())
+        Key::of_gateway(name, request, self.state.exposed_index())
     }
 
     /// Queues a write on this node and waits for the response.
@@ -243,10 +243,14 @@ impl<M: StateMachine> Writes<M> {
         key: Option<&Key>,
         error: WriteError,
     ) -> Result<Done<M::Reply>, WriteError> {
+        let is_early = key.is_some_and(|key| self.state.lookahead.has_key(key));
         let keys = self.state.keys.borrow();
         match key.and_then(|key| keys.check(self.state.key_limits, Some(key.known), key)) {
             Some(KeyOutcome::Replayed { at, reply }) => self.state.replayed(at, reply.as_ref()),
             Some(KeyOutcome::Refused(reused @ WriteError::KeyReused)) => Err(reused),
+            _ if is_early => Err(WriteError::Unknown {
+                cause: "a request with this key was committed, but isn't applied yet".to_owned(),
+            }),
             _ => Err(error),
         }
     }

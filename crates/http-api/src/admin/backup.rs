@@ -137,7 +137,9 @@ async fn download(
     let cluster = router.api.admin.cluster();
     set_index_header(&mut response, backup.index.into());
     set_cluster_header(&mut response, cluster);
-    set_position_header(&mut response, Cursor::end_of(backup.index.0, cluster.0));
+    let database = call.handle.get().map_or(0, |it| it.binding().id.0);
+    let position = Cursor::end_of(backup.index.0, cluster.0 ^ database);
+    set_position_header(&mut response, position);
     router.served_by(&mut response, None);
     Ok(response)
 }

@@ -46,14 +46,10 @@ pub(crate) async fn handle(
 ) -> Result<Response, ApiError> {
     let consumer = Consumer::new(router.authorizer.clone(), call);
     consumer.authorize().await?;
-    if router.named(call).await?.is_some() {
-        let text = "only the default database has a change feed";
-        return Err(ApiError::BadRequest(text.to_owned()));
-    }
     let request = StreamRequest::parse(call)?;
     let resume_at = request.after.cursor();
     let opened = tokio::select! {
-        opened = open(router, consumer, request) => opened,
+        opened = open(router, call, consumer, request) => opened,
         error = router.streams.closed() => Err(error),
     };
     let mut response = with_body(StatusCode::OK, Bytes::new(), EVENT_STREAM);
@@ -87,12 +83,19 @@ fn accepts_events(call: &Call<'_>) -> bool {
 
 async fn open(
     router: &Router,
+    call: &Call<'_>,
     consumer: Consumer,
     request: StreamRequest,
 ) -> Result<ChangeStream, ApiError> {
-    let feed = router.api.admin.change_feed().ok_or(FeedError::Disabled)?;
+    let feed = match router.named(call).await? {
+        Some(named) => named
+            .change_feed()
+            .await
+            .map_err(|error| ApiError::of_database(&call.database, error))?,
+        None => router.api.admin.change_feed().ok_or(FeedError::Disabled)?,
+    };
     let slot = router.streams.admit()?;
-    let warnings = warn_of_unknown_tables(&*router.api.database, &request.tables).await;
+    let warnings = warn_of_unknown_tables(router.database(call).await?, &request.tables).await;
     ChangeStream::open(feed, slot, consumer, request, &warnings).await
 }
 

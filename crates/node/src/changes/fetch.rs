@@ -201,7 +201,7 @@ impl Pass<'_> {
             let entries = decode_entries(&bytes)?;
             // The log makes another copy of what may be a large entry.
             drop(bytes);
-            let filled = recorder.log.fill(after, through, &entries);
+            let filled = recorder.log.fill_for(after, through, &entries);
             filled.map_err(|error| error.to_string())
         });
         let stored = stored.await.flatten();

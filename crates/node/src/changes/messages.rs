@@ -2,7 +2,7 @@
 
 use crate::peer;
 use bytes::Bytes;
-use sqlrep_changes::encoded::{EncodedEntry, Extent};
+use sqlrep_changes::encoded::{EncodedEntry, Extent, database_tag, take_database_tag};
 use sqlrep_changes::{EntryChanges, Item};
 use sqlrep_core::NodeId;
 use sqlrep_disk::DiskError;
@@ -19,15 +19,18 @@ impl EntryList {
     pub(super) fn new(entries: &[EncodedEntry]) -> Result<Self, DiskError> {
         if let [entry] = entries {
             // A byte string is encoded as its length, followed by its bytes.
-            let length = entry.items().size() as u64;
+            let tag = database_tag(entry.database());
+            let length = (tag.len() + entry.items().size()) as u64;
             let head = peer::encode(&vec![(entry.index(), entry.timestamp_millis(), length)]);
+            let head = [&head[..], &tag].concat().into();
             let items = Some(entry.items().clone());
             return Ok(Self { head, items });
         }
         let mut list = Vec::new();
         for entry in entries {
-            let items = entry.items().read(0, usize::MAX)?;
-            list.push((entry.index(), entry.timestamp_millis(), items));
+            let mut items = database_tag(entry.database());
+            items.extend(entry.items().read(0, usize::MAX)?);
+            list.push((entry.index(), entry.timestamp_millis(), Bytes::from(items)));
         }
         let head = peer::encode(&list);
         Ok(Self { head, items: None })
@@ -59,13 +62,16 @@ pub(super) struct Outgoing {
     pub(super) list: EntryList,
 }
 
-pub(super) fn decode_entries(bytes: &[u8]) -> Result<Vec<EntryChanges>, String> {
-    let decode = |(index, timestamp_millis, items): (u64, u64, Bytes)| {
-        Ok(EntryChanges {
+/// Returns each entry with the ID of its database.
+pub(super) fn decode_entries(bytes: &[u8]) -> Result<Vec<(u64, EntryChanges)>, String> {
+    let decode = |(index, timestamp_millis, mut items): (u64, u64, Bytes)| {
+        let database = take_database_tag(&mut items);
+        let changes = EntryChanges {
             index,
             timestamp_millis,
             items: Item::decode_all(&items).map_err(|error| error.to_string())?,
-        })
+        };
+        Ok((database, changes))
     };
     let entries: Vec<_> = peer::decode(bytes)?;
     entries.into_iter().map(decode).collect()
@@ -119,11 +125,11 @@ mod tests {
             let response = peer::encode(&PeerResponse::Changes(result));
             assert_eq!(response[..], [&[1, 8], expected].concat());
         }
-        let entries = [EntryChanges {
+        let changes = EntryChanges {
             index: 4,
             timestamp_millis: 5,
             items: vec![Item::Replaced],
-        }];
+        };
         let entry = EncodedEntry::from(&Record {
             position: Position::end_of(4),
             timestamp_millis: 5,
@@ -135,6 +141,8 @@ mod tests {
         let one = EntryList::new(&[entry]).unwrap();
         let encoded = [0, 3, 6].map(|at| one.read(at, 3).unwrap()).concat();
         assert_eq!(encoded[..], [1, 1, 4, 5, 3, 1, 1, 1]);
-        assert_eq!(decode_entries(&encoded).unwrap(), entries);
+        assert_eq!(decode_entries(&encoded).unwrap(), [(0, changes.clone())]);
+        let tagged = [1, 1, 4, 5, 12, 128, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1];
+        assert_eq!(decode_entries(&tagged).unwrap(), [(9, changes)]);
     }
 }

@@ -7,7 +7,7 @@ use super::feed::Feed;
 use futures_util::future::BoxFuture;
 use sqlrep_changes::encoded::{EncodedBatch, EncodedEntry};
 use sqlrep_changes::{Cursor, Event, GapReason, LogRead, Position, Record};
-use sqlrep_core::ReadError;
+use sqlrep_core::{Binding, DatabaseId, ReadError};
 use sqlrep_service::{ChangeBatch, FeedError, FeedStart};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,11 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 
 impl Feed {
     /// Implements [`ChangeFeed::start`](sqlrep_service::ChangeFeed::start).
-    pub(super) async fn first_cursor(&self, start: FeedStart) -> Result<Cursor, FeedError> {
+    pub(super) async fn first_cursor(
+        &self,
+        database: DatabaseId,
+        start: FeedStart,
+    ) -> Result<Cursor, FeedError> {
         let lagging = || FeedError::Unavailable("it is catching up with the leader".to_owned());
         let applied = self.confirm().await?.ok_or_else(lagging)?;
         let since = self.recorder.since().ok_or(FeedError::Disabled)?;
@@ -34,7 +38,7 @@ impl Feed {
         };
         Ok(Cursor {
             position: Position::end_of(index),
-            cluster: Some(self.cluster_hash()),
+            cluster: Some(self.history_hash(database)),
         })
     }
 
@@ -80,6 +84,11 @@ impl Feed {
         }
     }
 
+    /// Returns the hash by which cursors name a database of this cluster.
+    fn history_hash(&self, database: DatabaseId) -> u32 {
+        Cursor::cluster_hash(self.member.cluster().0 ^ database.0)
+    }
+
     fn has_contact(&self) -> bool {
         let status = self.member.status();
         status.leader.is_some() && status.caught_up
@@ -100,6 +109,7 @@ enum Step {
 /// One call of [`ChangeFeed::read`](sqlrep_service::ChangeFeed::read).
 pub(super) struct Reading<'a> {
     feed: &'a Feed,
+    database: Binding,
     /// The cursor up to which the feed has been examined.
     cursor: Cursor,
     bytes_max: usize,
@@ -109,9 +119,15 @@ pub(super) struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    pub(super) const fn new(feed: &'a Feed, after: Cursor, bytes_max: usize) -> Self {
+    pub(super) const fn new(
+        feed: &'a Feed,
+        database: Binding,
+        after: Cursor,
+        bytes_max: usize,
+    ) -> Self {
         Self {
             feed,
+            database,
             cursor: after,
             bytes_max,
             gap: None,
@@ -170,7 +186,7 @@ impl<'a> Reading<'a> {
     /// A forced new cluster keeps the survivor's events. A cursor of the former cluster is invalid
     /// all the same, because its consumer may have received entries that the survivor lacked.
     fn validate(&mut self, applied: u64) {
-        let ours = self.feed.cluster_hash();
+        let ours = self.feed.history_hash(self.database.id);
         let is_foreign = self.cursor.cluster.is_some_and(|theirs| theirs != ours);
         if is_foreign || self.cursor.position.index > applied {
             self.gap = Some(GapReason::OtherHistory);
@@ -186,12 +202,23 @@ impl<'a> Reading<'a> {
         feed.check_trust(discards).map_err(FeedError::Unavailable)?;
         // In this order, the entries up to `applied` belong to the cluster that `is_ours` checks.
         let applied = feed.applied_index();
-        let is_ours = self.cursor.cluster == Some(feed.cluster_hash());
+        let is_ours = self.cursor.cluster == Some(feed.history_hash(self.database.id));
         let (position, since) = (self.cursor.position, feed.recorder.since());
         if !self.is_confirmed && (since.is_none() || !is_ours || position.index > applied) {
             return Ok(Step::Confirm);
         }
         let since = since.ok_or(FeedError::Disabled)?;
+        let is_quiet = self.is_quiet();
+        // In this order, the database had its name at every entry that is looked at.
+        if !feed.member.catalog().borrow().is_bound(self.database) {
+            return Err(FeedError::Unavailable(ReadError::Unbound.to_string()));
+        }
+        if is_quiet {
+            self.cursor.position = position.max(Position::end_of(applied));
+            return Ok(self
+                .gap
+                .map_or(Step::Wait, |_| Step::Records(self.take_gap())));
+        }
         if position < Position::end_of(since) {
             return Ok(self.skip(GapReason::Disabled, since));
         }
@@ -216,7 +243,8 @@ impl<'a> Reading<'a> {
             LogRead::CaughtUp => Step::Wait,
             LogRead::Entries { through, .. } => {
                 let mut entries = read.entries;
-                entries.retain(|entry| entry.index() <= applied);
+                let id = self.database.id.0;
+                entries.retain(|entry| entry.index() <= applied && entry.database() == id);
                 let records = self.drop_passed(entries).await;
                 let records = records.map_err(FeedError::Unavailable)?;
                 feed.check_trust(discards).map_err(FeedError::Unavailable)?;
@@ -227,6 +255,16 @@ impl<'a> Reading<'a> {
                 }
             }
         })
+    }
+
+    /// Returns whether a further database has had no entry after the cursor. Its consumer has then
+    /// missed nothing, even if the events of other databases have expired.
+    fn is_quiet(&self) -> bool {
+        let id = self.database.id;
+        id != DatabaseId::DEFAULT && {
+            let last = self.feed.recorder.store.tenant_state(id.0).position;
+            last.is_none_or(|last| Position::end_of(last.index) <= self.cursor.position)
+        }
     }
 
     /// Moves the cursor past missing events.

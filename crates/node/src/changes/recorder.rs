@@ -21,7 +21,7 @@ pub(crate) struct Recorder {
     since: watch::Sender<Option<u64>>,
     discards: AtomicU64,
     mode: Mode,
-    store: Arc<Store>,
+    pub(super) store: Arc<Store>,
     /// Set once the Raft member has started.
     is_member_distrusted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -130,7 +130,11 @@ impl ChangeSink for Recorder {
     }
 
     fn append(&self, changes: EntryChanges) {
-        self.log.append(changes.index.saturating_sub(1), &changes);
+        self.append_for_tenant(0, changes);
+    }
+
+    fn append_for_tenant(&self, tenant: u64, changes: EntryChanges) {
+        (self.log).append_for(tenant, changes.index.saturating_sub(1), &changes);
     }
 
     fn skip(&self, index: u64) {

@@ -60,6 +60,9 @@ impl SettingsChanges {
                 "{name} is {stands} and cannot be changed after the cluster is formed"
             )));
         }
+        if changed.default_aliases != current.default_aliases {
+            self.check_aliases(&changed, wait_max).await?;
+        }
         let names = differences.iter().map(|one| &*one.name);
         let switches = names.filter(|name| SWITCHES.contains(name));
         // While an added switch is on, the handshake admits no node that lacks support.
@@ -80,6 +83,22 @@ impl SettingsChanges {
             tracing::debug!(%error, "this node has not applied the new cluster settings yet");
         }
         Ok(changed.describe())
+    }
+
+    /// Fails if `settings` would hide a database from dqlite's clients.
+    async fn check_aliases(
+        &self,
+        settings: &StoredSettings,
+        wait_max: Duration,
+    ) -> Result<(), AdminError> {
+        let member = &self.peers.member;
+        member
+            .catch_up(wait_max)
+            .await
+            .map_err(|_| AdminError::NoLeader)?;
+        let catalog = member.catalog().borrow().clone();
+        (settings.check_aliases_against(|name| catalog.find(name).is_some()))
+            .map_err(AdminError::Refused)
     }
 }
 

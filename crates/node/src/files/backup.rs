@@ -130,13 +130,14 @@ impl Downloads {
             wait_max: Some(options.wait_max),
             ..ReadBound::default()
         };
-        let permitted = self.member.permit(level, bound).await;
-        permitted.map_err(|_| FileError::NoLeader)?;
+        let permitted = self.member.permit_contents(level, bound).await;
+        let permit = permitted.map_err(|_| FileError::NoLeader)?;
         let image = self.replica.image();
         let is_plain =
             options.format == BackupFormat::Sqlite && !options.vacuum && !options.compress;
         let bytes = is_plain.then(|| image.bytes().max(self.scratch.page_bytes().into()));
-        let index = image.end().id.map_or(LogIndex(0), |id| id.index);
+        // The last entry of a further database may be older than anything in the change feed.
+        let index = (image.end().id.max(permit.at)).map_or(LogIndex(0), |id| id.index);
         let job = Job {
             image,
             scratch: self.scratch.clone(),

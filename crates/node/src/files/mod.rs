@@ -46,7 +46,7 @@ use sqlrep_script::ScriptError;
 use sqlrep_service::FileError;
 use sqlrep_store::StoreError;
 
-fn failed(what: impl ToString) -> FileError {
+pub(crate) fn failed(what: impl ToString) -> FileError {
     FileError::Failed(what.to_string())
 }
 

@@ -57,12 +57,7 @@ pub(super) fn node_service(
     ));
     let extras = extras(options, opened, &peers, (&storage, &gate))?;
     Ok(NodeService {
-        tenants: Tenants::new(
-            peers.clone(),
-            database.clone(),
-            extras.backups.clone(),
-            factory,
-        ),
+        tenants: Tenants::new(peers.clone(), database.clone(), &extras, factory),
         extras,
         info: node_info(options, opened),
         problems: problems(options, opened),

@@ -148,7 +148,7 @@ impl Queries {
         level: ReadLevel,
         bound: ReadBound,
     ) -> Result<Permitted, ReadError> {
-        match self.peers.member.permit(level, bound).await {
+        match self.peers.member.permit_contents(level, bound).await {
             Ok(permit) => Ok(Permitted::Here(permit)),
             Err(ReadError::NotLeader {
                 leader: Some(leader),

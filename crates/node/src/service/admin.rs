@@ -11,7 +11,7 @@ use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
 use async_trait::async_trait;
-use sqlrep_core::{ClusterId, Comparison, LogIndex, NodeId};
+use sqlrep_core::{Binding, ClusterId, Comparison, LogIndex, NodeId};
 use sqlrep_service::{
     Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, ChangeFeed, FileError,
     Health, LoadOptions, Loaded, NodeStatus, Role as ServiceRole, Status, Task, TaskStatus,
@@ -134,7 +134,6 @@ impl Admin for NodeService {
         values: BTreeMap<String, String>,
         wait_max: Duration,
     ) -> Result<BTreeMap<String, String>, AdminError> {
-        self.check_aliases(&values).await?;
         self.settings.change(&values, wait_max).await
     }
 
@@ -159,7 +158,7 @@ impl Admin for NodeService {
     }
 
     fn change_feed(&self) -> Option<Arc<dyn ChangeFeed>> {
-        Some(self.extras.feed.clone())
+        Some(self.extras.feed.of(Binding::default()))
     }
 
     async fn backed_up(&self, index: LogIndex, wait_max: Duration) -> Result<(), AdminError> {

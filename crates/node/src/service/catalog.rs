@@ -4,51 +4,22 @@ use super::admin::NodeService;
 use super::creation::NewRow;
 use super::lookup::default_row;
 use super::named::Named;
-use crate::WRITE_WAIT_MAX;
-use crate::settings::{DEFAULT_ALIASES, Values};
 use async_trait::async_trait;
-use sqlrep_core::{
-    CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Databases, WriteError,
-};
-use sqlrep_service::AdminError;
+use sqlrep_core::{CatalogChange, Contents, DatabaseId, DatabaseRow, Databases};
 use sqlrep_service::catalog::{
     Catalog, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, check_name,
 };
 use std::sync::Arc;
 
-/// Splits the value of the setting `default_aliases`.
-fn aliases(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',')
-        .map(str::trim)
-        .filter(|name| !name.is_empty())
-}
-
 impl NodeService {
-    fn check_new_name(&self, name: &str) -> Result<(), DatabaseError> {
+    async fn check_new_name(&self, name: &str) -> Result<(), DatabaseError> {
         check_name(name)?;
+        self.tenants.refresh().await?;
         match self.default_aliases().iter().any(|alias| alias == name) {
             true => Err(DatabaseError::InvalidName(
                 "it is in the setting default_aliases",
             )),
             false => Ok(()),
-        }
-    }
-
-    /// Fails if new settings would hide a database from dqlite's clients.
-    pub(super) async fn check_aliases(&self, values: &Values) -> Result<(), AdminError> {
-        let Some(list) = values.get(DEFAULT_ALIASES) else {
-            return Ok(());
-        };
-        self.tenants
-            .refresh()
-            .await
-            .map_err(|_| AdminError::NoLeader)?;
-        let catalog = self.peers.member.catalog().borrow().clone();
-        match aliases(list).find(|name| catalog.find(name).is_some()) {
-            Some(name) => Err(AdminError::Refused(format!(
-                "invalid {DEFAULT_ALIASES}: another database has the name {name:?}"
-            ))),
-            None => Ok(()),
         }
     }
 
@@ -75,9 +46,7 @@ impl Catalog for NodeService {
 
     fn default_aliases(&self) -> Vec<String> {
         let settings = self.database.storage.settings.get();
-        aliases(&settings.default_aliases)
-            .map(str::to_owned)
-            .collect()
+        settings.aliases().map(str::to_owned).collect()
     }
 
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError> {
@@ -107,7 +76,7 @@ impl Catalog for NodeService {
         name: &str,
         new: NewDatabase<'_>,
     ) -> Result<DatabaseId, DatabaseError> {
-        self.check_new_name(name)?;
+        self.check_new_name(name).await?;
         self.tenants.prepare_for_database().await?;
         let created = match (new.source, new.before_ms) {
             (Some(source), Some(before_ms)) => {
@@ -133,7 +102,7 @@ impl Catalog for NodeService {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DatabaseError> {
-        self.check_new_name(to)?;
+        self.check_new_name(to).await?;
         let (database, name) = (self.tenants.look_up_further(from).await?, to.to_owned());
         self.tenants
             .change(CatalogChange::Name { database, name })
@@ -143,16 +112,11 @@ impl Catalog for NodeService {
 
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError> {
         let database = self.tenants.look_up_further(name).await?;
-        let now_ms = self.tenants.now_ms();
-        Ok(self
-            .tenants
-            .change(CatalogChange::Delete { database, now_ms })
-            .await?
-            .id)
+        Ok(self.tenants.delete(database).await?.id)
     }
 
     async fn undelete(&self, id: DatabaseId, name: &str) -> Result<(), DatabaseError> {
-        self.check_new_name(name)?;
+        self.check_new_name(name).await?;
         self.tenants.prepare_for_database().await?;
         let (database, name) = (self.tenants.look_up_deleted(id).await?, name.to_owned());
         self.tenants
@@ -163,20 +127,6 @@ impl Catalog for NodeService {
 
     async fn purge(&self, id: DatabaseId) -> Result<(), DatabaseError> {
         let database = self.tenants.look_up_deleted(id).await?;
-        // Its last changes can't be uploaded afterwards. `since` is the entry of its deletion.
-        if self.extras.backups.continuous.is_some() {
-            let stored = self
-                .extras
-                .backups
-                .wait_until_stored(database.since, WRITE_WAIT_MAX);
-            Box::pin(stored).await.map_err(|error| {
-                let what = format!("its deletion hasn't been backed up yet: {error}");
-                CatalogError::from(WriteError::Failed { what })
-            })?;
-        }
-        self.tenants
-            .change(CatalogChange::Purge { database })
-            .await
-            .map(drop)
+        self.tenants.purge(database).await
     }
 }

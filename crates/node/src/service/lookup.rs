@@ -3,7 +3,9 @@
 use super::tenants::Tenants;
 use crate::mirror::Mirrored;
 use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
-use sqlrep_core::{Binding, CatalogChange, DatabaseId, DatabaseRow, ReadError};
+use sqlrep_core::{
+    Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, ReadError, WriteError,
+};
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +83,27 @@ impl Tenants {
         row.map(|row| row.binding).ok_or(DatabaseError::NotFound)
     }
 
+    pub(super) async fn delete(&self, database: Binding) -> Result<Binding, DatabaseError> {
+        let now_ms = self.now_ms();
+        self.change(CatalogChange::Delete { database, now_ms })
+            .await
+    }
+
+    /// Removes a deleted database, whose last changes can't be uploaded afterwards.
+    pub(super) async fn purge(&self, database: Binding) -> Result<(), DatabaseError> {
+        if self.backups.continuous.is_some() {
+            // `since` is the entry of the deletion.
+            let stored = (self.backups).wait_until_stored(database.since, WRITE_WAIT_MAX);
+            Box::pin(stored).await.map_err(|error| {
+                let what = format!("its deletion hasn't been backed up yet: {error}");
+                CatalogError::from(WriteError::Failed { what })
+            })?;
+        }
+        self.change(CatalogChange::Purge { database })
+            .await
+            .map(drop)
+    }
+
     /// Purges the databases that have been deleted for long enough, while this node is the leader.
     pub(crate) async fn purge_expired(self: Arc<Self>) {
         let (member, mut catalog) = (&self.peers.member, self.peers.member.catalog());
@@ -94,8 +117,8 @@ impl Tenants {
                 .saturating_sub(row.deleted_ms.unwrap_or(u64::MAX));
             if Duration::from_millis(age_ms) >= KEEP_DELETED && member.leadership().is_ok() {
                 let database = row.binding;
-                match self.change(CatalogChange::Purge { database }).await {
-                    Ok(_) => continue,
+                match self.purge(database).await {
+                    Ok(()) => continue,
                     Err(error) => {
                         tracing::info!(id = %database.id, %error, "failed to purge a database")
                     }

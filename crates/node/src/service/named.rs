@@ -11,13 +11,13 @@ use crate::peer::{SessionCall, unopened};
 use crate::session::SessionRouter;
 use async_trait::async_trait;
 use sqlrep_core::{Binding, IdempotencyKey, ReadError, WriteError};
-use sqlrep_service::catalog::NamedDatabase;
+use sqlrep_service::catalog::{DatabaseError, NamedDatabase};
 use sqlrep_service::monitor::Listing;
 use sqlrep_service::{
-    Backup, BackupOptions, ByteStream, CallNumber, CommitName, Committed, ConnectionDefaults,
-    Database, End, Executed, FileError, FoundCommit, LoadOptions, Loaded, QueryOptions, Response,
-    RewindOptions, Rewound, Session, SessionError, SessionId, SessionOptions, Sessions,
-    WriteOptions, WriterWait,
+    Backup, BackupOptions, ByteStream, CallNumber, ChangeFeed, CommitName, Committed,
+    ConnectionDefaults, Database, End, Executed, FileError, FoundCommit, LoadOptions, Loaded,
+    QueryOptions, Response, RewindOptions, Rewound, Session, SessionError, SessionId,
+    SessionOptions, Sessions, WriteOptions, WriterWait,
 };
 use sqlrep_sql::{Counters, Reply, Request};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -198,6 +198,16 @@ impl NamedDatabase for Named {
 
     fn has_name(&self) -> bool {
         self.tenants.find(&self.name) == Some(self.binding())
+    }
+
+    async fn change_feed(&self) -> Result<Arc<dyn ChangeFeed>, DatabaseError> {
+        self.rebind(self.binding()).await?;
+        self.target().is_fixed = true;
+        Ok(self.tenants.feed.of(self.binding()))
+    }
+
+    async fn delete(&self) -> Result<(), DatabaseError> {
+        self.tenants.delete(self.binding()).await.map(drop)
     }
 
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {

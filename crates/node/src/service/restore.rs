@@ -5,7 +5,7 @@ use super::creation::NewRow;
 use super::rewind::backup_error;
 use super::tenants::Tenants;
 use crate::WRITE_WAIT_MAX;
-use crate::files::Prepared;
+use crate::files::{Prepared, failed};
 use crate::initial_data::FurtherData;
 use crate::settings::{DATABASES, DEFAULT_ALIASES, StoredSettings};
 use async_trait::async_trait;
@@ -22,10 +22,6 @@ const RESTORES_MAX: usize = 8;
 
 /// Number of databases between two log messages about the progress.
 const PROGRESS_EVERY: usize = 1000;
-
-fn failed(error: impl ToString) -> FileError {
-    FileError::Failed(error.to_string())
-}
 
 fn file_error(error: DatabaseError) -> FileError {
     match error {
@@ -123,6 +119,8 @@ impl Tenants {
         if let Some(aliases) = aliases.filter(|_| settings.default_aliases.is_empty()) {
             settings.default_aliases.clone_from(aliases);
         }
+        let exists = |name: &str| manifest.live().any(|listed| listed.name == name);
+        (settings.check_aliases_against(exists)).map_err(FileError::Input)?;
         let to = settings.encode().into();
         let changed = self.peers.member.change_settings(from, to, WRITE_WAIT_MAX);
         changed.await.map_err(failed)
@@ -237,9 +235,7 @@ impl FurtherData for Tenants {
         for row in catalog.live() {
             let listed = manifest.databases.get(&row.binding.id.0);
             if !listed.is_some_and(|listed| listed.is_live() && listed.name == row.name) {
-                let (database, now_ms) = (row.binding, self.now_ms());
-                let deleted = self.change(CatalogChange::Delete { database, now_ms });
-                deleted.await.map_err(failed)?;
+                self.delete(row.binding).await.map_err(failed)?;
             }
         }
         let ids: Vec<u64> = manifest.live().map(|listed| listed.id).collect();

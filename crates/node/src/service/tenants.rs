@@ -4,9 +4,11 @@
 //! at any time, and two can exist for one database.
 
 use super::database::DatabaseService;
+use super::extras::Extras;
 use super::factory::DatabaseFactory;
 use crate::QUERY_WAIT_MAX;
 use crate::backup::Backups;
+use crate::changes::Feed;
 use crate::peer::Peers;
 use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId, ReadBound, ReadError, ReadLevel};
@@ -27,6 +29,7 @@ pub(crate) struct Tenants {
     pub(super) peers: Peers,
     pub(super) default: Arc<DatabaseService>,
     pub(super) backups: Arc<Backups>,
+    pub(super) feed: Arc<Feed>,
     factory: DatabaseFactory,
     open: Mutex<Open>,
 }
@@ -35,13 +38,14 @@ impl Tenants {
     pub(crate) fn new(
         peers: Peers,
         default: Arc<DatabaseService>,
-        backups: Arc<Backups>,
+        extras: &Extras,
         factory: DatabaseFactory,
     ) -> Arc<Self> {
         Arc::new(Self {
             peers,
             default,
-            backups,
+            backups: extras.backups.clone(),
+            feed: extras.feed.clone(),
             factory,
             open: Mutex::default(),
         })

@@ -78,9 +78,11 @@ impl SessionContext {
     /// Obtains a read permit and pins the newest version.
     pub(super) async fn pin(&self, options: &SessionOptions) -> Result<Version, ReadError> {
         let (level, bound) = (options.level, options.bound);
-        let mut permit = match self.member.permit(level, bound).await {
+        let mut permit = match self.member.permit_contents(level, bound).await {
             Err(ReadError::NotLeader { leader: Some(_) }) if needs_leader(level) => {
-                self.member.permit(ReadLevel::Linearizable, bound).await?
+                self.member
+                    .permit_contents(ReadLevel::Linearizable, bound)
+                    .await?
             }
             permit => permit?,
         };

@@ -110,6 +110,25 @@ impl Deref for StoredSettings {
 }
 
 impl StoredSettings {
+    /// Returns the names under which dqlite's clients reach the default database.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &str> {
+        let names = self.default_aliases.split(',').map(str::trim);
+        names.filter(|name| !name.is_empty())
+    }
+
+    /// Fails if a further database has the name of an alias.
+    pub(crate) fn check_aliases_against(
+        &self,
+        exists: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        match self.aliases().find(|name| exists(name)) {
+            Some(name) => Err(format!(
+                "invalid {DEFAULT_ALIASES}: another database has the name {name:?}"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the defaults for a cluster that is formed by nodes that are limited to `rules`.
     pub(crate) fn for_new_cluster(rules: Rules) -> Self {
         Self {

@@ -24,11 +24,16 @@ pub(crate) async fn now(node: &Node) -> Cursor {
     feed(node).start(FeedStart::Now).await.unwrap()
 }
 
+pub(crate) async fn read_all(node: &Node, after: Cursor) -> Vec<Record> {
+    read_to_end(&*feed(node), after).await
+}
+
 /// Returns the records from `after` to the last committed entry, and checks their order.
-pub(crate) async fn read_all(node: &Node, mut after: Cursor) -> Vec<Record> {
-    let (end, began, mut records) = (now(node).await, Instant::now(), Vec::new());
+pub(crate) async fn read_to_end(feed: &dyn ChangeFeed, mut after: Cursor) -> Vec<Record> {
+    let end = feed.start(FeedStart::Now).await.unwrap();
+    let (began, mut records) = (Instant::now(), Vec::new());
     while after != end {
-        let (feed, wait_max) = (feed(node), Duration::from_millis(20));
+        let wait_max = Duration::from_millis(20);
         let batch = feed.read(after, 16 << 10, wait_max).await.unwrap();
         records.extend(batch.records);
         after = batch.next;

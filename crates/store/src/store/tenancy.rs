@@ -3,7 +3,7 @@
 use super::Store;
 use crate::install::unexpected;
 use crate::tenants::{self, State, TenantLimits, TenantObserver, TenantPins, TenantState};
-use crate::{InstallEnd, Installer, PageCount, Pin, PinKind, StoreError, lock};
+use crate::{Finish, InstallEnd, Installer, PageCount, Pin, PinKind, StoreError, lock};
 use sqlrep_env::Executor;
 use std::sync::{Arc, RwLock, Weak};
 
@@ -98,6 +98,23 @@ impl Store {
         let mut state = self.shared.tenants.state();
         state.stores.remove(&id);
         state.record(id, None);
+    }
+
+    /// Like [`finish`](Self::finish), for the default database while tenants still have to finish
+    /// earlier entries. Call [`pass`](Self::pass) for those entries, and then for this one.
+    ///
+    /// # Errors
+    ///
+    /// As [`finish`](Self::finish).
+    #[doc(hidden)]
+    pub fn finish_early(&self, finish: Finish) -> Result<(), StoreError> {
+        (self.shared.tenants.state()).finish_early(&self.live(), finish)
+    }
+
+    /// Records that all databases have finished the entries up to `index`.
+    #[doc(hidden)]
+    pub fn pass(&self, index: u64) {
+        self.shared.tenants.state().pass(index);
     }
 
     /// Returns the committed state of the tenant `id`, without opening the tenant.

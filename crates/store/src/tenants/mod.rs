@@ -6,8 +6,9 @@
 //!                                                        checkpoint ─► durable, may be closed
 //! ```
 //!
-//! The default database finishes every log entry, after the tenant that the entry concerns. A
-//! tenant's own position is that of its last entry.
+//! The default database *closes* every log entry in log order, after the tenant that the entry
+//! concerns has finished it. A tenant's own position is that of its last entry. Any database may
+//! finish entries before earlier ones are closed, and there is no new anchor while one has.
 //!
 //! **Invariants.**
 //!
@@ -136,9 +137,14 @@ pub(crate) struct State {
     unsettled: BTreeSet<u64>,
     /// The tenants that have changed between the durable position and the anchor.
     dirty: BTreeMap<u64, Arc<Generation>>,
-    /// The checksum of `committed`, and its recent values with the indexes at which they began.
+    /// The checksum of the tenants after the last closed entry, and its recent values with the
+    /// indexes at which they began.
     digest: u64,
     digests: VecDeque<(u64, u64)>,
+    /// The entries that tenants have finished but that aren't closed, with their effect on `digest`.
+    unclosed: BTreeMap<u64, u64>,
+    /// The last closed entry, unless that is the position of the default database.
+    closed: Option<u64>,
     pub(crate) stores: BTreeMap<u64, Weak<Store>>,
     pins: Vec<Weak<Pinned>>,
 }
@@ -256,8 +262,11 @@ impl State {
     /// Records a new committed state of a tenant, or its removal.
     pub(crate) fn record(&mut self, id: u64, generation: Option<Arc<Generation>>) {
         let row = generation.as_deref().map(Row::committed);
+        let position = row.as_ref().and_then(|row| row.state.position);
+        let effect = self.unclosed.entry(position.map_or(0, |at| at.index));
+        let effect = effect.or_default();
         for row in self.committed.get(&id).into_iter().chain(&row) {
-            self.digest ^= row.state.digest(id);
+            *effect ^= row.state.digest(id);
         }
         match row {
             Some(row) => self.committed.insert_mut(id, row),
@@ -280,10 +289,31 @@ impl State {
         root: &Generation,
         finish: Finish,
     ) -> Result<Arc<EntryEnd>, StoreError> {
-        let (index, is_anchor) = (finish.position.index, finish.anchor && self.is_settled());
+        let index = finish.position.index;
+        let is_last = self.unclosed.range(index + 1..).next().is_none();
+        let is_anchor = finish.anchor && self.is_settled() && is_last;
         let end = root.finish(finish, is_anchor, None)?;
         self.close_entry(index, is_anchor);
         Ok(end)
+    }
+
+    /// Finishes an entry of the default database without closing it.
+    pub(crate) fn finish_early(
+        &mut self,
+        root: &Generation,
+        finish: Finish,
+    ) -> Result<(), StoreError> {
+        let last = root.state().committed.position.map_or(0, |at| at.index);
+        let anchor = false;
+        root.finish(Finish { anchor, ..finish }, false, None)?;
+        self.closed.get_or_insert(last);
+        Ok(())
+    }
+
+    /// Closes an entry that the default database doesn't finish, or has finished early.
+    pub(crate) fn pass(&mut self, index: u64) {
+        self.close_entry(index, false);
+        self.closed = Some(index);
     }
 
     pub(crate) fn is_settled(&self) -> bool {
@@ -292,6 +322,10 @@ impl State {
 
     /// Records that the default database has reached the entry at `index`.
     pub(crate) fn close_entry(&mut self, index: u64, is_anchor: bool) {
+        self.closed = None;
+        for (_, effect) in self.unclosed.extract_if(..=index, |_, _| true) {
+            self.digest ^= effect;
+        }
         if self.digests.back().map(|last| last.1) != Some(self.digest) {
             self.digests.push_back((index, self.digest));
             if self.digests.len() > STATES_MAX {
@@ -317,6 +351,9 @@ impl State {
 
     /// Returns the checksum of all tenants after a recent entry. It is 0 without tenants.
     pub(crate) fn digest_at(&self, index: u64) -> Option<u64> {
+        if self.closed.is_some_and(|closed| closed < index) {
+            return None;
+        }
         let later = self.digests.partition_point(|(since, _)| *since <= index);
         Some(self.digests[later.checked_sub(1)?].1)
     }

@@ -25,12 +25,14 @@
 //! states share an unchanged table (safety rule 5: versioned metadata).
 
 mod encoded;
+mod forecast;
 mod name;
 mod plan;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use forecast::Forecast;
 pub(crate) use name::{Key, KeyKind};
 pub(crate) use plan::{KeyOutcome, Plan};
 use table::{Record, Table};

@@ -246,6 +246,27 @@ fn lost_files_are_noticed_by_a_restore_and_replaced_by_the_cluster() {
 }
 
 #[test]
+fn the_automatic_purge_waits_for_the_backup() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let nodes = start(&mut world, &["a"]).await;
+        back_up(&nodes[0]).await;
+        store.contents().failing = Some(path_of(&nodes[0], "a").await);
+        insert(&nodes[0], "a", 7).await;
+        catalog(&nodes[0]).delete("a").await.unwrap();
+        Box::pin(nodes.into_iter().next().unwrap().stop()).await;
+        sleep(Duration::from_secs(25 * 3600)).await;
+        let node = world.ready().await.remove(0);
+        sleep(Duration::from_secs(200)).await;
+        store.contents().failing = None;
+        sleep(Duration::from_secs(200)).await;
+        assert_eq!(catalog(&node).list().await.unwrap().len(), 1);
+        assert_eq!(restore_all(&store).await[1].3, [7]);
+    });
+}
+
+#[test]
 fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
     select(Mode::Page);
     let idle_requests = |databases: usize| {

@@ -2,7 +2,9 @@
 
 mod backups;
 mod catalog;
+mod feed;
 mod limits;
+mod lookahead;
 mod races;
 pub(super) mod storage;
 mod writers;

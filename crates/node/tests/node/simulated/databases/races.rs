@@ -22,6 +22,10 @@ use tokio::time::{sleep, timeout};
 
 const NAMES: [&str; 5] = ["default", "a", "b", "c", "d"];
 
+thread_local! {
+    static TURNS: Cell<u32> = const { Cell::new(0) };
+}
+
 #[derive(Default)]
 struct Ledger {
     /// The acknowledged writes by their numbers, with the name to which each was sent.
@@ -260,6 +264,13 @@ async fn race(seed: u64) {
         options.checkpoint.age_max = Duration::from_millis(300 * id);
         // The nodes differ in what they spill.
         options.version_bytes_max = (128 << 10) << (2 * id);
+    };
+    // A slow turn of the apply worker makes a node in statement mode execute other entries early.
+    TURNS.set(0);
+    world.cost = |worker| {
+        TURNS.set(TURNS.get() + u32::from(worker == "apply"));
+        let is_slow = worker == "apply" && TURNS.get().is_multiple_of(37);
+        Duration::from_micros(if is_slow { 400_000 } else { 50 })
     };
     let backup = Arc::new(MemoryStore::default());
     let options = world.backup.insert(default_backup(backup.clone()));

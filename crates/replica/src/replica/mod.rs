@@ -1,5 +1,7 @@
 //! Applied entries, checkpoints and snapshot installs of one database.
 
+mod tenancy;
+
 use crate::capture::load_events;
 use crate::change_sink::{Feed, join_mode_metadata};
 use crate::checkpoint_stats::CheckpointStats;
@@ -13,10 +15,7 @@ use bytes::Bytes;
 use sqlrep_core::{AppliedState, CheckpointStep, EntryId, LogIndex, SnapshotKind};
 use sqlrep_env::{Env, LatencyCounts, Moment};
 use sqlrep_sql::{Functions, SqlSettings};
-use sqlrep_store::{
-    Checkpoint, Finish, Image, Metadata, PageCount, PageNumber, PinKind, Progress, Store,
-    StoreError, Version,
-};
+use sqlrep_store::{Checkpoint, Finish, Metadata, PinKind, Progress, Store, StoreError, Version};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -55,6 +54,8 @@ pub struct Replica {
     /// Whether a replacement database is being loaded through the log. No applied state is an
     /// anchor during a load.
     staged: AtomicBool,
+    /// Whether the entry that is being finished precedes earlier entries of tenants.
+    is_early: AtomicBool,
     settings: SharedSettings,
     feed: Feed,
     running_batch: Arc<crate::RunningBatch>,
@@ -95,61 +96,13 @@ impl Replica {
             sql_memory: SqlMemory::new(SQL_MEMORY_BYTES_DEFAULT),
             internal_errors: AtomicU64::new(0),
             staged: AtomicBool::new(false),
+            is_early: AtomicBool::new(false),
             settings: SharedSettings::default(),
             feed: Feed::default(),
             running_batch: Arc::default(),
         };
         replica.resume_feed();
         replica
-    }
-
-    /// Creates the replica of a tenant of this one's store. It shares the settings, the functions
-    /// and the memory limits, and has no change feed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn for_tenant(self: &Arc<Self>, store: Arc<Store>) -> Self {
-        Self {
-            root: Some(self.clone()),
-            functions: self.functions.clone(),
-            sql_memory: self.sql_memory.share(),
-            settings: self.settings.clone(),
-            ..Self::new(store, self.env.clone(), self.policy)
-        }
-    }
-
-    fn root(&self) -> &Self {
-        self.root.as_deref().unwrap_or(self)
-    }
-
-    /// Gives the new tenant `target` the pages of the tenant `source`, or else of this database, as
-    /// the result of the entry `at`.
-    ///
-    /// # Errors
-    ///
-    /// Returns the store's error. `target` is then still empty.
-    #[doc(hidden)]
-    pub fn fork(&self, source: Option<u64>, target: u64, at: EntryId) -> Result<(), ReplicaError> {
-        let source = source.map_or(Ok(self.store.clone()), |id| self.store.tenant(id))?;
-        let (pin, target) = (source.pin(PinKind::Backup), self.store.tenant(target)?);
-        let (count, page_size) = (pin.end().pages, source.page_size());
-        let copy = |page| {
-            let mut image = vec![0; page_size.bytes() as usize];
-            pin.read(page, 0, &mut image).map(|()| (page, image.into()))
-        };
-        let pages = (1..=count.0).filter_map(PageNumber::new);
-        let pages = pages.filter(|page| *page != page_size.lock_page());
-        begin_with(&target, count, pages.map(copy), at)
-    }
-
-    /// Like [`fork`](Self::fork), with the pages of a small SQLite file.
-    #[doc(hidden)]
-    pub fn fill(&self, file: &Bytes, target: u64, at: EntryId) -> Result<(), ReplicaError> {
-        let images = file.chunks_exact(self.store.page_size().bytes() as usize);
-        let count = PageCount(u32::try_from(images.len()).unwrap_or(u32::MAX));
-        let pages = (1..).filter_map(PageNumber::new).zip(images);
-        // A slice would keep the whole entry in memory.
-        let pages = pages.map(|(page, image)| Ok((page, Image::copy_from_slice(image))));
-        begin_with(&*self.store.tenant(target)?, count, pages, at)
     }
 
     /// Passes the events of the change feed to `sink`, starting with a call of
@@ -182,14 +135,14 @@ impl Replica {
     /// Returns whether the changes of the next entries are captured.
     #[must_use]
     pub fn is_change_feed_on(&self) -> bool {
-        self.feed.is_on()
+        self.root().feed.is_on()
     }
 
     /// Returns the index of the entry that turned the change feed on, or `None` if the feed is off
     /// after the last applied entry.
     #[must_use]
     pub fn change_feed_since(&self) -> Option<u64> {
-        split_mode_metadata(&self.store.committed().side.mode).0
+        split_mode_metadata(&self.root().store.committed().side.mode).0
     }
 
     /// See [`StateMachine::stage`](sqlrep_core::StateMachine::stage).
@@ -293,20 +246,31 @@ impl Replica {
         let before = self.store.committed();
         let version = finished.version.unwrap_or(before.version);
         // The sink comes first, because a checkpoint may start as soon as the entry is finished.
-        let (since, _) = split_mode_metadata(&before.side.mode);
-        let since = self.feed.report(id.index.0, since, events);
+        let (mut since, _) = split_mode_metadata(&before.side.mode);
+        let (tenant, is_early) = (
+            self.store.tenant_id(),
+            self.is_early.load(Ordering::Acquire),
+        );
+        match tenant.is_some() || is_early {
+            true => self.root().feed.defer(id.index.0, tenant, events),
+            false => since = self.feed.report(id.index.0, since, events),
+        }
         let side = Metadata {
             table: table(&finished.end.keys),
             core: finished.end.side,
             mode: join_mode_metadata(since, finished.mode),
         };
         let anchor = finished.anchor && !self.is_staged();
-        self.store.finish(Finish {
+        let finish = Finish {
             position: position(id),
             version,
             side,
             anchor,
-        })?;
+        };
+        match is_early {
+            true => self.store.finish_early(finish)?,
+            false => drop(self.store.finish(finish)?),
+        }
         self.root().accumulated().replay += finished.took;
         Ok(())
     }
@@ -555,7 +519,10 @@ impl Replica {
             (Some(_), None) => {}
             (Some(time), since) => {
                 let events = load_events(&self.store, &mut installer, time);
-                self.feed.report(index, since, events);
+                match self.store.tenant_id() {
+                    None => _ = self.feed.report(index, since, events),
+                    tenant => self.root().feed.defer(index, tenant, events),
+                }
             }
         }
         self.feed.notify(|sink| sink.sync());
@@ -571,20 +538,4 @@ impl Replica {
         accumulated.last_checkpoint = self.env.clock.now();
         Ok(())
     }
-}
-
-/// Gives an empty tenant its first state.
-fn begin_with(
-    tenant: &Store,
-    count: PageCount,
-    pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
-    at: EntryId,
-) -> Result<(), ReplicaError> {
-    tenant.finish(Finish {
-        position: position(at),
-        version: tenant.publish_pages(count, pages)?,
-        side: Metadata::default(),
-        anchor: true,
-    })?;
-    Ok(())
 }

@@ -1,0 +1,173 @@
+//! In statement mode, a long write in one database doesn't delay the others.
+
+use super::feed::{history, start_with_feed};
+use super::{assert_equal, catalog, insert, open, start, sum, sum_at, try_write, write};
+use crate::changes::Seen;
+use crate::simulated::mode::test_in_mode;
+use crate::simulated::sessions::request_of;
+use crate::simulated::world::{World, simulated};
+use sqlrep_core::{IdempotencyKey, ReadLevel};
+use sqlrep_disk::Loss;
+use sqlrep_node::Node;
+use sqlrep_service::{SessionOptions, WriteOptions};
+use sqlrep_sql::Begin;
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const LONG: Duration = Duration::from_secs(4);
+const ALL: [&str; 3] = ["default", "a", "b"];
+
+thread_local! {
+    static IS_SLOW: Cell<bool> = const { Cell::new(false) };
+}
+
+fn world(seed: u64) -> World {
+    let mut world = World::new(seed);
+    world.cost = |worker| match worker == "apply" && IS_SLOW.get() {
+        true => LONG,
+        false => Duration::from_micros(50),
+    };
+    world
+}
+
+/// Inserts 100 into `name`, which occupies the apply worker of every node while `others` runs.
+async fn during_long_write(nodes: &[Node], name: &str, others: impl Future<Output = ()>) {
+    // No earlier entry must be left for the slow turn.
+    sleep(3 * LONG).await;
+    let began = Instant::now();
+    IS_SLOW.set(true);
+    tokio::join!(biased; insert(&nodes[0], name, 100), async {
+        sleep(LONG / 8).await;
+        IS_SLOW.set(false);
+        others.await;
+    });
+    assert!(began.elapsed() >= LONG);
+}
+
+fn other_databases_are_written_and_read_meanwhile() {
+    simulated(async || {
+        let mut world = world(1);
+        let nodes = start(&mut world, &ALL).await;
+        for busy in ALL {
+            let others = async {
+                let began = Instant::now();
+                for name in ALL.into_iter().filter(|name| *name != busy) {
+                    for node in &nodes {
+                        let database = open(node, name).await;
+                        let before = sum_at(&database, ReadLevel::Linearizable).await;
+                        insert(node, name, 1).await;
+                        let session = database.open(SessionOptions::new(Begin::Immediate));
+                        let session = session.await.unwrap();
+                        let insert = request_of(&["INSERT INTO t (x) VALUES (1)"]);
+                        database.run(session, insert).await.unwrap();
+                        database.commit_once(session).await.unwrap();
+                        for level in [ReadLevel::Weak, ReadLevel::Strong] {
+                            assert_eq!(sum_at(&database, level).await, before + 2);
+                        }
+                    }
+                }
+                assert!(began.elapsed() < LONG / 2, "{busy} delayed the others");
+                assert!(sum(&nodes, busy).await >= 100, "the read must wait");
+            };
+            during_long_write(&nodes, busy, others).await;
+        }
+        assert_equal(&nodes).await;
+        nodes[0].admin().checkpoint().await.unwrap();
+        drop(nodes);
+        (0..3).for_each(|at| world.power_loss(at, Loss::Everything));
+        let nodes = world.ready().await;
+        for name in ALL {
+            assert_eq!(sum(&nodes, name).await, 112);
+        }
+        assert_equal(&nodes).await;
+    });
+}
+
+fn a_retry_of_an_early_write_is_not_executed_again() {
+    simulated(async || {
+        let nodes = start(&mut world(2), &ALL).await;
+        let retries = async {
+            for (attempt, node) in nodes.iter().enumerate() {
+                let options = WriteOptions {
+                    wait_max: None,
+                    key: Some(IdempotencyKey::new("key").unwrap()),
+                };
+                let (database, insert) = (open(node, "b").await, "INSERT INTO t (x) VALUES (1)");
+                let response = database.execute(request_of(&[insert]), options).await;
+                assert_eq!(response.unwrap().replayed, attempt > 0);
+            }
+        };
+        during_long_write(&nodes, "a", retries).await;
+        assert_eq!(sum(&nodes, "b").await, 1);
+    });
+}
+
+fn a_fork_has_no_later_write_of_its_source() {
+    simulated(async || {
+        let nodes = start(&mut world(3), &ALL).await;
+        let leader = &nodes[crate::simulated::sessions::leader(&nodes)];
+        sleep(3 * LONG).await;
+        // The fork looks its source up before the long write, and is committed after it.
+        let fork = catalog(leader).fork("b", "copy");
+        let (a, b) = (open(leader, "a").await, open(leader, "b").await);
+        let (forked, ()) = tokio::join!(biased; fork, async {
+            IS_SLOW.set(true);
+            tokio::join!(biased; try_write(&a, "INSERT INTO t (x) VALUES (1)"), async {
+                sleep(LONG / 8).await;
+                IS_SLOW.set(false);
+                try_write(&b, "INSERT INTO t (x) VALUES (1)").await.unwrap();
+            }).0.unwrap();
+        });
+        forked.unwrap();
+        assert_eq!((sum(&nodes, "copy").await, sum(&nodes, "b").await), (0, 1));
+        assert_equal(&nodes).await;
+    });
+}
+
+/// The power fails after the next checkpoint, which must not contain half of the early entries.
+fn early_entries_survive_cuts_checkpoints_and_the_change_feed() {
+    simulated(async || {
+        let mut world = world(4);
+        world.configure = |_, options| options.checkpoint.entries_max = 1;
+        let nodes = start_with_feed(&mut world, &ALL).await;
+        for busy in ALL {
+            let others = async {
+                for name in ALL.into_iter().filter(|name| *name != busy) {
+                    for x in 1..=3 {
+                        write(
+                            &nodes[1],
+                            name,
+                            &format!("INSERT INTO t VALUES ({x}, random())"),
+                        )
+                        .await;
+                    }
+                }
+            };
+            during_long_write(&nodes, busy, others).await;
+        }
+        drop(nodes);
+        (0..3).for_each(|at| world.power_loss(at, Loss::Everything));
+        let nodes = world.ready().await;
+        for (turn, name) in ALL.into_iter().enumerate() {
+            let mut rows = vec![1, 2, 3, 1, 2, 3];
+            rows.insert(3 * turn, 100);
+            let expected = [Seen::Schema]
+                .into_iter()
+                .chain(rows.into_iter().map(Seen::Row));
+            for node in &nodes {
+                assert_eq!(history(node, name).await, Vec::from_iter(expected.clone()));
+            }
+            assert_eq!(sum(&nodes, name).await, 112);
+        }
+        assert_equal(&nodes).await;
+    });
+}
+
+test_in_mode!(
+    statement, Statement:
+    other_databases_are_written_and_read_meanwhile,
+    a_retry_of_an_early_write_is_not_executed_again,
+    a_fork_has_no_later_write_of_its_source,
+    early_entries_survive_cuts_checkpoints_and_the_change_feed,
+);

@@ -1,0 +1,115 @@
+//! The methods of [`Replica`] that concern the further databases.
+
+use super::Replica;
+use crate::{EntryEvents, ReplicaError, position};
+use bytes::Bytes;
+use sqlrep_changes::Item;
+use sqlrep_core::EntryId;
+use sqlrep_env::UnixMillis;
+use sqlrep_store::{Finish, Image, Metadata, PageCount, PageNumber, PinKind, Store, StoreError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Replica {
+    /// Creates the replica of a tenant of this one's store. It shares the settings, the functions,
+    /// the memory limits and the change feed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_tenant(self: &Arc<Self>, store: Arc<Store>) -> Self {
+        Self {
+            root: Some(self.clone()),
+            functions: self.functions.clone(),
+            sql_memory: self.sql_memory.share(),
+            settings: self.settings.clone(),
+            ..Self::new(store, self.env.clone(), self.policy)
+        }
+    }
+
+    pub(super) fn root(&self) -> &Self {
+        self.root.as_deref().unwrap_or(self)
+    }
+
+    /// Gives the new tenant `target` the pages of the tenant `source`, or else of this database, as
+    /// the result of the entry `at`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the store's error. `target` is then still empty.
+    #[doc(hidden)]
+    pub fn fork(
+        &self,
+        source: Option<u64>,
+        target: u64,
+        at: (EntryId, UnixMillis),
+    ) -> Result<(), ReplicaError> {
+        let source = source.map_or(Ok(self.store.clone()), |id| self.store.tenant(id))?;
+        let (pin, target) = (source.pin(PinKind::Backup), self.store.tenant(target)?);
+        let (count, page_size) = (pin.end().pages, source.page_size());
+        let copy = |page| {
+            let mut image = vec![0; page_size.bytes() as usize];
+            pin.read(page, 0, &mut image).map(|()| (page, image.into()))
+        };
+        let pages = (1..=count.0).filter_map(PageNumber::new);
+        let pages = pages.filter(|page| *page != page_size.lock_page());
+        self.begin_with(&target, count, pages.map(copy), at)
+    }
+
+    /// Like [`fork`](Self::fork), with the pages of a small SQLite file.
+    #[doc(hidden)]
+    pub fn fill(
+        &self,
+        file: &Bytes,
+        target: u64,
+        at: (EntryId, UnixMillis),
+    ) -> Result<(), ReplicaError> {
+        let images = file.chunks_exact(self.store.page_size().bytes() as usize);
+        let count = PageCount(u32::try_from(images.len()).unwrap_or(u32::MAX));
+        let pages = (1..).filter_map(PageNumber::new).zip(images);
+        // A slice would keep the whole entry in memory.
+        let pages = pages.map(|(page, image)| Ok((page, Image::copy_from_slice(image))));
+        self.begin_with(&*self.store.tenant(target)?, count, pages, at)
+    }
+
+    /// Gives an empty tenant its first state.
+    fn begin_with(
+        &self,
+        tenant: &Store,
+        count: PageCount,
+        pages: impl Iterator<Item = Result<(PageNumber, Image), StoreError>>,
+        (at, time): (EntryId, UnixMillis),
+    ) -> Result<(), ReplicaError> {
+        tenant.finish(Finish {
+            position: position(at),
+            version: tenant.publish_pages(count, pages)?,
+            side: Metadata::default(),
+            anchor: true,
+        })?;
+        let events = EntryEvents::Known(time, vec![Item::Replaced]);
+        self.feed.defer(at.index.0, tenant.tenant_id(), events);
+        Ok(())
+    }
+
+    /// Runs `finish`, which finishes an entry of the default database although tenants still have
+    /// to finish earlier ones.
+    #[doc(hidden)]
+    pub fn early<T>(&self, finish: impl FnOnce() -> T) -> T {
+        self.is_early.store(true, Ordering::Release);
+        let finished = finish();
+        self.is_early.store(false, Ordering::Release);
+        finished
+    }
+
+    /// See [`Databases::pass`](sqlrep_core::Databases::pass).
+    #[doc(hidden)]
+    pub fn pass(&self, at: EntryId) {
+        (self.feed).report(at.index.0, self.change_feed_since(), EntryEvents::NONE);
+        self.store.pass(at.index.0);
+    }
+
+    /// See [`Databases::has_room_ahead`](sqlrep_core::Databases::has_room_ahead).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_room_ahead(&self) -> bool {
+        self.feed.has_room() && !self.store.is_memory_full()
+    }
+}
