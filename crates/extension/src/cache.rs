@@ -105,9 +105,8 @@ impl Cache {
         }
     }
 
-    fn clear(&mut self) {
-        self.entries.clear();
-        self.positions.clear();
+    pub(crate) fn clear(&mut self) {
+        (self.entries, self.positions) = Default::default();
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use sqlrep_pages_wire::directory::{self, OpenMode};
 use sqlrep_pages_wire::{
     FailureKind, Hello, Level, Marker, Pages, Request, Response, State, Welcome,
 };
@@ -73,6 +74,8 @@ pub(crate) struct Client {
     pub follows_marker: bool,
     /// The ID and program name of the process that this one acts for.
     pub application: Option<(u32, String)>,
+    /// What the next connection to a mounted directory may do.
+    pub open_mode: OpenMode,
     sqlite_version: u32,
     link: Option<Link>,
     is_in_transaction: bool,
@@ -80,12 +83,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(marker: Marker, sqlite_version: u32) -> Self {
-        let database = DatabaseId::of_socket(&marker.socket);
-        let cache_bytes = (marker.cache_mib as usize).saturating_mul(1 << 20);
-        database.with(|database| database.cache.set_limit(cache_bytes));
         Self {
+            database: DatabaseId::of(&marker),
             marker,
-            database,
+            open_mode: OpenMode::Again,
             welcome: None,
             follows_marker: true,
             application: None,
@@ -126,8 +127,12 @@ impl Client {
 
     /// Opens a link. Returns false if the link is unusable because the board can't be mapped.
     fn greet(&mut self, wants_slot: bool, limit: Instant) -> Result<bool> {
-        let link = Link::connect(&self.marker.socket, self.marker.wait + RESPONSE_MARGIN);
-        self.link = Some(link.map_err(|error| self.disconnect(&error))?);
+        self.open_link()?;
+        if crate::directory::is_file(&self.marker) {
+            let (name, mode) = (self.marker.database.clone(), self.open_mode);
+            self.call_directory(&directory::Request::Open { name, mode }, limit)?;
+            self.open_mode = OpenMode::Again;
+        }
         let own = || (std::process::id(), PROGRAM.clone());
         let (process, program) = self.application.clone().unwrap_or_else(own);
         let hello = Request::Hello(Hello {
@@ -151,6 +156,38 @@ impl Client {
         (self.welcome, self.follows_marker) = (Some(welcome), false);
         self.link = joined.is_ok().then_some(link);
         Ok(self.link.is_some())
+    }
+
+    fn open_link(&mut self) -> Result<()> {
+        let link = Link::connect(&self.marker.socket, self.marker.wait + RESPONSE_MARGIN);
+        self.link = Some(link.map_err(|error| self.disconnect(&error))?);
+        Ok(())
+    }
+
+    /// Sends the first request of a link to a mounted directory.
+    fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<()> {
+        self.with_link(|link| link.send_first(request))?;
+        match self.receive(limit) {
+            Ok(Response::Released) => Ok(()),
+            other => {
+                self.link = None;
+                Err(self.failure(other))
+            }
+        }
+    }
+
+    /// Deletes or renames a database in the mounted directory.
+    #[cfg(all(any(shared_library, test), target_os = "linux"))]
+    #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+    pub(crate) fn change_directory(mut self, request: &directory::Request) -> Result<()> {
+        let mut backoff = self.backoff();
+        loop {
+            let opened = self.open_link();
+            match opened.and_then(|()| self.call_directory(request, backoff.limit())) {
+                Ok(()) => return Ok(()),
+                Err(error) => backoff.pause_after(error)?,
+            }
+        }
     }
 
     /// Closes the link after an I/O error, and describes the error.

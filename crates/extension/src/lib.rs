@@ -22,7 +22,7 @@
 //!
 //! | Environment variable | Meaning |
 //! | --- | --- |
-//! | `SQLREP_MARKERS` | Paths, separated by colons, that can be opened only if they are markers. |
+//! | `SQLREP_MARKERS` | Files or directories, separated by colons, that must be mounted. |
 //! | `SQLREP_LIBRARY_LOG` | If it is `1`, errors and warnings are written to standard error. |
 //! | `SQLREP_LIBRARY_EAGER` | If it is `1`, a preloaded library loads SQLite at startup. |
 //!
@@ -48,6 +48,7 @@ mod commit;
     reason = "the module is internal to sqlrep"
 )]
 pub mod direct;
+mod directory;
 mod error;
 #[allow(
     unsafe_code,
@@ -62,6 +63,9 @@ mod neighbors;
 mod overlay;
 mod pragma;
 mod process;
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+#[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+mod removal;
 mod scratch;
 mod session;
 mod sleep;

@@ -140,6 +140,12 @@ impl Link {
         self.socket.get_ref().stream().write_all(&self.buffer)
     }
 
+    /// Sends a message that precedes the page protocol.
+    pub(crate) fn send_first(&mut self, message: &impl Message) -> io::Result<()> {
+        message.encode(&mut self.buffer);
+        self.socket.get_ref().stream().write_all(&self.buffer)
+    }
+
     pub(crate) fn receive(&mut self, deadline: Instant) -> io::Result<Response> {
         self.socket.get_mut().deadline = deadline;
         read_message(&mut self.socket, &mut self.buffer)

@@ -42,13 +42,18 @@ fn resolve(path: &Path) -> PathBuf {
     })
 }
 
+pub(crate) fn is_listed(path: &Path) -> bool {
+    let now = listed_now();
+    let mut listed = LISTED_AT_LOAD.get().into_iter().flatten().chain(&now);
+    listed.any(|entry| resolve(entry) == resolve(path))
+}
+
 /// Returns why `path` must not be opened as an ordinary database, if there is a reason. If a volume
 /// isn't mounted or a framework has deleted the marker, SQLite would silently create a local one.
 pub(crate) fn requirement(path: &Path) -> Option<Error> {
-    let (now, guard) = (listed_now(), Marker::guard_path(path));
-    let mut listed = LISTED_AT_LOAD.get().into_iter().flatten().chain(&now);
-    let was_marker = (process::lock().markers.iter()).any(|(known, _)| known == path);
-    let reason = if listed.any(|entry| resolve(entry) == resolve(path)) {
+    let guard = Marker::guard_path(path);
+    let was_marker = process::lock().markers.contains_key(path);
+    let reason = if is_listed(path) {
         format!("{REQUIRED} lists it; start the node with --mount")
     } else if guard.exists() {
         format!(
@@ -127,6 +132,13 @@ fn is_in_same_volume(path: &Path, original: &Path) -> bool {
 
 /// Parses the marker at `path`.
 pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
+    if crate::directory::is_placeholder(contents) {
+        return Err(Error::Rejected(
+            "the file is a copy of a placeholder in a mounted directory, and contains no data; use \
+             `sqlrep backup` or SQLite's backup API to copy the database"
+                .into(),
+        ));
+    }
     let mut marker = Marker::parse(contents).map_err(|error| Error::Rejected(error.to_string()))?;
     let elsewhere = (marker.path != path).then(|| resolve(path));
     let elsewhere = elsewhere.filter(|path| *path != resolve(&marker.path));
@@ -150,24 +162,20 @@ pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
 }
 
 /// Records that a connection has a marker open.
-pub(crate) struct OpenMarker(usize);
+pub(crate) struct OpenMarker(PathBuf);
 
 impl OpenMarker {
     pub(crate) fn new(path: &Path) -> Self {
-        let markers = &mut process::lock().markers;
-        let known = markers.iter().position(|(known, _)| known == path);
-        let index = known.unwrap_or_else(|| {
-            markers.push((path.to_owned(), 0));
-            markers.len() - 1
-        });
-        markers[index].1 += 1;
-        Self(index)
+        *process::lock().markers.entry(path.to_owned()).or_default() += 1;
+        Self(path.to_owned())
     }
 }
 
 impl Drop for OpenMarker {
     fn drop(&mut self) {
-        process::lock().markers[self.0].1 -= 1;
+        if let Some(open) = process::lock().markers.get_mut(&self.0) {
+            *open -= 1;
+        }
     }
 }
 
@@ -176,8 +184,7 @@ impl Drop for OpenMarker {
 pub(crate) fn is_journal(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
     let database = (name.strip_suffix(b"-journal")).or_else(|| name.strip_suffix(b"-wal"));
-    database.map(OsStr::from_bytes).is_some_and(|database| {
-        let markers = &process::lock().markers;
-        (markers.iter()).any(|(known, open)| *open > 0 && known.as_os_str() == database)
-    })
+    database
+        .map(OsStr::from_bytes)
+        .is_some_and(|database| process::lock().markers.get(Path::new(database)) > Some(&0))
 }

@@ -27,7 +27,7 @@ fn mount_in(directory: &Path) -> Option<PathBuf> {
     let found = known.unwrap_or_else(|| search(directory));
     let mut process = process::lock();
     // The node may have started after the search.
-    let mut opened = process.markers.iter().map(|(path, _)| path);
+    let mut opened = process.markers.keys();
     let found = found.or_else(|| {
         opened
             .find(|path| path.parent() == Some(directory))

@@ -1,20 +1,22 @@
 //! The state that all connections of a process share, and its handling across `fork()`.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::RawFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use sqlrep_pages_wire::Marker;
+
 use crate::board::{Board, SharedCache};
 use crate::cache::Cache;
+use crate::directory;
 
-/// The shared state of the database behind one socket. It outlives the connections, because many
+/// The shared state of one mounted database. It outlives the connections, because many
 /// applications open a connection for each request.
 #[derive(Default)]
 pub(crate) struct Database {
-    socket: PathBuf,
     pub cache: Cache,
     pub board: Option<Arc<Board>>,
     /// Links don't refer to it, so that an idle one can't keep the memory of a dead node.
@@ -25,6 +27,16 @@ pub(crate) struct Database {
 
 pub(crate) struct Process {
     databases: Vec<Database>,
+    /// The indexes of `databases`, by the [stems](stem) of their paths.
+    by_stem: BTreeMap<PathBuf, usize>,
+    /// The databases of mounted directories that were opened last, which keep their caches.
+    recent: VecDeque<usize>,
+    /// The placeholder that the last rename has failed to move.
+    #[cfg_attr(
+        not(shared_library),
+        allow(dead_code, reason = "only the wrappers use it")
+    )]
+    pub unmoved: Option<PathBuf>,
     /// The directories of ordinary databases, each with the marker that it contains.
     pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
     /// The warnings that have been printed.
@@ -34,18 +46,21 @@ pub(crate) struct Process {
     /// The open sockets.
     pub sockets: Vec<RawFd>,
     /// Each path that was opened as a marker, and its number of open connections.
-    pub markers: Vec<(PathBuf, usize)>,
+    pub markers: BTreeMap<PathBuf, usize>,
 }
 
 /// One lock protects everything, so that `fork()` has only one lock to acquire. It is never held
 /// during a system call that can block.
 static PROCESS: Mutex<Process> = Mutex::new(Process {
     databases: Vec::new(),
+    by_stem: BTreeMap::new(),
+    recent: VecDeque::new(),
+    unmoved: None,
     directories: BTreeMap::new(),
     warnings: BTreeSet::new(),
     watches: BTreeMap::new(),
     sockets: Vec::new(),
-    markers: Vec::new(),
+    markers: BTreeMap::new(),
 });
 
 static FORKS: AtomicU64 = AtomicU64::new(0);
@@ -66,21 +81,36 @@ pub(crate) fn lock() -> MutexGuard<'static, Process> {
     })
 }
 
+/// Returns a path that identifies the database of `marker`, and starts the names of its own files.
+pub(crate) fn stem(marker: &Marker) -> PathBuf {
+    match directory::is_file(marker) {
+        true => sqlrep_pages_wire::directory::stem(&marker.socket, &marker.database),
+        false => marker.socket.clone(),
+    }
+}
+
 /// A reference to a [`Database`].
 #[derive(Clone, Copy)]
 pub(crate) struct DatabaseId(usize);
 
 impl DatabaseId {
-    pub(crate) fn of_socket(socket: &Path) -> Self {
-        let databases = &mut lock().databases;
-        let known = databases.iter().position(|known| known.socket == socket);
-        Self(known.unwrap_or_else(|| {
-            databases.push(Database {
-                socket: socket.to_owned(),
-                ..Database::default()
-            });
-            databases.len() - 1
-        }))
+    pub(crate) fn of(marker: &Marker) -> Self {
+        let process = &mut *lock();
+        let index = *process.by_stem.entry(stem(marker)).or_insert_with(|| {
+            process.databases.push(Database::default());
+            process.databases.len() - 1
+        });
+        let mut cache_bytes = (marker.cache_mib as usize).saturating_mul(1 << 20);
+        if directory::is_file(marker) {
+            cache_bytes /= directory::CACHES;
+            process.recent.retain(|recent| *recent != index);
+            process.recent.push_front(index);
+            if let Some(oldest) = process.recent.remove(directory::CACHES) {
+                process.databases[oldest].cache.clear();
+            }
+        }
+        process.databases[index].cache.set_limit(cache_bytes);
+        Self(index)
     }
 
     /// Calls `action` while holding the process's lock.

@@ -1,6 +1,7 @@
 //! One SQLite connection's replicated database file: the meaning of its locks, reads and writes.
 
 use sqlrep_file_format::header;
+use sqlrep_pages_wire::directory::OpenMode;
 use sqlrep_pages_wire::{BeginMode, Level, Marker};
 
 use crate::client::{Client, soon};
@@ -45,11 +46,31 @@ impl Session {
     /// connection on which `PRAGMA sqlrep_status` can explain why its statements fail.
     pub(crate) fn open(marker: Marker, sqlite_version: u32, is_read_only: bool) -> Self {
         let mut client = Client::new(marker, sqlite_version);
-        let last_error = client.connect(soon()).err().map(|error| error.to_string());
+        let connected = client.connect(soon());
+        Self::of(client, connected, sqlite_version, is_read_only)
+    }
+
+    /// Like [`open`](Self::open), for a file in a mounted directory. It fails if the node rejects
+    /// the name.
+    pub(crate) fn open_in_directory(
+        (marker, mode): (Marker, OpenMode),
+        sqlite_version: u32,
+        is_read_only: bool,
+    ) -> Result<Self> {
+        let mut client = Client::new(marker, sqlite_version);
+        client.open_mode = mode;
+        match client.connect(soon()) {
+            Err(error @ Error::Rejected(_)) => Err(error),
+            connected => Ok(Self::of(client, connected, sqlite_version, is_read_only)),
+        }
+    }
+
+    fn of(client: Client, connected: Result<()>, sqlite_version: u32, is_read_only: bool) -> Self {
+        let last_error = connected.err().map(|error| error.to_string());
         let welcome = client.welcome.as_ref();
         Self {
             is_read_only: is_read_only || welcome.is_some_and(|welcome| welcome.read_only),
-            wal_mode: WalMode::new(&client.marker.socket, sqlite_version),
+            wal_mode: WalMode::new(&client.marker, sqlite_version),
             client,
             snapshot: None,
             validity: CacheValidity::default(),

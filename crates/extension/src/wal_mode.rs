@@ -20,7 +20,9 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::process::DatabaseId;
+use sqlrep_pages_wire::Marker;
+
+use crate::process::{self, DatabaseId};
 use crate::warnings;
 
 /// The first version of SQLite with which the responses above are untested. From this version on,
@@ -36,10 +38,10 @@ pub(crate) struct StoredMode {
 }
 
 impl StoredMode {
-    pub(crate) fn of_socket(socket: &Path) -> Self {
+    pub(crate) fn of(marker: &Marker) -> Self {
         Self {
-            path: socket.with_added_extension("wal-mode"),
-            database: DatabaseId::of_socket(socket),
+            path: process::stem(marker).with_added_extension("wal-mode"),
+            database: DatabaseId::of(marker),
         }
     }
 
@@ -103,9 +105,9 @@ pub(crate) struct WalMode {
 }
 
 impl WalMode {
-    pub(crate) fn new(socket: &Path, sqlite_version: u32) -> Self {
+    pub(crate) fn new(marker: &Marker, sqlite_version: u32) -> Self {
         Self {
-            stored: StoredMode::of_socket(socket),
+            stored: StoredMode::of(marker),
             is_entered: false,
             reports_file: sqlite_version < UNTESTED_VERSION,
         }

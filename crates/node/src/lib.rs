@@ -78,7 +78,7 @@ pub use mount::{BoardFile, PageService, PageServiceOptions};
 pub use node::Ancestry;
 pub use node::Node;
 #[doc(hidden)]
-pub use node::{MountedDatabase, NamedMount};
+pub use node::{MountedDatabase, NamedMounts};
 #[doc(hidden)]
 pub use options::JoinAuthorizer as Door;
 pub use options::{ContinuousBackup, JoinAuthorizer, Mode, Net, NodeOptions, Platform, Profile};

@@ -5,6 +5,7 @@
 
 use std::io::{self, Read};
 
+use crate::directory::{self, OpenMode};
 use crate::{
     CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind, Hello, IMAGE_BYTES_MAX, Level,
     Pages, Pinned, Request, Response, State, VERSION, Welcome, WireError, board, is_page_size,
@@ -117,6 +118,7 @@ macro_rules! choices {
 }
 choices!(bool: false, true);
 choices!(Level: Level::Linearizable, Level::Local);
+choices!(OpenMode: OpenMode::Create, OpenMode::Existing, OpenMode::Again);
 choices!(FailureKind:
     FailureKind::Unavailable, FailureKind::SnapshotLost, FailureKind::Conflict,
     FailureKind::ReadOnly, FailureKind::TooLarge, FailureKind::Rejected, FailureKind::Unknown,
@@ -258,6 +260,36 @@ macro_rules! frame {
         let length = encoded_length($out.len() - start - HEADER_BYTES);
         $out[start..start + HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
     }};
+}
+
+impl Message for directory::Request {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Open { name, mode } => frame!(out, 128, name, mode),
+            Self::Delete { name } => frame!(out, 129, name),
+            Self::Rename { from, to } => frame!(out, 130, from, to),
+        }
+    }
+
+    fn decode(mut body: &[u8]) -> Result<Self, WireError> {
+        let input = &mut body;
+        let tag = u8::take(input)?;
+        let reason = "the socket belongs to a mounted directory; open a file in it with libsqlrep";
+        check(matches!(tag, 128..=130), reason)?;
+        let name = Field::take(input)?;
+        let request = match tag {
+            128 => Self::Open {
+                name,
+                mode: Field::take(input)?,
+            },
+            129 => Self::Delete { name },
+            _ => Self::Rename {
+                from: name,
+                to: Field::take(input)?,
+            },
+        };
+        check(input.is_empty(), "the message is too long").map(|()| request)
+    }
 }
 
 impl Message for Request {

@@ -31,6 +31,8 @@
 
 pub mod board;
 mod codec;
+#[doc(hidden)]
+pub mod directory;
 mod error;
 mod marker;
 mod message;

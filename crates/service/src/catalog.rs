@@ -162,6 +162,9 @@ pub trait Catalog: Send + Sync {
     /// ones in the order of their deletion.
     async fn list(&self) -> Result<Vec<DatabaseInfo>, DatabaseError>;
 
+    /// Follows the catalog as far as this node has applied the log.
+    fn watch(&self) -> tokio::sync::watch::Receiver<sqlrep_core::Catalog>;
+
     /// Describes the live database with this name.
     async fn describe(&self, name: &str) -> Result<DatabaseInfo, DatabaseError>;
 

@@ -119,6 +119,11 @@ pub(crate) struct NodeArguments {
           value_delimiter = ',', help_heading = MOUNTS)]
     pub(crate) mount_database_read_only: Vec<NamedPath>,
 
+    /// Make each database that applications with libsqlrep create in this directory a database of
+    /// the cluster. Requires page mode and --databases. Default: none
+    #[arg(long, env = "SQLREP_MOUNT_DIR", value_name = "DIR", help_heading = MOUNTS)]
+    pub(crate) mount_dir: Option<PathBuf>,
+
     /// Consistency of reads through a mount. Default: linearizable
     #[arg(long, env = "SQLREP_MOUNT_READS", value_name = "LEVEL", help_heading = MOUNTS)]
     pub(crate) mount_reads: Option<Reads>,

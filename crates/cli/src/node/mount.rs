@@ -111,9 +111,12 @@ pub(super) fn mounts(arguments: &NodeArguments) -> Result<Vec<Mount>, String> {
             .iter()
             .map(|it| (it, true)),
     );
+    let directory = arguments.mount_dir.iter();
+    let directory = directory.map(|path| mount(&Mount::of_directory(path).path, false));
     Ok(writable
         .chain(read_only)
         .chain(further.map(named))
+        .chain(directory)
         .collect())
 }
 

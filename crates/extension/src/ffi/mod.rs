@@ -25,6 +25,9 @@ mod preload;
 pub(crate) mod shared;
 mod transaction_end;
 mod types;
+#[cfg(all(any(shared_library, test), target_os = "linux"))]
+#[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
+mod unlinks;
 mod vfs;
 
 use std::cell::Cell;

@@ -13,6 +13,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use sqlrep_pages_wire::directory::OpenMode;
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use super::api::Api;
@@ -23,7 +24,7 @@ use super::types::{self, File, Pointer, Text, Vfs};
 use super::{catching, first_write, os};
 use crate::error::{Error, Result};
 use crate::session::Session;
-use crate::{markers, neighbors, wal_mode};
+use crate::{directory, markers, neighbors, wal_mode};
 
 const NAME: &CStr = c"sqlrep";
 
@@ -302,6 +303,9 @@ impl Opening<'_> {
     }
 
     fn open_database(&self) -> Result<c_int> {
+        if let Some(marker) = directory::marker_of(self.path)? {
+            return self.open_mounted(marker);
+        }
         let requirement = markers::requirement(self.path);
         if requirement.is_some()
             && let Some(contents) = markers::read_unnoticed(self.path)
@@ -324,7 +328,10 @@ impl Opening<'_> {
     }
 
     fn open_marker(&self, contents: &[u8]) -> Result<c_int> {
-        let marker = markers::parse(self.path, contents)?;
+        self.open_mounted(markers::parse(self.path, contents)?)
+    }
+
+    fn open_mounted(&self, marker: Marker) -> Result<c_int> {
         // SAFETY: The name is that of a main database.
         let has_parameter = |parameter| unsafe { self.api.has_parameter(self.name, parameter) };
         if has_parameter(c"nolock") {
@@ -332,7 +339,15 @@ impl Opening<'_> {
             return Err(Error::Rejected(message.into()));
         }
         let is_read_only = self.flags & types::OPEN_READONLY != 0;
-        let mut session = Session::open(marker, self.api.version.unsigned_abs(), is_read_only);
+        let version = self.api.version.unsigned_abs();
+        let mode = match self.flags & types::OPEN_CREATE {
+            0 => OpenMode::Existing,
+            _ => OpenMode::Create,
+        };
+        let mut session = match directory::is_file(&marker) {
+            true => Session::open_in_directory((marker, mode), version, is_read_only)?,
+            false => Session::open(marker, version, is_read_only),
+        };
         // SQLite never locks an immutable file, so the connection has one endless transaction.
         if has_parameter(c"immutable") {
             session.begin()?;

@@ -13,7 +13,7 @@ use sqlrep_pages_wire::{Failure, FailureKind, Response};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 /// Maximum time that a stopping node waits for the transactions in progress.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -53,9 +53,10 @@ impl PageService {
         let node_stop = node_stop.upgrade().filter(|stop| !*stop.borrow());
         let node_stop = node_stop.ok_or_else(|| NodeError::refused("the node is stopping"))?;
         let member = &mounts.peers.member;
+        let (in_use, unused) = oneshot::channel();
         let stop = match member.binding().id {
             DatabaseId::DEFAULT => node_stop.clone(),
-            _ => stop_with_database(member.clone(), node_stop.subscribe()),
+            _ => stop_with_database(member.clone(), node_stop.subscribe(), unused),
         };
         let attach = |file| {
             let id = mounts.storage.env().entropy.next();
@@ -90,6 +91,7 @@ impl PageService {
             connections: Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)),
             options,
             stopping: Arc::downgrade(&stop),
+            _in_use: in_use,
         })))
     }
 
@@ -143,7 +145,11 @@ pub(crate) fn check_mode(mode: Mode) -> Result<(), NodeError> {
 
 /// Returns the signal for the service of a further database. The service stops with the node, and
 /// also when the database loses its name or a snapshot replaces its store.
-fn stop_with_database(member: Member, mut node: watch::Receiver<bool>) -> Arc<watch::Sender<bool>> {
+fn stop_with_database(
+    member: Member,
+    mut node: watch::Receiver<bool>,
+    unused: oneshot::Receiver<()>,
+) -> Arc<watch::Sender<bool>> {
     let stop = PagesStop::new();
     let signal = stop.0.clone();
     tokio::spawn(async move {
@@ -161,6 +167,7 @@ fn stop_with_database(member: Member, mut node: watch::Receiver<bool>) -> Arc<wa
             biased;
             _ = async { dropped.wait_for(|_| false).await.map(drop) } => {}
             () = drained => {}
+            _ = unused => {}
         }
     });
     signal

@@ -5,7 +5,7 @@ use super::shared_cache::CacheMemory;
 use super::state::Mounts;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
 /// The options of a [`PageService`](super::PageService).
 #[derive(Clone)]
@@ -49,4 +49,6 @@ pub(super) struct Mount {
     pub(super) board: Option<BoardId>,
     pub(super) connections: Semaphore,
     pub(super) stopping: Weak<watch::Sender<bool>>,
+    /// Dropping it ends the task that watches a further database.
+    pub(super) _in_use: oneshot::Sender<()>,
 }

@@ -2,7 +2,7 @@
 //! such as VACUUM and uploads of the whole database.
 
 use super::handle::Node;
-use super::named_mount::NamedMount;
+use super::named_mount::NamedMounts;
 use crate::backup::confirm_leadership;
 use crate::initial_data::InitialData;
 use crate::{NodeError, PageService, PageServiceOptions};
@@ -24,14 +24,14 @@ impl Node {
         PageService::start(mounts, &self.pages_stop.downgrade(), options)
     }
 
-    /// Returns the source of the page services for the further database `name`.
+    /// Returns the source of the page services for further databases.
     ///
     /// # Errors
     ///
-    /// Returns [`NodeError::Refused`] in statement mode, or if no database can have that name.
+    /// Returns [`NodeError::Refused`] in statement mode.
     #[doc(hidden)]
-    pub fn named_mount(&self, name: &str) -> Result<NamedMount, NodeError> {
-        NamedMount::new(&self.service, self.pages_stop.downgrade(), name)
+    pub fn named_mounts(&self) -> Result<NamedMounts, NodeError> {
+        NamedMounts::new(&self.service, self.pages_stop.downgrade())
     }
 
     /// Returns the databases of the cluster.

@@ -27,4 +27,4 @@ mod stop;
 pub use ancestry::Ancestry;
 pub use handle::Node;
 #[doc(hidden)]
-pub use named_mount::{MountedDatabase, NamedMount};
+pub use named_mount::{MountedDatabase, NamedMounts};

@@ -4,16 +4,15 @@ use crate::mount::{Mounts, check_mode};
 use crate::service::NodeService;
 use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
-use sqlrep_service::catalog::{DatabaseError, check_name};
+use sqlrep_service::catalog::DatabaseError;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
-/// The source of the page services for one name. A service stops when its database loses the name,
-/// or when this node installs a snapshot. The caller then starts another one.
-pub struct NamedMount {
+/// The source of the page services for further databases. A service stops when its database loses
+/// its name, or when this node installs a snapshot. The caller then starts another one.
+pub struct NamedMounts {
     service: Weak<NodeService>,
     stop: Weak<watch::Sender<bool>>,
-    name: String,
 }
 
 /// The database that has a mount's name.
@@ -22,30 +21,29 @@ pub struct MountedDatabase {
     stop: Weak<watch::Sender<bool>>,
 }
 
-impl NamedMount {
+impl NamedMounts {
     pub(super) fn new(
         service: &Arc<NodeService>,
         stop: Weak<watch::Sender<bool>>,
-        name: &str,
     ) -> Result<Self, NodeError> {
         check_mode(service.database.storage.mode)?;
-        check_name(name).map_err(|error| NodeError::refused(error.to_string()))?;
         Ok(Self {
             service: Arc::downgrade(service),
             stop,
-            name: name.to_owned(),
         })
     }
 
-    /// Looks the database up. A mount never creates it, because one node could otherwise give the
-    /// applications of all nodes an empty database in place of a renamed or deleted one.
-    pub fn find(&self) -> BoxFuture<'_, Result<MountedDatabase, DatabaseError>> {
+    /// Looks a database up in the current catalog.
+    pub fn find<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<MountedDatabase, DatabaseError>> {
         Box::pin(async move {
             let node = self
                 .service
                 .upgrade()
                 .ok_or(sqlrep_core::ReadError::Stopped)?;
-            let binding = node.tenants.look_up(&self.name).await?.binding;
+            let binding = node.tenants.look_up(name).await?.binding;
             let database = node.tenants.service(binding).await?;
             Ok(MountedDatabase {
                 mounts: node.extras.mounts.of(&database.peers, &database.storage),

@@ -59,6 +59,10 @@ impl Catalog for NodeService {
         Ok(rows.map(|row| self.describe_row(row)).collect())
     }
 
+    fn watch(&self) -> tokio::sync::watch::Receiver<sqlrep_core::Catalog> {
+        self.peers.member.catalog()
+    }
+
     async fn describe(&self, name: &str) -> Result<DatabaseInfo, DatabaseError> {
         Ok(self.describe_row(&self.tenants.look_up(name).await?))
     }

@@ -190,7 +190,7 @@ impl MountFiles {
         Ok((directory, path))
     }
 
-    fn grant_access(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn grant_access(&self, path: &Path) -> io::Result<()> {
         if self.permissions & 0o070 != 0 {
             let group = fs::metadata(&self.directory)?.gid();
             chown(path, None, Some(group)).map_err(|error| {

@@ -1,19 +1,19 @@
 //! Accepts the connections of applications on the sockets of a server's mounts.
 
-use super::Mount;
+use super::directory::Directory;
 use super::files::MountFiles;
 use super::named::{Current, Follower};
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
+use super::{Mount, first_request};
 use crate::{ServerError, ServerOptions};
 use futures_util::future::OptionFuture;
 use sqlrep_node::{CacheMemory, Node, PageService, PageServiceOptions};
-use sqlrep_pages_wire::{Failure, FailureKind, HEADER_BYTES, Message, Response, body_length};
+use sqlrep_pages_wire::{Failure, FailureKind, Response};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -150,11 +150,26 @@ impl Mounts {
             options.cache = cache.memory();
             let (current, service) = watch::channel(Err("the node is starting".to_owned()));
             let marker = WatchedMarker::new(mount, files.clone(), node)?;
+            let obstacle = marker.obstacle();
+            let listener = UnixListener::from_std(listener).map_err(failed)?;
+            let problem = marker.report_problem();
+            self.markers.push(marker);
+            let source = || node.named_mounts().map_err(|error| mount.error(error));
+            if mount.is_directory() {
+                let directory = Directory::new(node.admin(), source()?, options, files.clone());
+                self.tasks.spawn(async move {
+                    reject_until_admitted(&listener, obstacle).await;
+                    let serve = |stream| directory.clone().serve(stream);
+                    tokio::join!(directory.follow_catalog(problem), accept(listener, serve));
+                });
+                tracing::info!(path = %mount.path.display(), "mounted the directory");
+                continue;
+            }
             let follower = match &mount.database {
                 Some(name) => Some(Follower {
                     name: name.clone(),
-                    source: node.named_mount(name).map_err(|error| mount.error(error))?,
-                    problem: marker.report_problem(),
+                    source: source()?,
+                    problem,
                     options,
                     board: mount.has_board().then(|| files.clone()),
                     current,
@@ -165,13 +180,11 @@ impl Mounts {
                     None
                 }
             };
-            let obstacle = marker.obstacle();
-            self.markers.push(marker);
-            let listener = UnixListener::from_std(listener).map_err(failed)?;
             self.tasks.spawn(async move {
                 reject_until_admitted(&listener, obstacle).await;
                 let follow = OptionFuture::from(follower.map(Follower::run));
-                tokio::join!(follow, accept(listener, service, cache));
+                let serve = |stream| serve(stream, service.borrow().clone(), cache.clone());
+                tokio::join!(follow, accept(listener, serve));
             });
             tracing::info!(path = %mount.path.display(), mount.read_only, "mounted the database");
         }
@@ -215,16 +228,24 @@ async fn reject_until_admitted(
 
 async fn reject(mut stream: UnixStream, reason: String) -> io::Result<()> {
     // A client that fails to send its first request wouldn't read the response.
-    let mut header = [0; HEADER_BYTES];
-    stream.read_exact(&mut header).await?;
-    let mut request = vec![0; body_length(header).map_err(io::Error::other)?];
-    stream.read_exact(&mut request).await?;
-    let mut response = Vec::new();
-    Response::Failed(Failure::new(FailureKind::Unavailable, reason)).encode(&mut response);
-    stream.write_all(&response).await
+    first_request::receive(&mut stream).await?;
+    let failure = Failure::new(FailureKind::Unavailable, reason);
+    first_request::respond(&mut stream, &Response::Failed(failure)).await
 }
 
-async fn accept(listener: UnixListener, service: watch::Receiver<Current>, cache: Cache) {
+/// Serves a connection with the current service, or rejects it.
+async fn serve(stream: UnixStream, current: Current, cache: Cache) {
+    match current {
+        Ok(service) => service.serve(cache.send_on(stream)).await,
+        // The application retries whether or not it receives the reason.
+        Err(reason) => drop(timeout(REJECTION_TIMEOUT, reject(stream, reason)).await),
+    }
+}
+
+async fn accept<F>(listener: UnixListener, serve: impl Fn(UnixStream) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -235,17 +256,8 @@ async fn accept(listener: UnixListener, service: watch::Receiver<Current>, cache
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    let current = service.borrow().clone();
-                    match (PageService::admit(stream).await, current) {
-                        (Some(stream), Ok(service)) => {
-                            connections.spawn(service.serve(cache.send_on(stream)));
-                        }
-                        (Some(stream), Err(reason)) => {
-                            // The application retries whether or not it receives the reason.
-                            let rejection = timeout(REJECTION_TIMEOUT, reject(stream, reason));
-                            connections.spawn(async { drop(rejection.await) });
-                        }
-                        (None, _) => {}
+                    if let Some(stream) = PageService::admit(stream).await {
+                        connections.spawn(serve(stream));
                     }
                 }
                 Err(error) => {

@@ -12,7 +12,11 @@
 
 mod admission;
 #[cfg(unix)]
+mod directory;
+#[cfg(unix)]
 mod files;
+#[cfg(unix)]
+mod first_request;
 mod inspect;
 #[cfg(unix)]
 mod listener;
@@ -20,6 +24,8 @@ mod move_in;
 #[cfg(unix)]
 mod named;
 mod origin;
+#[cfg(unix)]
+mod placeholders;
 #[cfg(unix)]
 mod reads;
 #[cfg(target_os = "linux")]
@@ -35,7 +41,7 @@ pub(crate) use origin::origin_of;
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 
 use crate::{Mode, ServerError, ServerOptions};
-use sqlrep_pages_wire::Marker;
+use sqlrep_pages_wire::{Marker, directory as directory_wire};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -83,6 +89,17 @@ impl Mount {
         }
     }
 
+    /// Returns a mount in which each file is the further database of the same name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_directory(directory: &Path) -> Self {
+        Self::new(directory.join(directory_wire::MARKER))
+    }
+
+    fn is_directory(&self) -> bool {
+        self.path.ends_with(directory_wire::MARKER)
+    }
+
     /// Lets applications with `libsqlrep` open an ordinary database at `path` again.
     #[doc(hidden)]
     pub fn remove_guard(path: &Path) -> io::Result<()> {
@@ -113,7 +130,7 @@ impl Mount {
 
     /// Returns whether transactions can begin without a request to the node.
     pub(crate) fn has_board(&self) -> bool {
-        self.leases || self.reads == MountReads::Local
+        (self.leases || self.reads == MountReads::Local) && !self.is_directory()
     }
 
     fn error(&self, why: impl std::fmt::Display) -> ServerError {
@@ -127,6 +144,9 @@ impl Mount {
         }
         if options.node.mirrors().any(|(_, path)| *path == self.path) {
             return Err(self.error("the mirror has the same path"));
+        }
+        if let Some(name) = &self.database {
+            sqlrep_service::catalog::check_name(name).map_err(|error| self.error(error))?;
         }
         match cfg!(unix) {
             true => Ok(()),

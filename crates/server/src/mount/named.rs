@@ -2,7 +2,7 @@
 
 use super::files::MountFiles;
 use sqlrep_core::Retry;
-use sqlrep_node::{MountedDatabase, NamedMount, PageService, PageServiceOptions};
+use sqlrep_node::{MountedDatabase, NamedMounts, PageService, PageServiceOptions};
 use sqlrep_service::catalog::DatabaseError;
 use std::error::Error;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) type Current = Result<PageService, String>;
 
 pub(super) struct Follower {
     pub(super) name: String,
-    pub(super) source: NamedMount,
+    pub(super) source: NamedMounts,
     pub(super) options: PageServiceOptions,
     /// The mount's files, if it has a board.
     pub(super) board: Option<MountFiles>,
@@ -27,9 +27,11 @@ pub(super) struct Follower {
 }
 
 impl Follower {
+    /// Never creates the database, because one node could otherwise give the applications of all
+    /// nodes an empty database in place of a renamed or deleted one.
     pub(super) async fn run(self) {
         loop {
-            let (reason, is_lasting) = match self.source.find().await {
+            let (reason, is_lasting) = match self.source.find(&self.name).await {
                 Ok(database) => match self.serve(database).await {
                     Ok(()) => continue,
                     Err(error) => (error.to_string(), true),

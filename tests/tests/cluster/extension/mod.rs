@@ -5,6 +5,7 @@
 mod application;
 mod compatibility;
 mod copies;
+mod directory;
 mod failures;
 mod fuse;
 mod history;

@@ -40,7 +40,7 @@ pub(super) fn start() -> Cluster {
     cluster
 }
 
-fn db(cluster: &Cluster, node: usize, words: &[&str]) -> String {
+pub(super) fn db(cluster: &Cluster, node: usize, words: &[&str]) -> String {
     let run = sqlrep(
         &[
             &["db"],

@@ -20,7 +20,7 @@ async fn mount(node: &Node, name: &str) -> (Arc<Memory>, PageService, Client) {
     let (board, mut options) = (Memory::new(board::BYTES), PageServiceOptions::default());
     options.board = Some(board.clone());
     options.leases = true;
-    let database = node.named_mount(name).unwrap().find().await.unwrap();
+    let database = node.named_mounts().unwrap().find(name).await.unwrap();
     let service = database.serve(options).unwrap();
     let client = connect_with_slot(&service).await;
     (board, service, client)
@@ -91,8 +91,8 @@ fn a_service_stops_when_its_database_loses_the_name() {
         let (board, service, mut client) = mount(follower, "a").await;
         let open = prepare(&mut client, INSERT).await;
         nodes[0].catalog().rename("a", "old").await.unwrap();
-        let source = follower.named_mount("a").unwrap();
-        assert_eq!(source.find().await.err(), Some(DatabaseError::NotFound));
+        let source = follower.named_mounts().unwrap();
+        assert_eq!(source.find("a").await.err(), Some(DatabaseError::NotFound));
         nodes[0].catalog().rename("b", "a").await.unwrap();
         client.commit(&open, new_key()).await.unwrap_err();
         service.stopped().await;

@@ -1,0 +1,150 @@
+//! Wrappers of the C library's functions that delete and rename files, for mounted directories.
+//!
+//! A wrapper can run in a signal handler or after `fork()`. It therefore neither allocates nor
+//! locks, unless the file's directory is mounted.
+
+use std::ffi::{CStr, OsStr, c_int, c_uint};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::ptr;
+use std::sync::atomic::AtomicPtr;
+use std::sync::atomic::Ordering::Relaxed;
+
+use sqlrep_pages_wire::directory::MARKER;
+
+use super::types::Text;
+use super::{IS_IN_EXTENSION, catching, os, preload};
+use crate::error::{Error, Result};
+use crate::{removal, warnings};
+
+const AT_FDCWD: c_int = -100;
+const RENAME_NOREPLACE: c_uint = 1;
+const PATH_BYTES_MAX: usize = 4096;
+const EPERM: c_int = 1;
+const EIO: c_int = 5;
+
+unsafe extern "C" {
+    safe fn __errno_location() -> *mut c_int;
+    fn faccessat(directory: c_int, path: Text, mode: c_int, flags: c_int) -> c_int;
+}
+
+/// A path, and the descriptor of the directory that it is relative to.
+#[derive(Clone, Copy)]
+struct Place<'a>(c_int, &'a [u8]);
+
+impl Place<'_> {
+    /// # Safety
+    ///
+    /// `path` must be null, or a C string that outlives the result.
+    unsafe fn new(directory: c_int, path: Text) -> Self {
+        // SAFETY: Guaranteed by the caller.
+        let path = (!path.is_null()).then(|| unsafe { CStr::from_ptr(path) });
+        Self(directory, path.map_or(&[], CStr::to_bytes))
+    }
+
+    fn split(&self) -> (&[u8], &[u8]) {
+        let slash = self.1.iter().rposition(|byte| *byte == b'/');
+        self.1.split_at(slash.map_or(0, |at| at + 1))
+    }
+
+    fn is_in_mounted_directory(self) -> bool {
+        let (mut marker, (directory, _)) = ([0_u8; PATH_BYTES_MAX], self.split());
+        let length = directory.len() + MARKER.len();
+        length < PATH_BYTES_MAX && {
+            marker[..directory.len()].copy_from_slice(directory);
+            marker[directory.len()..length].copy_from_slice(MARKER.as_bytes());
+            // SAFETY: The buffer ends with a zero byte.
+            unsafe { faccessat(self.0, marker.as_ptr().cast(), 0, 0) == 0 }
+        }
+    }
+
+    /// Returns the path with a canonical directory, if that directory exists.
+    fn resolve(self) -> PathBuf {
+        let base = match self.0 {
+            AT_FDCWD => PathBuf::from("."),
+            descriptor => format!("/proc/self/fd/{descriptor}").into(),
+        };
+        let (directory, name) = self.split();
+        let directory = base.join(OsStr::from_bytes(directory));
+        let directory = directory.canonicalize().unwrap_or(directory);
+        directory.join(OsStr::from_bytes(name))
+    }
+}
+
+/// Runs `change` if one of `places` may be a database. Returns the wrapper's result, or `None` if
+/// the C library must handle the call.
+fn intercept(places: &[Place<'_>], change: impl FnOnce() -> Result<bool>) -> Option<c_int> {
+    // SAFETY: The pointer is valid in this thread.
+    let before = unsafe { __errno_location().read() };
+    let is_concerned = places.iter().any(|place| place.is_in_mounted_directory())
+        && !IS_IN_EXTENSION.get()
+        // A node removes placeholders itself.
+        && !std::env::current_exe().is_ok_and(|program| program.ends_with("sqlrep"));
+    let panicked = || Err(Error::Unavailable("internal error".into()));
+    let (result, errno) = match is_concerned.then(|| catching(panicked(), change)) {
+        None | Some(Ok(false)) => (None, before),
+        Some(Ok(true)) => (Some(0), before),
+        Some(Err(error)) => {
+            let path = Path::new(OsStr::from_bytes(places[0].1)).display();
+            catching((), || warnings::print(&format!("{path}: {error}")));
+            let is_rejected = matches!(error, Error::Rejected(_));
+            (Some(-1), if is_rejected { EPERM } else { EIO })
+        }
+    };
+    // SAFETY: As above.
+    unsafe { __errno_location().write(errno) };
+    result
+}
+
+fn on_unlink(place: Place<'_>) -> Option<c_int> {
+    intercept(&[place], || removal::delete(&place.resolve()))
+}
+
+/// Placeholders that other flags exchange are rejected as copies.
+fn on_rename(from: Place<'_>, to: Place<'_>, flags: c_uint) -> Option<c_int> {
+    let rename = || removal::rename(&from.resolve(), &to.resolve(), flags == 0);
+    (flags <= RENAME_NOREPLACE).then(|| intercept(&[from, to], rename))?
+}
+
+/// Defines a wrapper that calls the real function unless `$handled` has a result.
+macro_rules! wrapper {
+    ($(#[$attribute:meta])* $name:ident($($argument:ident: $type:ty),*) => $handled:expr) => {
+        $(#[$attribute])*
+        #[cfg_attr(shared_library, unsafe(no_mangle))]
+        unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
+            static REAL: AtomicPtr<std::ffi::c_void> = AtomicPtr::new(ptr::null_mut());
+            #[cfg_attr(shared_library, used, unsafe(link_section = ".init_array"))]
+            static CONSTRUCTOR: extern "C" fn() = resolve;
+            extern "C" fn resolve() {
+                let name = concat!(stringify!($name), "\0");
+                // SAFETY: The name is a C string.
+                REAL.store(unsafe { preload::next_function(name.as_ptr().cast()) }, Relaxed);
+            }
+            // The constructor of another library can run first.
+            if REAL.load(Relaxed).is_null() {
+                resolve();
+            }
+            // SAFETY: The paths are the application's C strings.
+            if let Some(result) = unsafe { $handled } {
+                return result;
+            }
+            type Real = unsafe extern "C" fn($($type),*) -> c_int;
+            // SAFETY: The C library has this function, with this type.
+            let real = unsafe { os::function_at::<Real>(REAL.load(Relaxed)) };
+            // SAFETY: The arguments are the application's own.
+            unsafe { real($($argument),*) }
+        }
+    };
+}
+
+wrapper!(unlink(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
+wrapper!(remove(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
+wrapper!(unlinkat(at: c_int, path: Text, flags: c_int) =>
+    (flags == 0).then(|| on_unlink(Place::new(at, path))).flatten());
+wrapper!(rename(from: Text, to: Text) =>
+    on_rename(Place::new(AT_FDCWD, from), Place::new(AT_FDCWD, to), 0));
+wrapper!(renameat(from_at: c_int, from: Text, to_at: c_int, to: Text) =>
+    on_rename(Place::new(from_at, from), Place::new(to_at, to), 0));
+wrapper!(#[cfg(target_env = "gnu")]
+    renameat2(from_at: c_int, from: Text, to_at: c_int, to: Text, flags: c_uint) =>
+    on_rename(Place::new(from_at, from), Place::new(to_at, to), flags));
