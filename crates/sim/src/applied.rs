@@ -1,12 +1,14 @@
 //! Records every state that a node applies, so that a restore can be compared with them.
 //!
-//! Only the apply worker changes the committed state, and nothing else runs during its turn. A
-//! sample after each turn therefore covers every state that a backup can read.
+//! Only the apply worker and the lookahead change the committed state, and nothing else runs during
+//! their turns. A sample after each turn therefore covers every state that a backup can read.
 
 use crate::world::World;
 use sqlrep_env::{Executor, Turn, Wake, Worker};
 use sqlrep_service::Admin;
 use std::sync::{Arc, OnceLock, Weak};
+
+pub(crate) const EARLY_TURNS: &str = "turns of the lookahead";
 
 /// Samples the state of one process.
 pub(crate) struct Sampler {
@@ -42,7 +44,7 @@ impl Sampler {
     }
 }
 
-/// An executor that takes a sample after each turn of the apply worker.
+/// An executor that takes a sample after each turn that may apply an entry.
 pub(crate) struct SamplingExecutor<E> {
     pub(crate) inner: E,
     pub(crate) sampler: Arc<Sampler>,
@@ -50,16 +52,23 @@ pub(crate) struct SamplingExecutor<E> {
 
 impl<E: Executor> Executor for SamplingExecutor<E> {
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake> {
-        if name != "apply" {
+        if !matches!(name, "apply" | "lookahead") {
             return self.inner.start(name, worker);
         }
         let sampler = self.sampler.clone();
-        self.inner
-            .start(name, Box::new(Sampled { worker, sampler }))
+        self.inner.start(
+            name,
+            Box::new(Sampled {
+                name,
+                worker,
+                sampler,
+            }),
+        )
     }
 }
 
 struct Sampled {
+    name: &'static str,
     worker: Box<dyn Worker>,
     sampler: Arc<Sampler>,
 }
@@ -68,6 +77,9 @@ impl Worker for Sampled {
     fn turn(&mut self) -> Turn {
         let turn = self.worker.turn();
         self.sampler.sample();
+        if self.name == "lookahead" {
+            self.sampler.world.count(EARLY_TURNS);
+        }
         turn
     }
 }

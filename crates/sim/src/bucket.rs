@@ -34,9 +34,15 @@ struct Object {
 /// The contents of the store. Its [`Store`] implementation is a read-only view without faults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
-    files: BTreeMap<FileId, Object>,
-    notes: BTreeMap<String, Bytes>,
+    files: BTreeMap<Key, Object>,
+    notes: BTreeMap<(Path, String), Bytes>,
+    /// The backup that this view shows.
+    path: Path,
 }
+
+/// The path of a backup in the store. It is empty for the default database.
+type Path = Arc<str>;
+type Key = (Path, FileId);
 
 #[derive(Default)]
 struct State {
@@ -48,7 +54,7 @@ struct State {
     unreliable_until: Duration,
     slow_until: Duration,
     /// Uploads that are still in flight after their sender timed out, each with its arrival time.
-    late: Vec<(Duration, FileId, Object)>,
+    late: Vec<(Duration, Key, Object)>,
     damaged: bool,
 }
 
@@ -76,7 +82,11 @@ impl Bucket {
     /// Returns the store as `node` sees it.
     pub(crate) fn connect(&self, node: u64) -> Arc<dyn Store> {
         let bucket = self.clone();
-        Arc::new(Connection { bucket, node })
+        Arc::new(Connection {
+            bucket,
+            node,
+            path: Path::default(),
+        })
     }
 
     pub(crate) fn contents(&self) -> Contents {
@@ -109,12 +119,13 @@ impl Bucket {
         self.state().slow_until = until;
     }
 
-    /// Truncates the newest file, or deletes all snapshots or all files. Returns a description of
-    /// the damage, or `None` if the store is empty.
+    /// Truncates the newest file of the default database, or deletes all its snapshots or all its
+    /// files. Returns a description of the damage, or `None` if it has no file.
     pub(crate) fn damage(&self) -> Option<String> {
         let mut state = self.state();
         let files = &mut state.contents.files;
-        let (id, newest) = files.iter_mut().max_by_key(|(id, _)| id.max)?;
+        let own = files.iter_mut().filter(|((path, _), _)| path.is_empty());
+        let ((_, id), newest) = own.max_by_key(|((_, id), _)| id.max)?;
         let what = match self.random.below(3) {
             0 => {
                 let length = *self.random.pick(&[0, newest.bytes.len() / 2]);
@@ -122,11 +133,11 @@ impl Bucket {
                 format!("{id} is truncated to {length} bytes")
             }
             1 => {
-                files.retain(|id, _| id.level != Level::SNAPSHOTS);
+                files.retain(|(path, id), _| !path.is_empty() || id.level != Level::SNAPSHOTS);
                 "all snapshots are deleted".to_owned()
             }
             _ => {
-                files.clear();
+                files.retain(|(path, _), _| !path.is_empty());
                 "all files are deleted".to_owned()
             }
         };
@@ -156,15 +167,15 @@ impl Bucket {
     }
 
     /// Stores a file. Returns false if it already exists.
-    fn create(&self, sender: &str, id: FileId, object: Object) -> bool {
-        let mut state = self.state();
-        let is_new = !state.contents.files.contains_key(&id);
+    fn create(&self, sender: &str, key: Key, object: Object) -> bool {
+        let (mut state, (path, id)) = (self.state(), key.clone());
+        let is_new = !state.contents.files.contains_key(&key);
         if is_new {
             let length = object.bytes.len();
-            state.contents.files.insert(id, object);
+            state.contents.files.insert(key, object);
             state.version += 1;
             self.world
-                .note(format_args!("{sender} stores {id}, {length} bytes"));
+                .note(format_args!("{sender} stores {path}/{id}, {length} bytes"));
         }
         is_new
     }
@@ -193,9 +204,12 @@ fn error(what: impl ToString) -> BackupError {
 }
 
 impl Contents {
-    fn files_of(&self, level: Level) -> Vec<StoredFile> {
-        let files = self.files.iter().filter(|(id, _)| id.level == level);
-        let stored = |(id, object): (&FileId, &Object)| StoredFile {
+    fn files_of(&self, path: &Path, level: Level) -> Vec<StoredFile> {
+        let files = self
+            .files
+            .iter()
+            .filter(|((of, id), _)| of == path && id.level == level);
+        let stored = |((_, id), object): (&Key, &Object)| StoredFile {
             id: *id,
             bytes: object.bytes.len() as u64,
             unix_ms: object.unix_ms,
@@ -203,8 +217,8 @@ impl Contents {
         files.map(stored).collect()
     }
 
-    fn slice(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        let object = self.files.get(&file);
+    fn slice(&self, path: &Path, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
+        let object = self.files.get(&(path.clone(), file));
         let bytes = &object
             .ok_or_else(|| error(format_args!("{file} not found")))?
             .bytes;
@@ -219,12 +233,20 @@ impl Store for Contents {
         NAME.to_owned()
     }
 
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        let path = path.into();
+        Some(Arc::new(Self {
+            path,
+            ..self.clone()
+        }))
+    }
+
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        Ok(self.files_of(level))
+        Ok(self.files_of(&self.path, level))
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
-        self.slice(file, range)
+        self.slice(&self.path, file, range)
     }
 
     async fn put(&self, _: FileId, _: i64, _: Content) -> Result<bool, BackupError> {
@@ -236,7 +258,10 @@ impl Store for Contents {
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        Ok(self.notes.get(name).cloned())
+        Ok(self
+            .notes
+            .get(&(self.path.clone(), name.to_owned()))
+            .cloned())
     }
 
     async fn set_note(&self, _: &str, _: Option<Bytes>) -> Result<(), BackupError> {
@@ -248,6 +273,7 @@ impl Store for Contents {
 struct Connection {
     bucket: Bucket,
     node: u64,
+    path: Path,
 }
 
 impl fmt::Debug for Connection {
@@ -290,14 +316,19 @@ impl Store for Connection {
         true
     }
 
+    fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
+        let (bucket, node, path) = (self.bucket.clone(), self.node, path.into());
+        Some(Arc::new(Self { bucket, node, path }))
+    }
+
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
-        self.request(|bucket| bucket.state().contents.files_of(level))
+        self.request(|bucket| bucket.state().contents.files_of(&self.path, level))
             .await
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
         self.try_pass(FAILED_REQUEST)?;
-        self.bucket.state().contents.slice(file, range)
+        self.bucket.state().contents.slice(&self.path, file, range)
     }
 
     async fn put(
@@ -312,6 +343,7 @@ impl Store for Connection {
         }
         let bytes = bytes.into();
         let (bucket, object) = (&self.bucket, Object { bytes, unix_ms });
+        let file = (self.path.clone(), file);
         // Uploads are a small fraction of all requests, so they need a higher fault probability.
         if bucket.misbehaves(40) {
             let arrival = bucket.world.now() + bucket.random.millis(50, 3_000);
@@ -325,26 +357,35 @@ impl Store for Connection {
     async fn delete(&self, file: FileId) -> Result<(), BackupError> {
         self.request(|bucket| {
             let mut state = bucket.state();
-            if state.contents.files.remove(&file).is_some() {
+            if state
+                .contents
+                .files
+                .remove(&(self.path.clone(), file))
+                .is_some()
+            {
                 state.version += 1;
                 let node = name(self.node);
-                bucket.world.note(format_args!("{node} deletes {file}"));
+                bucket
+                    .world
+                    .note(format_args!("{node} deletes {}/{file}", self.path));
             }
         })
         .await
     }
 
     async fn note(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
-        self.request(|bucket| bucket.state().contents.notes.get(name).cloned())
+        let key = (self.path.clone(), name.to_owned());
+        self.request(|bucket| bucket.state().contents.notes.get(&key).cloned())
             .await
     }
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
         self.request(|bucket| {
             let notes = &mut bucket.state().contents.notes;
+            let key = (self.path.clone(), name.to_owned());
             match text {
-                Some(text) => notes.insert(name.to_owned(), text),
-                None => notes.remove(name),
+                Some(text) => notes.insert(key, text),
+                None => notes.remove(&key),
             };
         })
         .await

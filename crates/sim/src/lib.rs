@@ -32,7 +32,8 @@
 //!
 //! Each seed selects its own subset of fault kinds and its own limits. These are often very small,
 //! such as tiny log segments, small pages and a checkpoint every few entries. Some seeds also
-//! demote, promote and remove a member, or give each node another profile and priority.
+//! demote, promote and remove a member, or give each node another profile and priority. Others
+//! have three databases, each with its own clients and checks, and fork and delete further ones.
 //!
 //! # Checks
 //!
@@ -75,6 +76,7 @@ mod simulation;
 mod sockets;
 mod succession;
 mod time;
+mod workload;
 mod world;
 
 #[allow(deprecated, reason = "keeps the old names available")]
@@ -108,5 +110,7 @@ pub const FEATURES: &[&[&str]] = &[
     &check::restores::COUNTERS,
     &succession::COUNTERS,
     &check::feed::COUNTERS,
+    &client::forks::COUNTERS,
+    &[applied::EARLY_TURNS],
     &[check::journal::DURABLE_RESTORES],
 ];

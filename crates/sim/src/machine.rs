@@ -8,25 +8,23 @@
 use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
 use crate::check::feed::FeedConfig;
-use crate::client;
-use crate::client::journal::{self, JournalClient};
-use crate::client::leases::Shared;
+use crate::client::journal;
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
 use crate::sockets::SimulatedSockets;
 use crate::time::NodeClock;
-use crate::world::World;
+use crate::world::{DATABASES, World};
 use sqlrep_backup::Levels;
 use sqlrep_core::NodeId;
 use sqlrep_core::memory::RuntimeTimer;
 use sqlrep_disk::{Disk, Loss, SimulatedDisk};
 use sqlrep_env::{Env, SimulatedEntropy, SimulatedExecutor};
 use sqlrep_node::{
-    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions,
-    PageServiceOptions, Platform, Profile,
+    CheckpointPolicy, ContinuousBackup, Mode, Net, Node, NodeError, NodeOptions, Platform, Profile,
 };
 use sqlrep_service::{Admin, Role, Status};
 use sqlrep_sql::Rules;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -39,9 +37,6 @@ pub(crate) const NODES: u64 = 3;
 
 /// The counter names for completed changes of the membership.
 pub(crate) const CHANGES: [&str; 3] = ["promotions", "demotions", "removals"];
-
-/// Number of clients on each machine.
-const CLIENTS: u64 = 2;
 
 /// Interval at which a node's status is sampled.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
@@ -75,9 +70,19 @@ struct State {
     corrupt_generation: Option<u64>,
     /// The number of the last boot in which the node reported that it was quarantined.
     quarantined_in_boot: u64,
-    served: bool,
-    read: bool,
-    journal_read: bool,
+    /// The milestones that have been reached, each with its database.
+    reached: BTreeSet<(Milestone, usize)>,
+}
+
+/// What the clients of a database have achieved on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Milestone {
+    /// A write and a linearizable read since the faults ended.
+    Served,
+    /// The final reads.
+    Read,
+    /// The final writes and the final read of the journal.
+    JournalRead,
 }
 
 /// A copy of a data directory.
@@ -145,6 +150,8 @@ pub(crate) struct SimulationConfig {
     pub(crate) leases: bool,
     /// Whether each machine has its own profile and leader priority.
     pub(crate) is_mixed: bool,
+    /// Number of databases, including the default one.
+    pub(crate) databases: usize,
 }
 
 impl SimulationConfig {
@@ -191,6 +198,10 @@ impl SimulationConfig {
             feed: (!is_upgraded && seed % 3 != 2).then(|| FeedConfig::generate(seed, file_loads)),
             leases: Random::new(seed, "leases").chance(75),
             is_mixed: Random::new(seed, "mixed").chance(30),
+            databases: match !is_upgraded && matches!(seed % 11, 2 | 4 | 8 | 9) {
+                true => DATABASES.len(),
+                false => 1,
+            },
         }
     }
 }
@@ -260,9 +271,7 @@ impl Machine {
                 disk_failed: false,
                 corrupt_generation: None,
                 quarantined_in_boot: 0,
-                served: false,
-                read: false,
-                journal_read: false,
+                reached: BTreeSet::new(),
             })),
         }
     }
@@ -327,31 +336,14 @@ impl Machine {
         self.state().status.clone()
     }
 
-    /// Returns whether the node has served a write and a linearizable read since the faults ended.
-    pub(crate) fn served(&self) -> bool {
-        self.state().served
+    /// Returns whether the clients of all databases have reached `milestone` on this node.
+    pub(crate) fn has_reached(&self, milestone: Milestone) -> bool {
+        let reached = &self.state().reached;
+        (0..self.shape.databases).all(|database| reached.contains(&(milestone, database)))
     }
 
-    pub(crate) fn set_served(&self) {
-        self.state().served = true;
-    }
-
-    /// Returns whether the final reads on this node have completed.
-    pub(crate) fn read(&self) -> bool {
-        self.state().read
-    }
-
-    pub(crate) fn set_read(&self) {
-        self.state().read = true;
-    }
-
-    /// Returns whether the journal client has finished its final writes and its final read.
-    pub(crate) fn journal_read(&self) -> bool {
-        self.state().journal_read
-    }
-
-    pub(crate) fn set_journal_read(&self) {
-        self.state().journal_read = true;
+    pub(crate) fn reach(&self, milestone: Milestone, world: &World) {
+        self.state().reached.insert((milestone, world.database));
     }
 
     /// Returns the rate of the clock for leases in percent. Two machines differ by up to 10%.
@@ -362,7 +354,13 @@ impl Machine {
     fn env(&self, boot: u64, sampler: Arc<Sampler>) -> Env {
         let timer = RuntimeTimer::begin();
         let (slow, sync_us) = (self.slow_us.clone(), self.shape.sync_us);
+        let (turns, has_long_entries) = (AtomicU64::new(0), self.shape.databases > 1);
+        let is_long = move |every| {
+            has_long_entries && turns.fetch_add(1, Ordering::Relaxed).is_multiple_of(every)
+        };
         let cost = move |worker| match worker {
+            "apply" if is_long(43) => Duration::from_millis(150),
+            "lookahead" if is_long(7) => Duration::from_millis(70),
             "log-writer" | "checkpoint" => {
                 Duration::from_micros(sync_us + slow.load(Ordering::Relaxed))
             }
@@ -414,6 +412,9 @@ impl Machine {
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();
+        if self.shape.databases > 1 {
+            (options.cluster_settings).insert("databases".to_owned(), "true".to_owned());
+        }
         if let Some(limit) = self.shape.statements_max {
             let settings = &mut options.cluster_settings;
             settings.insert("statements_max".to_owned(), limit.to_string());
@@ -545,32 +546,8 @@ impl Machine {
 
     async fn serve(&self, node: Node, boot: u64) {
         let mut tasks = JoinSet::new();
-        let clients = if self.shape.file_loads { 0 } else { CLIENTS };
-        for number in 0..clients {
-            let client = client::Client::new(&self.world, self, &node, boot, number);
-            tasks.spawn(client.run());
-        }
-        if clients > 0 && self.shape.mode == Mode::Page {
-            let mut options = PageServiceOptions::default();
-            options.writer_timeout = client::pages::WRITER_TIMEOUT;
-            let shared = self.shape.leases.then(|| Shared::attach(&mut options));
-            let service = node.page_service(options).expect("the mode is page mode");
-            if let Some(shared) = shared {
-                let client = client::Client::new(&self.world, self, &node, boot, CLIENTS + 3);
-                tasks.spawn(client.read_under_leases(service.clone(), shared));
-            }
-            let client = client::Client::new(&self.world, self, &node, boot, clients);
-            tasks.spawn(client.run_on_pages(service));
-        }
-        if let Some(feed) = self.shape.feed {
-            let client = |number| client::Client::new(&self.world, self, &node, boot, number);
-            tasks.spawn(client(CLIENTS + 1).consume(node.admin(), feed));
-            if clients > 0 {
-                tasks.spawn(client(CLIENTS + 2).run_transactions());
-            }
-        }
         let api = journal::api(&self.world, self, &node, boot);
-        tasks.spawn(JournalClient::new(&self.world, self, &node, api.clone(), boot).run());
+        crate::workload::spawn(&mut tasks, (&self.world, self, boot), &node, &api);
         let mut commands = self.commands.subscribe();
         loop {
             tokio::select! {

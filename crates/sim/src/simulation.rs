@@ -8,11 +8,12 @@ use crate::bucket::Bucket;
 use crate::check;
 use crate::check::restores::Restores;
 use crate::faults::Faults;
-use crate::machine::{Machine, NODES, Phase, ProcessCommand, SimulationConfig, name};
+use crate::machine::{Machine, Milestone, NODES, Phase, ProcessCommand, SimulationConfig, name};
 use crate::random::Random;
 use crate::scratch::host_directory;
 use crate::world::{Stage, World};
 use sqlrep_disk::Loss;
+use sqlrep_node::Mode;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use turmoil::Sim;
@@ -53,6 +54,9 @@ pub struct Report {
 pub fn run(seed: u64) -> Report {
     let world = World::new(seed);
     let shape = SimulationConfig::generate(seed);
+    if shape.databases > 1 && shape.mode == Mode::Statement {
+        world.expect_lookahead();
+    }
     let (bucket, host) = (Bucket::new(&world), host_directory());
     let machines: Vec<Machine> = (1..=NODES)
         .map(|number| Machine::new(number, &world, &shape, &bucket, host.path()))
@@ -71,7 +75,7 @@ pub fn run(seed: u64) -> Report {
     }
     let mut simulation = Simulation {
         faults: Faults::new(&world, &machines, &bucket),
-        restores: Restores::new(&world, &bucket, host.path()),
+        restores: Restores::new(&world, &bucket, host.path()).of(shape.databases),
         shape,
         world,
         machines,
@@ -115,7 +119,7 @@ impl Simulation {
         self.faults.heal(&mut self.sim);
         self.world.begin(Stage::Healed);
         let served = |simulation: &Self| {
-            simulation.shape.file_loads || simulation.machines.iter().all(Machine::served)
+            simulation.shape.file_loads || simulation.has_reached(Milestone::Served)
         };
         if !self.until(HEALED_MAX, served) {
             return self.report_unrecovered_nodes();
@@ -124,14 +128,13 @@ impl Simulation {
         self.until(HEALED_MAX, |simulation| simulation.world.now() >= calm);
         self.world.begin(Stage::Quiet);
         let read = |simulation: &Self| {
-            simulation.shape.file_loads || simulation.machines.iter().all(Machine::read)
+            simulation.shape.file_loads || simulation.has_reached(Milestone::Read)
         };
         if !self.until(QUIET_MAX, read) {
             self.world
                 .problem("a node did not complete the final reads in time");
         }
-        let journal_read =
-            |simulation: &Self| simulation.machines.iter().all(Machine::journal_read);
+        let journal_read = |simulation: &Self| simulation.has_reached(Milestone::JournalRead);
         if !self.until(HEALED_MAX, journal_read) {
             self.world.problem(
                 "a node did not complete the final queued write, durable write and journal \
@@ -153,6 +156,15 @@ impl Simulation {
         check::all(&self.world, &self.machines);
     }
 
+    fn has_reached(&self, milestone: Milestone) -> bool {
+        self.machines.iter().all(|it| it.has_reached(milestone))
+    }
+
+    fn unfinished_consumers(&self) -> Vec<String> {
+        let worlds = self.world.databases(self.shape.databases);
+        worlds.flat_map(|world| world.feed().unfinished()).collect()
+    }
+
     fn tick(&mut self) {
         let stepped = self.sim.step();
         self.world.set_now(self.sim.elapsed());
@@ -166,10 +178,12 @@ impl Simulation {
     /// Waits until every consumer has reproduced the final state, and every node has served its
     /// whole backlog.
     fn await_consumers(&mut self) {
-        self.world.feed().begin_audit(self.world.now());
-        let is_done = |simulation: &Self| simulation.world.feed().unfinished().is_empty();
+        for world in self.world.databases(self.shape.databases) {
+            world.feed().begin_audit(self.world.now());
+        }
+        let is_done = |simulation: &Self| simulation.unfinished_consumers().is_empty();
         if !self.until(HEALED_MAX, is_done) {
-            let unfinished = self.world.feed().unfinished();
+            let unfinished = self.unfinished_consumers();
             self.world.problem(format_args!(
                 "the change feed was not read to its end within {HEALED_MAX:?}: {unfinished:?}"
             ));
@@ -205,7 +219,11 @@ impl Simulation {
     }
 
     fn report_unrecovered_nodes(&self) {
-        for machine in self.machines.iter().filter(|machine| !machine.served()) {
+        for machine in self
+            .machines
+            .iter()
+            .filter(|machine| !machine.has_reached(Milestone::Served))
+        {
             let log = machine
                 .status()
                 .map(|status| (status.role, status.term, status.log));

@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// The names of the databases. Most simulations use only the first.
+pub(crate) const DATABASES: [&str; 3] = ["default", "a", "b"];
+
 /// The stage of a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -32,10 +35,10 @@ pub(crate) enum Lineage {
 
 /// The recorded state of the cluster at the time its data directories were copied.
 pub(crate) struct SavedWorld {
-    calls: usize,
     leaders: BTreeMap<u64, u64>,
     checksums: BTreeMap<u64, (u64, u64)>,
-    feed: Box<Ledger>,
+    /// The length of the history, and the feed, of each database.
+    databases: Vec<(usize, Ledger)>,
 }
 
 struct State {
@@ -50,28 +53,36 @@ struct State {
     leaders: BTreeMap<u64, u64>,
     /// For each applied index, the database checksum and the node that first reported it.
     checksums: BTreeMap<u64, (u64, u64)>,
-    /// Sessions that are waiting for another client to continue them.
-    lent: VecDeque<SharedSession>,
+    /// Sessions of each database that are waiting for another client to continue them.
+    lent: [VecDeque<SharedSession>; DATABASES.len()],
+    /// Whether a node's default database can be ahead of its applied index.
+    has_lookahead: bool,
     /// Checksums of the states from before a rewind.
     abandoned: BTreeSet<u64>,
     load_began: bool,
 }
 
-/// A handle to the shared state of a simulation.
+/// A handle to the shared state of a simulation, and to the history of one database.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) history: History,
+    /// An index of [`DATABASES`].
+    pub(crate) database: usize,
+    histories: [History; DATABASES.len()],
     state: Arc<Mutex<State>>,
     values: Arc<AtomicU64>,
-    feed: Arc<Mutex<Ledger>>,
+    feeds: Arc<[Mutex<Ledger>; DATABASES.len()]>,
 }
 
 impl World {
     pub(crate) fn new(seed: u64) -> Self {
+        let histories: [History; DATABASES.len()] = Default::default();
         Self {
             seed,
-            history: History::default(),
+            history: histories[0].clone(),
+            database: 0,
+            histories,
             state: Arc::new(Mutex::new(State {
                 stage: Stage::Faults,
                 now: Duration::ZERO,
@@ -81,13 +92,31 @@ impl World {
                 formed: false,
                 leaders: BTreeMap::new(),
                 checksums: BTreeMap::new(),
-                lent: VecDeque::new(),
+                lent: Default::default(),
+                has_lookahead: false,
                 abandoned: BTreeSet::new(),
                 load_began: false,
             })),
             values: Arc::default(),
-            feed: Arc::default(),
+            feeds: Arc::default(),
         }
+    }
+
+    /// Returns the handles of the first `count` databases.
+    pub(crate) fn databases(&self, count: usize) -> impl Iterator<Item = Self> {
+        (0..count).map(|database| Self {
+            history: self.histories[database].clone(),
+            database,
+            ..self.clone()
+        })
+    }
+
+    pub(crate) const fn name(&self) -> &'static str {
+        DATABASES[self.database]
+    }
+
+    pub(crate) fn expect_lookahead(&self) {
+        self.state().has_lookahead = true;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -96,7 +125,9 @@ impl World {
 
     /// Returns what the consumers of the change feed have seen.
     pub(crate) fn feed(&self) -> MutexGuard<'_, Ledger> {
-        self.feed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.feeds[self.database]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the simulated time: the exact time inside a node, and the time of the current tick
@@ -135,12 +166,12 @@ impl World {
 
     /// Offers a session to the next client that is ready for one.
     pub(crate) fn lend(&self, session: SharedSession) {
-        self.state().lent.push_back(session);
+        self.state().lent[self.database].push_back(session);
     }
 
     /// Takes a session that another client has offered.
     pub(crate) fn borrow(&self) -> Option<SharedSession> {
-        self.state().lent.pop_front()
+        self.state().lent[self.database].pop_front()
     }
 
     /// Adds a line to the trace.
@@ -152,7 +183,10 @@ impl World {
 
     /// Records a violated guarantee.
     pub(crate) fn problem(&self, what: impl Display) {
-        let what = what.to_string();
+        let what = match self.database {
+            0 => what.to_string(),
+            _ => format!("database {}: {what}", self.name()),
+        };
         self.note(format_args!("PROBLEM {what}"));
         self.state().problems.push(what);
     }
@@ -178,8 +212,14 @@ impl World {
         leaders.values().min() != leaders.values().max()
     }
 
-    /// Records a node's checksum at an index, and checks that all nodes agree.
+    /// Records a node's checksum at an index, and checks that all nodes agree. With the lookahead,
+    /// the index is unknown, and the comparison is left to the nodes and to the final checks.
     pub(crate) fn checksum(&self, node: u64, index: u64, checksum: u64) {
+        let index = if self.state().has_lookahead {
+            checksum
+        } else {
+            index
+        };
         let known = *self
             .state()
             .checksums
@@ -206,20 +246,23 @@ impl World {
     }
 
     pub(crate) fn save(&self) -> SavedWorld {
-        let state = self.state();
+        let (state, save) = (self.state(), |it: Self| {
+            (it.history.len(), it.feed().clone())
+        });
         SavedWorld {
-            calls: self.history.len(),
             leaders: state.leaders.clone(),
             checksums: state.checksums.clone(),
-            feed: Box::new(self.feed().clone()),
+            databases: self.databases(DATABASES.len()).map(save).collect(),
         }
     }
 
     /// Forgets the terms and log indexes recorded since `saved`, because the rewound cluster will
     /// use them again.
     pub(crate) fn rewind(&self, saved: SavedWorld) {
-        self.history.rewind(saved.calls);
-        *self.feed() = *saved.feed;
+        for (world, (calls, feed)) in self.databases(DATABASES.len()).zip(saved.databases) {
+            world.history.rewind(calls);
+            *world.feed() = feed;
+        }
         let mut state = self.state();
         state.leaders = saved.leaders;
         let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);

@@ -49,6 +49,15 @@ fn change_feed_reproduces_the_tables_in_page_mode() {
 }
 
 #[test]
+fn every_database_passes_the_checks_in_statement_mode() {
+    let report = sqlrep_sim::run(30);
+    assert_eq!(report.problems, Vec::<String>::new());
+    for counter in ["turns of the lookahead", "forks that were read"] {
+        assert!(report.counts[counter] > 5, "{:?}", report.counts);
+    }
+}
+
+#[test]
 fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;
     for seed in 1..=20 {

@@ -3,9 +3,12 @@
 
 use crate::machine::{Machine, name};
 use crate::world::World;
+use sqlrep_core::DatabaseId;
 use sqlrep_disk::{Disk, SimulatedDisk};
-use sqlrep_store::{Options, Store};
+use sqlrep_store::{Options, PageNumber, PinKind, Store};
 use sqlrep_vfs::rusqlite::{self, Connection};
+use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 
 /// Name of the counter for nodes that have installed a snapshot or a loaded database.
@@ -41,7 +44,9 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
             world.count(FROM_SNAPSHOT);
         }
         let (other, first) = &found[0];
-        if base.position == first.position && base.bytes != first.bytes {
+        if base.position == first.position
+            && (&base.bytes, &base.further) != (&first.bytes, &first.further)
+        {
             world.problem(format_args!("the files of nodes {node} and {other} differ"));
         }
     }
@@ -53,6 +58,8 @@ struct Base {
     position: String,
     index: u64,
     bytes: Vec<u8>,
+    /// The further databases that have pages, by their IDs.
+    further: BTreeMap<u64, Vec<u8>>,
 }
 
 /// A description of corrupt files. The generation is 0 if the store could not be opened.
@@ -62,7 +69,10 @@ struct Corruption {
 }
 
 /// Returns the log index and the database of a running node's last checkpoint.
-pub(crate) fn read_checkpoint(machine: &Machine) -> Result<(u64, Connection), String> {
+pub(crate) fn read_checkpoint(
+    machine: &Machine,
+    id: DatabaseId,
+) -> Result<(u64, Connection), String> {
     // Opening a store modifies its files, and calls on the node's disk would use up its faults.
     let (disk, copy) = (machine.disk(), SimulatedDisk::new(0));
     for path in disk
@@ -77,7 +87,11 @@ pub(crate) fn read_checkpoint(machine: &Machine) -> Result<(u64, Connection), St
         copy.write_file(path, &disk.read_file(path).unwrap_or_default());
     }
     let base = base(&copy).map_err(|corruption| corruption.what)?;
-    let sqlite = open_checked(&base.bytes).map_err(|error| error.to_string())?;
+    let bytes = match id {
+        DatabaseId::DEFAULT => &base.bytes,
+        _ => base.further.get(&id.0).ok_or("the database is empty")?,
+    };
+    let sqlite = open_checked(bytes).map_err(|error| error.to_string())?;
     Ok((base.index, sqlite))
 }
 
@@ -107,7 +121,25 @@ fn of_store(disk: &SimulatedDisk, store: &Store) -> Result<Base, String> {
             .position
             .map_or(0, |position| position.index),
         bytes,
+        further: further_files(store).map_err(|error| error.to_string())?,
     })
+}
+
+fn further_files(store: &Store) -> Result<BTreeMap<u64, Vec<u8>>, Box<dyn Error>> {
+    let (pins, mut files) = (store.pin_all(PinKind::Backup).1, BTreeMap::new());
+    let page_bytes = store.page_size().bytes() as usize;
+    for (id, state) in pins.after(None).filter(|(_, state)| state.pages.0 > 0) {
+        let (pin, mut bytes) = (pins.pin(id)?, vec![0; state.pages.0 as usize * page_bytes]);
+        for (page, image) in (1..)
+            .map_while(PageNumber::new)
+            .zip(bytes.chunks_mut(page_bytes))
+        {
+            pin.read(page, 0, image)?;
+        }
+        open_checked(&bytes)?;
+        files.insert(id, bytes);
+    }
+    Ok(files)
 }
 
 fn main_file(disk: &SimulatedDisk, generation: u64) -> Result<Vec<u8>, String> {

@@ -23,6 +23,13 @@ const ACKNOWLEDGED_MIN: usize = 20;
 
 /// Checks the history and the disks.
 pub(crate) fn all(world: &World, machines: &[Machine]) {
+    files::check(world, machines);
+    for world in world.databases(machines[0].shape.databases) {
+        check_history(&world, machines);
+    }
+}
+
+fn check_history(world: &World, machines: &[Machine]) {
     let mut calls = world.history.read();
     calls.retain(|call| call.done() && call.operation != Operation::Journal(JournalOp::Restore));
     let is_journal = |call: &&Call| matches!(call.operation, Operation::Journal(_));
@@ -43,7 +50,6 @@ pub(crate) fn all(world: &World, machines: &[Machine]) {
         counter::check(world, &calls);
         journal::check(world, &calls);
     }
-    files::check(world, machines);
     if let Some(config) = machines[0].shape.feed {
         feed::check(world, config);
     }

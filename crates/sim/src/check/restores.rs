@@ -9,10 +9,13 @@ use crate::client::journal::SELECT;
 use crate::history::{CallResult, JournalOp, Operation};
 use crate::random::Random;
 use crate::world::{Lineage, World};
+use sqlrep_backup::databases::{Manifest, read_manifest};
 use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
+use sqlrep_env::Env;
 use sqlrep_store::{PageNumber, page_hash};
 use sqlrep_vfs::rusqlite::{self, Connection};
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +25,11 @@ const RESTORE: &str = "restores";
 const MERGED: &str = "restores from merged files";
 const OLDER: &str = "restores of an older state";
 const AFTER_REWIND: &str = "restores after a rewind";
+const FURTHER: &str = "restores of further databases";
 const REPAIRED: &str = "damaged backups that were repaired";
 
 /// Names of the counters for each kind of restore that was checked.
-pub(crate) const COUNTERS: [&str; 5] = [RESTORE, MERGED, OLDER, AFTER_REWIND, REPAIRED];
+pub(crate) const COUNTERS: [&str; 6] = [RESTORE, MERGED, OLDER, AFTER_REWIND, REPAIRED, FURTHER];
 
 /// Maximum time between two restores while the backup changes, in milliseconds.
 const INTERVAL_MS: u64 = 800;
@@ -53,6 +57,7 @@ pub(crate) struct Restores {
     /// The checksum of the last restore.
     newest: Option<u64>,
     failed: bool,
+    databases: usize,
 }
 
 impl Restores {
@@ -69,7 +74,13 @@ impl Restores {
             version: 0,
             newest: None,
             failed: false,
+            databases: 1,
         }
+    }
+
+    /// Also checks the further ones among the first `databases`.
+    pub(crate) fn of(self, databases: usize) -> Self {
+        Self { databases, ..self }
     }
 
     /// Checks the backup if it has changed and a check is due.
@@ -99,7 +110,7 @@ impl Restores {
         self.version = self.bucket.version();
         self.newest = None;
         // Report only the first problem, because a broken backup would fail every later check too.
-        if let Err(problem) = self.check_newest()
+        if let Err(problem) = self.check_newest().and_then(|()| self.check_further())
             && !std::mem::replace(&mut self.failed, true)
         {
             self.world.problem(problem);
@@ -113,7 +124,7 @@ impl Restores {
             // Until the backup is repaired, it is acceptable for the restore to fail.
             Err(_) if was_damaged => return Ok(()),
             Err(BackupError::Empty { .. }) => {
-                self.record(Vec::new());
+                record(&self.world, Vec::new());
                 return Ok(());
             }
             Err(error) => return Err(format!("the restore failed: {error}")),
@@ -137,7 +148,7 @@ impl Restores {
         match lineage {
             // Damage to the backup can destroy acknowledged writes, so the journal is not checked.
             _ if was_damaged => {}
-            Lineage::Current => self.record(database.journal),
+            Lineage::Current => record(&self.world, database.journal),
             Lineage::Abandoned if durable_since_rewind => {
                 return Err(format!(
                     "the restore of {txid} is from before the rewind and lacks a durable write"
@@ -161,23 +172,55 @@ impl Restores {
         Ok(())
     }
 
-    fn record(&self, journal: Vec<u64>) {
-        let (history, now) = (&self.world.history, self.world.now());
-        let call = history.begin("a restore", Operation::Journal(JournalOp::Restore), now);
-        history.end(call, now, CallResult::Ids(journal));
+    /// Restores each further database through the manifest.
+    fn check_further(&self) -> Result<(), String> {
+        for world in self.world.databases(self.databases).skip(1) {
+            let failed =
+                |error: &dyn Display| format!("the restore of {} failed: {error}", world.name());
+            let journal = match self.restore_named(world.name()) {
+                Ok(Some(bytes)) => inspect(&bytes).map_err(|error| failed(&error))?.journal,
+                Ok(None) => Vec::new(),
+                Err(error) => return Err(failed(&error)),
+            };
+            world.count(FURTHER);
+            // Until then, the backup may have either timeline.
+            if !world.history.was_rewound() || world.history.has_durable_write_since_rewind() {
+                record(&world, journal);
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_named(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
+        let root = self.bucket.contents();
+        let manifest = (self.runtime).block_on(read_manifest(&root, None, Env::real().clock))?;
+        let mut live = manifest.iter().flat_map(Manifest::live);
+        let Some(row) = live.find(|row| row.name == name) else {
+            return Ok(None);
+        };
+        let found = self.runtime.block_on(row.plan(&root, Goal::Newest))?;
+        found
+            .map(|(store, plan)| self.download(store, plan))
+            .transpose()
     }
 
     fn restore(&self, goal: Goal) -> Result<(Plan, Vec<u8>), BackupError> {
         let store: Arc<dyn Store> = Arc::new(self.bucket.contents());
-        let plan = self.runtime.block_on(async {
-            let plan = Plan::find(&store, goal).await?;
-            let restored = restore(store, plan.clone(), self.directory.join(FILE)).await?;
-            restored.persist(true)?;
-            Ok::<_, BackupError>(plan)
-        })?;
-        let bytes = read_file(&self.directory).expect("failed to read the restored file");
-        Ok((plan, bytes))
+        let plan = self.runtime.block_on(Plan::find(&store, goal))?;
+        Ok((plan.clone(), self.download(store, plan)?))
     }
+
+    fn download(&self, store: Arc<dyn Store>, plan: Plan) -> Result<Vec<u8>, BackupError> {
+        let restored = restore(store, plan, self.directory.join(FILE));
+        self.runtime.block_on(restored)?.persist(true)?;
+        Ok(read_file(&self.directory).expect("failed to read the restored file"))
+    }
+}
+
+fn record(world: &World, journal: Vec<u64>) {
+    let (history, now) = (&world.history, world.now());
+    let call = history.begin("a restore", Operation::Journal(JournalOp::Restore), now);
+    history.end(call, now, CallResult::Ids(journal));
 }
 
 fn read_file(directory: &Path) -> Result<Vec<u8>, DiskError> {

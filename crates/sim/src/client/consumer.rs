@@ -8,6 +8,7 @@ use crate::check::feed::{CONSUMERS, DatabaseCopy, FeedConfig};
 use crate::check::files::read_checkpoint;
 use crate::world::Stage;
 use sqlrep_changes::{Cursor, Event};
+use sqlrep_core::DatabaseId;
 use sqlrep_row_diff::replay::Model;
 use sqlrep_service::{Admin, ChangeBatch, ChangeFeed, FeedError, FeedStart};
 use std::error::Error;
@@ -22,16 +23,23 @@ const ADMIN_WAIT_MAX: Duration = Duration::from_secs(2);
 struct Reader {
     client: Client,
     admin: Arc<dyn Admin>,
+    id: DatabaseId,
     feed: Arc<dyn ChangeFeed>,
     config: FeedConfig,
 }
 
 impl Client {
     /// Reads the change feed until the process ends.
-    pub(crate) async fn consume(self, admin: Arc<dyn Admin>, config: FeedConfig) {
+    pub(crate) async fn consume(
+        self,
+        admin: Arc<dyn Admin>,
+        (id, feed): (DatabaseId, Arc<dyn ChangeFeed>),
+        config: FeedConfig,
+    ) {
         let reader = Reader {
             client: self,
-            feed: admin.change_feed().expect("every node has a change feed"),
+            id,
+            feed,
             admin,
             config,
         };
@@ -162,7 +170,7 @@ impl Reader {
         let is_final = self.client.world.feed().is_auditing();
         let now = self.feed.start(FeedStart::Now).await?;
         self.admin.checkpoint().await?;
-        let (index, sqlite) = read_checkpoint(&self.client.machine)?;
+        let (index, sqlite) = read_checkpoint(&self.client.machine, self.id)?;
         if index < now.position.index {
             return Err(format!("the checkpoint at {index} precedes {now}").into());
         }

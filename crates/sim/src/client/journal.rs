@@ -6,7 +6,7 @@
 
 use crate::check::feed::FeedConfig;
 use crate::history::{CallResult, JournalOp, Operation, Route};
-use crate::machine::{Machine, name};
+use crate::machine::{Machine, Milestone, name};
 use crate::random::Random;
 use crate::world::{Stage, World};
 use sqlrep_core::{ReadBound, ReadLevel};
@@ -86,16 +86,20 @@ impl JournalClient {
     pub(crate) fn new(
         world: &World,
         machine: &Machine,
-        node: &Node,
+        database: Arc<dyn Database>,
         api: Arc<InProcess>,
         boot: u64,
     ) -> Self {
-        let name = format!("{}.{boot}.http", name(machine.number));
+        let name = format!(
+            "{}.{boot}.http{}",
+            name(machine.number),
+            super::suffix(world)
+        );
         Self {
             world: world.clone(),
             machine: machine.clone(),
             api,
-            database: node.database(),
+            database,
             random: Random::new(world.seed, &format!("client {name}")),
             name,
             accepted: Vec::new(),
@@ -127,7 +131,7 @@ impl JournalClient {
         while !matches!(self.read().await, CallResult::Ids(_)) {
             self.pause().await;
         }
-        self.machine.set_journal_read();
+        self.machine.reach(Milestone::JournalRead, &self.world);
     }
 
     async fn pause(&self) {
@@ -187,7 +191,11 @@ impl JournalClient {
     /// Sends a request and classifies its response as `docs/http-api.md` describes.
     async fn post(&self, target: &str, key: Option<&str>, body: Vec<u8>) -> CallResult {
         let headers: Vec<_> = key.iter().map(|key| ("idempotency-key", *key)).collect();
-        let response = self.api.post(target, &headers, body.into()).await;
+        let path = match self.world.database {
+            0 => target.to_owned(),
+            _ => format!("/dbs/{}{target}", self.world.name()),
+        };
+        let response = self.api.post(&path, &headers, body.into()).await;
         let response = response.expect("the request is valid");
         let body = String::from_utf8_lossy(response.body());
         let is_success = response.status().is_success() && !body.contains("\"error\"");

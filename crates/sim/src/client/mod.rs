@@ -6,6 +6,7 @@
 //! call then has no result in the history.
 
 mod consumer;
+pub(crate) mod forks;
 pub(crate) mod journal;
 pub(crate) mod leases;
 pub(crate) mod pages;
@@ -13,11 +14,11 @@ mod session;
 mod transactions;
 
 use crate::history::{CallResult, Operation, SessionEnd, TransferMethod};
-use crate::machine::{Machine, name};
+use crate::machine::{Machine, Milestone, name};
 use crate::random::Random;
 use crate::world::{Stage, World};
 use sqlrep_core::{IdempotencyKey, ReadBound, ReadError, ReadLevel, Retry, WriteError};
-use sqlrep_node::{Mode, Node};
+use sqlrep_node::Mode;
 use sqlrep_service::{Database, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Reply, Request, Rules, Shape, Statement, Value};
 use std::sync::Arc;
@@ -64,15 +65,15 @@ impl Client {
     pub(crate) fn new(
         world: &World,
         machine: &Machine,
-        node: &Node,
+        database: Arc<dyn Database>,
         boot: u64,
         number: u64,
     ) -> Self {
-        let name = format!("{}.{boot}.{number}", name(machine.number));
+        let name = format!("{}.{boot}.{number}{}", name(machine.number), suffix(world));
         Self {
             world: world.clone(),
             machine: machine.clone(),
-            database: node.database(),
+            database,
             random: Random::new(world.seed, &format!("client {name}")),
             name,
             first: number == 0,
@@ -87,7 +88,10 @@ impl Client {
         self.set_up().await;
         self.world.set_formed();
         while self.world.stage() != Stage::Quiet {
-            if self.first && self.world.stage() == Stage::Healed && !self.machine.served() {
+            if self.first
+                && self.world.stage() == Stage::Healed
+                && !self.machine.has_reached(Milestone::Served)
+            {
                 self.serve().await;
             }
             self.work().await;
@@ -95,7 +99,7 @@ impl Client {
         }
         if self.first {
             self.read_all().await;
-            self.machine.set_read();
+            self.machine.reach(Milestone::Read, &self.world);
         }
     }
 
@@ -456,7 +460,7 @@ impl Client {
             tokio::time::sleep(self.random.millis(10, 100)).await;
         }
         self.read_all().await;
-        self.machine.set_served();
+        self.machine.reach(Milestone::Served, &self.world);
     }
 
     /// Performs linearizable reads of all data, retrying each until it succeeds.
@@ -473,6 +477,14 @@ impl Client {
                 tokio::time::sleep(self.random.millis(10, 100)).await;
             }
         }
+    }
+}
+
+/// Returns what distinguishes the names of a further database's clients.
+fn suffix(world: &World) -> String {
+    match world.database {
+        0 => String::new(),
+        _ => format!(".{}", world.name()),
     }
 }
 
