@@ -2,9 +2,12 @@
 //! metrics.
 
 use crate::options::{Seed, ServerOptions};
+use sqlrep_core::DatabaseId;
 use sqlrep_node::Node;
-use sqlrep_service::{Role, Task, TaskOutcome, WriteOptions};
+use sqlrep_service::catalog::{DatabaseError, DatabaseInfo, NamedDatabase};
+use sqlrep_service::{Database, Role, Task, TaskOutcome, WriteOptions};
 use sqlrep_sql::{Outcome, Request};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Timeout for `PRAGMA optimize`. No client waits for it, and it may be queued after a VACUUM.
@@ -28,37 +31,53 @@ pub(crate) fn register_tasks(node: &Node, options: &ServerOptions) {
 
 /// Runs VACUUM and `PRAGMA optimize` at their intervals. Returns only if neither is configured.
 pub(crate) async fn run(node: &Node, options: &ServerOptions) {
-    let vacuum = async || node.vacuum().await.map_err(|error| error.to_string());
-    let optimize = async || optimize(node).await;
-    let (vacuum_interval, optimize_interval) = (options.vacuum_interval, options.optimize_interval);
     tokio::join!(
-        repeat(node, Task::Vacuum, "VACUUM", vacuum_interval, vacuum),
-        repeat(
-            node,
-            Task::Optimize,
-            "PRAGMA optimize",
-            optimize_interval,
-            optimize
-        ),
+        repeat(node, Job::Vacuum, options.vacuum_interval),
+        repeat(node, Job::Optimize, options.optimize_interval),
     );
 }
 
-/// Runs `work` once per interval while this node is the leader.
-async fn repeat(
-    node: &Node,
-    task: Task,
-    statement: &str,
-    interval: Option<Duration>,
-    work: impl AsyncFn() -> Result<(), String>,
-) {
+#[derive(Clone, Copy)]
+enum Job {
+    Vacuum,
+    Optimize,
+}
+
+impl Job {
+    async fn run_on_default(self, node: &Node) -> Result<(), String> {
+        match self {
+            Self::Vacuum => node.vacuum().await.map_err(|error| error.to_string()),
+            Self::Optimize => optimize(&*node.database()).await,
+        }
+    }
+
+    async fn run_on(self, database: &dyn NamedDatabase) -> Result<(), String> {
+        match self {
+            Self::Vacuum => database.vacuum().await.map_err(|error| error.to_string()),
+            Self::Optimize => optimize(database).await,
+        }
+    }
+}
+
+/// The checksum of each further database after a job's last run on it.
+type Visited = BTreeMap<DatabaseId, u64>;
+
+/// Runs `job` once per interval while this node is the leader.
+async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
     let Some(interval) = interval else { return };
+    let (task, statement) = match job {
+        Job::Vacuum => (Task::Vacuum, "VACUUM"),
+        Job::Optimize => (Task::Optimize, "PRAGMA optimize"),
+    };
+    let mut visited = Visited::new();
     loop {
         tokio::time::sleep(interval).await;
         if node.admin().role() != Role::Leader {
             node.report_task(task, TaskOutcome::Idle);
             continue;
         }
-        let outcome = match work().await {
+        let default = job.run_on_default(node).await;
+        let outcome = match default.and(run_on_further(node, job, &mut visited).await) {
             Ok(()) => {
                 tracing::info!("automatic {statement} completed");
                 TaskOutcome::Succeeded
@@ -72,12 +91,45 @@ async fn repeat(
     }
 }
 
-async fn optimize(node: &Node) -> Result<(), String> {
+/// Runs `job` on each further database that has changed since its last run, so that an idle one
+/// causes no writes or uploads. Continues after a failure, and returns the first one.
+async fn run_on_further(node: &Node, job: Job, visited: &mut Visited) -> Result<(), String> {
+    let admin = node.admin();
+    let Some(catalog) = admin.catalog().filter(|it| it.is_enabled_here()) else {
+        return Ok(());
+    };
+    let rows = catalog.list().await.map_err(|error| error.to_string())?;
+    let has_data = |row: &DatabaseInfo| row.deleted_ms.is_none() && row.bytes > 0;
+    let (before, mut result) = (std::mem::take(visited), Ok(()));
+    for row in rows.into_iter().filter(has_data) {
+        if before.get(&row.id) == Some(&row.checksum) {
+            visited.insert(row.id, row.checksum);
+        } else if row.id != DatabaseId::DEFAULT && admin.role() == Role::Leader {
+            let run = async {
+                let ran = job.run_on(&*catalog.open(&row.name).await?).await;
+                Ok((ran, catalog.describe(&row.name).await?))
+            };
+            let error = match run.await {
+                Ok((Ok(()), after)) => {
+                    visited.insert(row.id, after.checksum);
+                    continue;
+                }
+                Err(DatabaseError::NotFound) => continue,
+                Err(error) => error.to_string(),
+                Ok((Err(error), _)) => error,
+            };
+            result = result.and(Err(format!("database {:?}: {error}", row.name)));
+        }
+    }
+    result
+}
+
+async fn optimize(database: &dyn Database) -> Result<(), String> {
     let options = WriteOptions {
         wait_max: Some(OPTIMIZE_WAIT_MAX),
         key: None,
     };
-    let (database, request) = (node.database(), Request::execute("PRAGMA optimize"));
+    let request = Request::execute("PRAGMA optimize");
     let response = database.execute(request, options).await;
     let mut reply = response.map_err(|error| error.to_string())?.reply;
     match reply.outcomes.pop() {

@@ -95,6 +95,8 @@ pub struct DatabaseInfo {
     pub bytes: u64,
     /// The size in bytes beyond which the database can't grow, or 0 for no limit.
     pub bytes_max: u64,
+    /// The checksum of the pages.
+    pub checksum: u64,
     /// The time of the deletion in Unix milliseconds, or `None` for a live database.
     pub deleted_ms: Option<u64>,
 }
@@ -126,6 +128,9 @@ pub trait NamedDatabase: Database {
 
     /// Deletes this database, and fails if it has lost its name.
     async fn delete(&self) -> Result<(), DatabaseError>;
+
+    /// Compacts the database like `VACUUM`, but preserves the rowids of all tables.
+    async fn vacuum(&self) -> Result<(), FileError>;
 
     /// See [`Admin::backup`](crate::Admin::backup).
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError>;

@@ -24,10 +24,12 @@ impl NodeService {
     }
 
     fn describe_row(&self, row: &DatabaseRow) -> DatabaseInfo {
+        let summary = self.info.machine.summary(row.binding.id);
         DatabaseInfo {
             id: row.binding.id,
             name: row.name.clone(),
-            bytes: self.info.machine.summary(row.binding.id).bytes,
+            bytes: summary.bytes,
+            checksum: summary.checksum,
             bytes_max: row.bytes_max,
             deleted_ms: row.deleted_ms,
         }

@@ -210,6 +210,10 @@ impl NamedDatabase for Named {
         self.tenants.delete(self.binding()).await.map(drop)
     }
 
+    async fn vacuum(&self) -> Result<(), FileError> {
+        Box::pin(self.current(false).await?.vacuum.run()).await
+    }
+
     async fn backup(&self, options: BackupOptions) -> Result<Backup, FileError> {
         let service = self.current(options.local).await?;
         service.downloads.stream(options).await

@@ -2,6 +2,7 @@
 
 mod backups;
 mod clients;
+mod features;
 mod mirrors;
 
 use crate::command::{Run, sqlrep};
