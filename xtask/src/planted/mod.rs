@@ -59,7 +59,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-const BUGS: [(&str, Test); 38] = [
+const BUGS: [(&str, Test); 40] = [
     (
         "database-written-under-a-lost-name",
         within(
@@ -122,6 +122,14 @@ const BUGS: [(&str, Test); 38] = [
             "sqlrep-node",
             "node",
             "simulated::databases::storage::statement::busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing",
+        ),
+    ),
+    (
+        "database-ahead-of-its-fork",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::lookahead::statement::a_fork_has_no_later_write_of_its_source",
         ),
     ),
     (
@@ -330,6 +338,14 @@ const BUGS: [(&str, Test); 38] = [
             "sqlrep-store",
             "store",
             "slices::concurrent_work_and_crashes_are_safe_between_any_two_slices",
+        ),
+    ),
+    (
+        "database-ahead-of-a-checkpoint",
+        within(
+            "sqlrep-store",
+            "store",
+            "tenants::a_checkpoint_contains_no_entry_that_was_finished_early",
         ),
     ),
     (

@@ -136,7 +136,7 @@ async fn read<M: StateMachine>(
                 }
                 () = withdrawn => PeerResponse::Withdrawn,
             };
-            pending.complete(inner.state.applied_index());
+            pending.complete(inner.state.exposed_index());
             drop(held);
             // Sending fails only if the link has closed.
             responses

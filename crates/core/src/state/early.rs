@@ -28,7 +28,7 @@ impl<M: StateMachine> LocalState<M> {
         self: &Arc<Self>,
         applying: impl Future<Output = T>,
     ) -> T {
-        // Copying pages is quick, and only one entry at a time can be blamed for a crash in a replay.
+        // Copying pages is quick, and a crash in a replay must be blamed on one entry.
         let is_replaying = self.stored_at_start >= Some(LogIndex(self.next_index()));
         if self.machine.executes_ahead() || self.catalog.borrow().is_empty() || is_replaying {
             return applying.await;

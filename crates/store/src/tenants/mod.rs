@@ -141,7 +141,7 @@ pub(crate) struct State {
     /// indexes at which they began.
     digest: u64,
     digests: VecDeque<(u64, u64)>,
-    /// The entries that tenants have finished but that aren't closed, with their effect on `digest`.
+    /// The entries that are finished by a tenant but not closed, with their effect on `digest`.
     unclosed: BTreeMap<u64, u64>,
     /// The last closed entry, unless that is the position of the default database.
     closed: Option<u64>,

@@ -135,6 +135,31 @@ fn checkpointed(ids: impl IntoIterator<Item = u64>) -> (SimulatedDisk, Arc<Store
     (disk, root)
 }
 
+/// Rule 49: a restart would apply that entry a second time.
+#[test]
+fn a_checkpoint_contains_no_entry_that_was_finished_early() {
+    let (disk, root) = checkpointed([1]);
+    let finish = |store: &Store, index, version| {
+        let finish = Finish {
+            position: position(index),
+            version,
+            side: Metadata::default(),
+            anchor: true,
+        };
+        store.finish(finish).unwrap();
+    };
+    let tenant = root.tenant(1).unwrap();
+    let (pages, count) = (Default::default(), PageCount(1));
+    finish(&tenant, 3, tenant.publish(Change { pages, count }).unwrap());
+    for (index, durable, pages) in [(2, 1, 2), (3, 3, 1)] {
+        finish(&root, index, root.committed().version);
+        crate::model::checkpoint(&root).unwrap();
+        let restarted = Store::open(roomy(&disk.crash(Loss::Everything))).unwrap();
+        assert_eq!(restarted.committed().position, Some(position(durable)));
+        assert_eq!(restarted.tenant(1).unwrap().committed().pages.0, pages);
+    }
+}
+
 #[test]
 fn a_checkpoint_on_a_full_disk_fails_before_it_commits_and_succeeds_later() {
     for free_bytes in (0..60).map(|step| step * 300) {

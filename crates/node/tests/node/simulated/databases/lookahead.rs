@@ -1,4 +1,4 @@
-//! In statement mode, a long write in one database doesn't delay the others.
+//! Rule 49: in statement mode, a long write in one database doesn't delay the others.
 
 use super::feed::{history, start_with_feed};
 use super::{assert_equal, catalog, insert, open, start, sum, sum_at, try_write, write};
