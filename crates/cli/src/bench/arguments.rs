@@ -51,7 +51,6 @@ pub(crate) enum Benchmark {
     /// nodes
     Growth(GrowthArguments),
     /// Measure the cost of further databases on three embedded nodes
-    #[command(hide = true)]
     Databases(DatabasesArguments),
 }
 

@@ -1,7 +1,7 @@
 //! Keeps a placeholder for each database in a mounted directory.
 //!
-//! Invariant: only placeholders and empty files are replaced or removed. A missing placeholder never
-//! deletes a database, because the cleanup of one machine would then delete every tenant.
+//! Invariant: only placeholders and empty files are replaced or removed. A missing placeholder
+//! never deletes a database, because the cleanup of one machine would then delete every tenant.
 
 use super::files::MountFiles;
 use super::inspect::{at, file_type};

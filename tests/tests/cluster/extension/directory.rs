@@ -40,7 +40,7 @@ fn wait_for_files(directory: &Path, expected: &[&str]) {
     });
 }
 
-/// Runs a shell command in `directory` with the library preloaded, and returns whether it succeeded.
+/// Runs a shell command in `directory` with the library preloaded. Returns whether it succeeded.
 fn shell(directory: &Path, script: &str) -> bool {
     let library = Library::new();
     let mut command = library.preloaded("sh");
