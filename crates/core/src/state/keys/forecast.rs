@@ -3,7 +3,7 @@
 //! The lengths of those replies decide when keys expire. A request is certain to be executed if it
 //! would be even after the longest replies, and if no request has had its key.
 
-use super::{KeyLimits, Keys, Plan, REPLY_BYTES_MAX};
+use super::{Key, KeyLimits, Keys, Plan, REPLY_BYTES_MAX};
 use crate::EntryId;
 use crate::state::Item;
 use bytes::Bytes;
@@ -28,32 +28,39 @@ impl Forecast {
         }
     }
 
-    /// Adds the next entry if none of its requests can be skipped, and returns whether it did.
+    /// Adds the next entry, and returns whether none of its requests can be skipped.
     pub(crate) fn admit(&mut self, at: EntryId, items: &[Item]) -> bool {
-        let mut keys = items.iter().filter_map(|item| item.key.as_ref()).peekable();
-        if keys.peek().is_none() {
+        let keys = || items.iter().filter_map(|item| item.key.as_ref());
+        if keys().next().is_none() {
             return true;
         }
         let plan = Plan::of(&self.earliest_expiry, self.limits, at, items);
-        if !plan.skip().is_empty() || keys.any(|key| self.no_expiry.find(key).is_some()) {
-            return false;
+        let is_certain = plan.skip().is_empty() && keys().all(|key| !self.may_have(key));
+        for (position, key) in (0_u64..).zip(keys()) {
+            if !self.may_have(key) {
+                self.no_expiry.record(key, at, None);
+            }
+            // The first request with the key may have been rejected, so each one takes its space.
+            let (mut key, suffix) = (key.clone(), [at.index.0, position].map(u64::to_le_bytes));
+            while self.earliest_expiry.find(&key).is_some() {
+                key.name = [&key.name, suffix.as_flattened()].concat().into();
+            }
+            self.earliest_expiry.record(&key, at, Some(LONGEST_REPLY));
         }
-        plan.record(&mut self.no_expiry, items, |_, _| None);
-        plan.record(&mut self.earliest_expiry, items, |_, _| Some(LONGEST_REPLY));
         self.earliest_expiry.expire(at.index, self.limits);
-        true
+        is_certain
     }
 
-    /// Returns the tables with every key that may have been recorded.
-    pub(crate) const fn all_keys(&self) -> &Keys {
-        &self.no_expiry
+    /// Returns whether `key` may have been recorded.
+    pub(crate) fn may_have(&self, key: &Key) -> bool {
+        self.no_expiry.find(key).is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::keys::{Key, KeyKind};
+    use crate::state::keys::KeyKind;
     use crate::{LogIndex, Term};
     use proptest::prelude::*;
 
@@ -75,10 +82,7 @@ mod tests {
                 let plan = Plan::of(&keys, limits, at, &items);
                 if index >= 20 + start as u64 {
                     let it = forecast.get_or_insert_with(|| Forecast::after(keys.clone(), limits));
-                    match it.admit(at, &items) {
-                        true => prop_assert!(plan.skip().is_empty()),
-                        false => forecast = None,
-                    }
+                    prop_assert!(!it.admit(at, &items) || plan.skip().is_empty());
                 }
                 if let Some(length) = length {
                     plan.record(&mut keys, &items, |_, _| Some(vec![0; length].into()));

@@ -92,10 +92,11 @@ impl Window {
         let database = envelope.content.database();
         match envelope.content {
             Content::Requests { items } | Content::DatabaseRequests { items, .. } => {
-                if !self.keys.admit(id, &items) {
-                    return false;
-                }
                 let previous = self.last_requests.insert(database, id.index);
+                if !self.keys.admit(id, &items) {
+                    self.push(database, id.index, None);
+                    return true;
+                }
                 self.bytes += body.len();
                 let job = Job {
                     database,
@@ -109,9 +110,7 @@ impl Window {
                 self.push(database, id.index, Some(job));
             }
             Content::Catalog { change, new, key } => {
-                if !self.keys.admit(id, &[Item { key: Some(key) }]) {
-                    return false;
-                }
+                self.keys.admit(id, &[Item { key: Some(key) }]);
                 for database in [Some(new), change.existing()].into_iter().flatten() {
                     self.push(database, id.index, None);
                 }
@@ -178,6 +177,6 @@ impl Window {
     }
 
     pub(super) fn has_key(&self, key: &Key) -> bool {
-        self.keys.all_keys().find(key).is_some()
+        self.keys.may_have(key)
     }
 }

@@ -84,7 +84,7 @@ fn other_databases_are_written_and_read_meanwhile() {
     });
 }
 
-fn a_retry_of_an_early_write_is_not_executed_again() {
+fn a_retry_is_not_executed_again_and_delays_only_its_database() {
     simulated(async || {
         let nodes = start(&mut world(2), &ALL).await;
         let retries = async {
@@ -98,7 +98,19 @@ fn a_retry_of_an_early_write_is_not_executed_again() {
                 assert_eq!(response.unwrap().replayed, attempt > 0);
             }
         };
-        during_long_write(&nodes, "a", retries).await;
+        let others = async {
+            sleep(LONG / 8).await;
+            let began = Instant::now();
+            insert(&nodes[1], "default", 1).await;
+            assert!(
+                began.elapsed() < LONG / 8,
+                "the retry delayed another database"
+            );
+        };
+        let both = async {
+            tokio::join!(biased; retries, others);
+        };
+        during_long_write(&nodes, "a", both).await;
         assert_eq!(sum(&nodes, "b").await, 1);
     });
 }
@@ -167,7 +179,7 @@ fn early_entries_survive_cuts_checkpoints_and_the_change_feed() {
 test_in_mode!(
     statement, Statement:
     other_databases_are_written_and_read_meanwhile,
-    a_retry_of_an_early_write_is_not_executed_again,
+    a_retry_is_not_executed_again_and_delays_only_its_database,
     a_fork_has_no_later_write_of_its_source,
     early_entries_survive_cuts_checkpoints_and_the_change_feed,
 );
