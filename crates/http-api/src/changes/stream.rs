@@ -113,7 +113,8 @@ impl ChangeStream {
         // If both positions belong to a former cluster, the stream begins with a gap instead.
         if until_cluster.is_some() && ![cursor.cluster, batch.next.cluster].contains(&until_cluster)
         {
-            let cause = "invalid value for until: the position belongs to another cluster";
+            let cause =
+                "invalid value for until: the position belongs to another cluster or database";
             return Err(ApiError::BadRequest(cause.to_owned()));
         }
         Ok(Self {

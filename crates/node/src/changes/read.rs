@@ -208,16 +208,9 @@ impl<'a> Reading<'a> {
             return Ok(Step::Confirm);
         }
         let since = since.ok_or(FeedError::Disabled)?;
-        let is_quiet = self.is_quiet();
         // In this order, the database had its name at every entry that is looked at.
         if !feed.member.catalog().borrow().is_bound(self.database) {
             return Err(FeedError::Unavailable(ReadError::Unbound.to_string()));
-        }
-        if is_quiet {
-            self.cursor.position = position.max(Position::end_of(applied));
-            return Ok(self
-                .gap
-                .map_or(Step::Wait, |_| Step::Records(self.take_gap())));
         }
         if position < Position::end_of(since) {
             return Ok(self.skip(GapReason::Disabled, since));
@@ -255,16 +248,6 @@ impl<'a> Reading<'a> {
                 }
             }
         })
-    }
-
-    /// Returns whether a further database has had no entry after the cursor. Its consumer has then
-    /// missed nothing, even if the events of other databases have expired.
-    fn is_quiet(&self) -> bool {
-        let id = self.database.id;
-        id != DatabaseId::DEFAULT && {
-            let last = self.feed.recorder.store.tenant_state(id.0).position;
-            last.is_none_or(|last| Position::end_of(last.index) <= self.cursor.position)
-        }
     }
 
     /// Moves the cursor past missing events.

@@ -21,7 +21,7 @@ pub(crate) struct Recorder {
     since: watch::Sender<Option<u64>>,
     discards: AtomicU64,
     mode: Mode,
-    pub(super) store: Arc<Store>,
+    store: Arc<Store>,
     /// Set once the Raft member has started.
     is_member_distrusted: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }

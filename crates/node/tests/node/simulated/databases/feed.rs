@@ -59,23 +59,6 @@ fn a_feed_has_only_the_events_of_its_database_on_every_node() {
     });
 }
 
-fn only_a_database_that_has_changed_has_a_gap_after_events_expire() {
-    simulated(async || {
-        let mut world = World::new(2);
-        world.change_feed_bytes_max = 256 << 10;
-        let nodes = start_with_feed(&mut world, &["quiet", "busy"]).await;
-        let (quiet, busy) = (now(&nodes[0], "quiet").await, now(&nodes[0], "busy").await);
-        for _ in 0..10 {
-            fill(&nodes[0], "busy", 1).await;
-        }
-        assert_eq!(since(&nodes[1], "quiet", quiet).await, []);
-        assert_eq!(
-            since(&nodes[1], "busy", busy).await[0],
-            Seen::Gap(GapReason::Expired)
-        );
-    });
-}
-
 fn a_feed_ends_with_its_name_and_a_cursor_belongs_to_one_database() {
     simulated(async || {
         let nodes = start_with_feed(&mut World::new(3), &["a", "b"]).await;
@@ -94,6 +77,5 @@ fn a_feed_ends_with_its_name_and_a_cursor_belongs_to_one_database() {
 
 test_in_both_modes!(
     a_feed_has_only_the_events_of_its_database_on_every_node,
-    only_a_database_that_has_changed_has_a_gap_after_events_expire,
     a_feed_ends_with_its_name_and_a_cursor_belongs_to_one_database,
 );
