@@ -54,7 +54,7 @@ fn scheduled_maintenance_visits_the_databases_that_have_changed() {
         write(node, "a", &grow);
         write(node, "a", "DELETE FROM t WHERE x = 0");
         until("the VACUUM", || {
-            (live(node)[1]["bytes"].as_u64()? < 100_000).then_some(())
+            (live(node)[1]["storage_bytes_used"].as_u64().unwrap() < 100_000).then_some(())
         });
     }
     assert_eq!(sum(node, "a"), 6);
