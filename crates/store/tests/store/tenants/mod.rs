@@ -138,7 +138,6 @@ fn checkpointed(ids: impl IntoIterator<Item = u64>) -> (SimulatedDisk, Arc<Store
 /// Rule 49: a restart would apply that entry a second time.
 #[test]
 fn a_checkpoint_contains_no_entry_that_was_finished_early() {
-    let (disk, root) = checkpointed([1]);
     let finish = |store: &Store, index, version| {
         let finish = Finish {
             position: position(index),
@@ -148,15 +147,16 @@ fn a_checkpoint_contains_no_entry_that_was_finished_early() {
         };
         store.finish(finish).unwrap();
     };
-    let tenant = root.tenant(1).unwrap();
-    let (pages, count) = (Default::default(), PageCount(1));
-    finish(&tenant, 3, tenant.publish(Change { pages, count }).unwrap());
-    for (index, durable, pages) in [(2, 1, 2), (3, 3, 1)] {
-        finish(&root, index, root.committed().version);
+    for (last, durable, pages_kept) in [(2, 1, 2), (3, 3, 1)] {
+        let (disk, root) = checkpointed([1]);
+        let tenant = root.tenant(1).unwrap();
+        let (pages, count) = (Default::default(), PageCount(1));
+        finish(&tenant, 3, tenant.publish(Change { pages, count }).unwrap());
+        (2..=last).for_each(|index| finish(&root, index, root.committed().version));
         crate::model::checkpoint(&root).unwrap();
         let restarted = Store::open(roomy(&disk.crash(Loss::Everything))).unwrap();
         assert_eq!(restarted.committed().position, Some(position(durable)));
-        assert_eq!(restarted.tenant(1).unwrap().committed().pages.0, pages);
+        assert_eq!(restarted.tenant(1).unwrap().committed().pages.0, pages_kept);
     }
 }
 
