@@ -74,8 +74,10 @@ pub(crate) struct Client {
     pub follows_marker: bool,
     /// The ID and program name of the process that this one acts for.
     pub application: Option<(u32, String)>,
-    /// What the next connection to a mounted directory may do.
+    /// What the first connection to a mounted directory may do.
     pub open_mode: OpenMode,
+    /// The database that this connection has reached, or empty. A later one may have its name.
+    opened: String,
     sqlite_version: u32,
     link: Option<Link>,
     is_in_transaction: bool,
@@ -86,7 +88,8 @@ impl Client {
         Self {
             database: DatabaseId::of(&marker),
             marker,
-            open_mode: OpenMode::Again,
+            open_mode: OpenMode::Existing,
+            opened: String::new(),
             welcome: None,
             follows_marker: true,
             application: None,
@@ -130,8 +133,9 @@ impl Client {
         self.open_link()?;
         if crate::directory::is_file(&self.marker) {
             let (name, mode) = (self.marker.database.clone(), self.open_mode);
-            self.call_directory(&directory::Request::Open { name, mode }, limit)?;
-            self.open_mode = OpenMode::Again;
+            let id = self.opened.clone();
+            self.opened =
+                self.call_directory(&directory::Request::Open { name, mode, id }, limit)?;
         }
         let own = || (std::process::id(), PROGRAM.clone());
         let (process, program) = self.application.clone().unwrap_or_else(own);
@@ -165,10 +169,10 @@ impl Client {
     }
 
     /// Sends the first request of a link to a mounted directory.
-    fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<()> {
+    fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<String> {
         self.with_link(|link| link.send_first(request))?;
         match self.receive(limit) {
-            Ok(Response::Released) => Ok(()),
+            Ok(Response::Status(id)) => Ok(id),
             other => {
                 self.link = None;
                 Err(self.failure(other))
@@ -184,7 +188,7 @@ impl Client {
         loop {
             let opened = self.open_link();
             match opened.and_then(|()| self.call_directory(request, backoff.limit())) {
-                Ok(()) => return Ok(()),
+                Ok(_) => return Ok(()),
                 Err(error) => backoff.pause_after(error)?,
             }
         }
@@ -405,6 +409,7 @@ impl Client {
         if exceeded(self).is_some() {
             // The limit may have been raised. This link has the writer, so it must stay open.
             let mut other = Self::new(self.marker.clone(), self.sqlite_version);
+            other.opened.clone_from(&self.opened);
             other.connect(self.backoff().limit())?;
             self.welcome = other.welcome;
         }

@@ -31,12 +31,6 @@ pub(crate) struct Process {
     by_stem: BTreeMap<PathBuf, usize>,
     /// The databases of mounted directories that were opened last, which keep their caches.
     recent: VecDeque<usize>,
-    /// The placeholder that the last rename has failed to move.
-    #[cfg_attr(
-        not(shared_library),
-        allow(dead_code, reason = "only the wrappers use it")
-    )]
-    pub unmoved: Option<PathBuf>,
     /// The directories of ordinary databases, each with the marker that it contains.
     pub directories: BTreeMap<PathBuf, Option<PathBuf>>,
     /// The warnings that have been printed.
@@ -55,7 +49,6 @@ static PROCESS: Mutex<Process> = Mutex::new(Process {
     databases: Vec::new(),
     by_stem: BTreeMap::new(),
     recent: VecDeque::new(),
-    unmoved: None,
     directories: BTreeMap::new(),
     warnings: BTreeSet::new(),
     watches: BTreeMap::new(),

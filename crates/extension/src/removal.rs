@@ -1,14 +1,16 @@
-//! Turns a program's deletion or renaming of a placeholder into that of its database.
+//! Turns a program's deletion or renaming of a placeholder into that of its database, and rejects
+//! the operations on a placeholder that would seem to save or restore its data.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use sqlrep_pages_wire::Marker;
-use sqlrep_pages_wire::directory::{Request, placeholder};
+use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::{directory, markers, process};
+use crate::{directory, markers};
 
 /// Returns the marker for `path` if the file is the placeholder of its name, and not a copy.
 fn database_at(path: &Path) -> Result<Option<Marker>> {
@@ -26,38 +28,66 @@ fn database_at(path: &Path) -> Result<Option<Marker>> {
     }
 }
 
+fn rejected<T>(why: &str) -> Result<T> {
+    Err(Error::Rejected(why.into()))
+}
+
+/// Without the node's own files, later databases would silently be local ones.
+fn protect_mount(path: &Path) -> Result<()> {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let is_own = name.is_some_and(|name| name.starts_with('.') && name.contains(MARKER));
+    let found = fs::symlink_metadata(path);
+    match found.is_ok_and(|found| is_own || (found.is_dir() && path.join(MARKER).exists())) {
+        true => {
+            rejected("the node's --mount-dir needs it; to unmount, remove it without libsqlrep")
+        }
+        false => Ok(()),
+    }
+}
+
+/// Fails if `path` is a database.
+pub(crate) fn require_ordinary(path: &Path) -> Result<()> {
+    match database_at(path)? {
+        None => Ok(()),
+        Some(_) => rejected(
+            "the file stands for a replicated database, and can't be copied or overwritten; use \
+             VACUUM INTO, `sqlrep backup --database` or `sqlrep load --database`",
+        ),
+    }
+}
+
 /// Deletes the database at `path`. Returns false if there is none, and the file is ordinary.
 pub(crate) fn delete(path: &Path) -> Result<bool> {
+    protect_mount(path)?;
     let Some(marker) = database_at(path)? else {
         return Ok(false);
     };
-    // After a failed rename, programs copy a file and delete it. That copy has no data.
-    if process::lock().unmoved.as_deref() == Some(path) {
-        let why = "the database wasn't deleted, because the program has failed to move it";
-        return Err(Error::Rejected(why.into()));
+    if fs::symlink_metadata(path).is_ok_and(|file| file.nlink() > 1) {
+        return rejected("the database has a hard link, which wouldn't keep its data");
     }
     let name = marker.database.clone();
     Client::new(marker, 0).change_directory(&Request::Delete { name })?;
     Ok(true)
 }
 
-/// Renames the database at `from`. Returns false if neither path has one.
-pub(crate) fn rename(from: &Path, to: &Path, may_replace: bool) -> Result<bool> {
+/// Renames the database at `from`. Returns false if the C library must handle the call.
+pub(crate) fn rename(from: &Path, to: &Path, replaces: bool) -> Result<bool> {
+    protect_mount(from)?;
+    let is_blocked = || !replaces && to.exists();
+    if is_blocked() {
+        return Ok(false);
+    }
     let Some(marker) = database_at(from)? else {
-        let why = "a local file can't replace a replicated database; use `sqlrep load --database`";
-        return database_at(to)?.map_or(Ok(false), |_| Err(Error::Rejected(why.into())));
+        return require_ordinary(to).map(|()| false);
     };
     let name = to.file_name().and_then(|name| name.to_str());
-    let renamed = match name.filter(|_| from.parent() == to.parent()) {
-        None => Err(Error::Rejected(
-            "a database can't leave its mounted directory; use `sqlrep backup --database`".into(),
-        )),
-        Some(_) if !may_replace && to.exists() => return Ok(false),
-        Some(name) => {
-            let (from, to) = (marker.database.clone(), name.to_owned());
-            Client::new(marker, 0).change_directory(&Request::Rename { from, to })
-        }
+    let Some(name) = name.filter(|_| from.parent() == to.parent()) else {
+        return rejected("a database can't leave its mounted directory; use `sqlrep backup`");
     };
-    process::lock().unmoved = renamed.is_err().then(|| from.to_owned());
-    renamed.map(|()| true)
+    let (from, to) = (marker.database.clone(), name.to_owned());
+    match Client::new(marker, 0).change_directory(&Request::Rename { from, to, replaces }) {
+        // Another program has taken the name, which the C library reports.
+        Err(Error::Rejected(_)) if is_blocked() => Ok(false),
+        renamed => renamed.map(|()| true),
+    }
 }

@@ -118,7 +118,7 @@ macro_rules! choices {
 }
 choices!(bool: false, true);
 choices!(Level: Level::Linearizable, Level::Local);
-choices!(OpenMode: OpenMode::Create, OpenMode::Existing, OpenMode::Again);
+choices!(OpenMode: OpenMode::Create, OpenMode::Existing);
 choices!(FailureKind:
     FailureKind::Unavailable, FailureKind::SnapshotLost, FailureKind::Conflict,
     FailureKind::ReadOnly, FailureKind::TooLarge, FailureKind::Rejected, FailureKind::Unknown,
@@ -265,9 +265,9 @@ macro_rules! frame {
 impl Message for directory::Request {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Open { name, mode } => frame!(out, 128, name, mode),
+            Self::Open { name, mode, id } => frame!(out, 128, name, mode, id),
             Self::Delete { name } => frame!(out, 129, name),
-            Self::Rename { from, to } => frame!(out, 130, from, to),
+            Self::Rename { from, to, replaces } => frame!(out, 130, from, to, replaces),
         }
     }
 
@@ -281,11 +281,13 @@ impl Message for directory::Request {
             128 => Self::Open {
                 name,
                 mode: Field::take(input)?,
+                id: Field::take(input)?,
             },
             129 => Self::Delete { name },
             _ => Self::Rename {
                 from: name,
                 to: Field::take(input)?,
+                replaces: Field::take(input)?,
             },
         };
         check(input.is_empty(), "the message is too long").map(|()| request)

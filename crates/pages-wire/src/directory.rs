@@ -2,7 +2,7 @@
 //!
 //! The directory has one marker, [`MARKER`], and one socket. Each database has a *placeholder*, so
 //! that applications can list and test files. A connection begins with a [`Request`], which gets
-//! `Released` or `Failed`. After [`Request::Open`], the page protocol follows.
+//! `Failed`, or `Status` with the ID of an opened database. The page protocol follows an open.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -42,8 +42,6 @@ pub enum OpenMode {
     Create,
     /// It fails, unless the directory has an empty file of that name.
     Existing,
-    /// The client has had the database open, so the file doesn't matter.
-    Again,
 }
 
 /// The first message of a connection.
@@ -55,18 +53,23 @@ pub enum Request {
         name: String,
         /// Whether the database may be created.
         mode: OpenMode,
+        /// Unless empty, the ID of the database that the client has had open. The name must still
+        /// belong to that one, and the file doesn't matter.
+        id: String,
     },
     /// Deletes a database, if it exists, and its placeholder.
     Delete {
         /// The file name.
         name: String,
     },
-    /// Renames a database and its placeholder, after deleting a database that has the new name.
+    /// Renames a database and its placeholder.
     Rename {
         /// The file name.
         from: String,
         /// The new file name.
         to: String,
+        /// Whether a database that has the new name is deleted first.
+        replaces: bool,
     },
 }
 
@@ -79,14 +82,19 @@ mod tests {
     #[test]
     fn encodings_are_stable() {
         let (name, mode) = (|| "a".to_owned(), OpenMode::Existing);
-        let (from, to) = (name(), String::new());
+        let open = Request::Open {
+            name: name(),
+            mode,
+            id: String::new(),
+        };
+        let (from, to, replaces) = (name(), String::new(), true);
         for (request, body) in [
-            (
-                Request::Open { name: name(), mode },
-                &b"\x80\x01\0\0\0a\x01"[..],
-            ),
+            (open, &b"\x80\x01\0\0\0a\x01\0\0\0\0"[..]),
             (Request::Delete { name: name() }, b"\x81\x01\0\0\0a"),
-            (Request::Rename { from, to }, b"\x82\x01\0\0\0a\0\0\0\0"),
+            (
+                Request::Rename { from, to, replaces },
+                b"\x82\x01\0\0\0a\0\0\0\0\x01",
+            ),
         ] {
             let mut frame = Vec::new();
             request.encode(&mut frame);

@@ -75,7 +75,7 @@ pub fn check_name(name: &str) -> Result<(), DatabaseError> {
         "" => "it is empty",
         _ if name.len() > NAME_BYTES_MAX => "it has more than 255 bytes",
         _ if name.contains(char::is_control) => "it contains a control character",
-        _ if name.contains(['/', '\\']) => "it contains a slash, which some clients don't escape",
+        _ if name.contains(['/', '\\']) => "it contains a slash or a backslash",
         "." | ".." => "clients remove it from the path of a URL",
         _ if PROTOCOL_VERSIONS.contains(&name) => {
             "v1, v2 and v3 are reserved for libSQL's protocol"

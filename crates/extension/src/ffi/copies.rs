@@ -1,7 +1,8 @@
 //! Warns when a program opens a marker as an ordinary file, as it does to copy its database.
 //!
 //! The preloaded library wraps the C library's open functions, because every way of copying starts
-//! with one of them. The call still succeeds, since some programs only inspect the file.
+//! with one of them. The call still succeeds, since some programs only inspect the file. For a
+//! placeholder in a mounted directory it fails, because the program could go on to delete that.
 //!
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
 //! allocates nor locks. Cancellation of a thread unwinds through it, so it has no destructors.
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use super::types::{Pointer, Text};
+use super::unlinks::{AT_FDCWD, EPERM, Place, forbids_open};
 use super::{IS_IN_EXTENSION, catching, os, preload};
 use crate::{scratch, warnings};
 
@@ -28,6 +30,7 @@ const STANDARD_ERROR: c_int = 2;
 const O_ACCMODE: c_int = 0o3;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
+const O_TRUNC: c_int = 0o1000;
 const O_NOFOLLOW: c_int = match cfg!(any(
     target_arch = "arm",
     target_arch = "aarch64",
@@ -57,6 +60,8 @@ unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
     fn fileno(stream: Pointer) -> c_int;
     fn dup2(old: c_int, new: c_int) -> c_int;
+    fn close(descriptor: c_int) -> c_int;
+    fn fclose(stream: Pointer) -> c_int;
 }
 
 /// A read of a file in /proc or /sys can have effects. Their sizes are multiples of a page.
@@ -90,13 +95,19 @@ fn borrow(descriptor: c_int) -> ManuallyDrop<File> {
     ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) })
 }
 
+/// Warns if the descriptor is a marker. Returns whether the call must fail instead.
+///
 /// # Safety
 ///
 /// `path` must be a C string if the descriptor isn't negative.
-unsafe fn check((descriptor, warning): (c_int, &str), path: Text) {
+unsafe fn check(
+    (descriptor, warning): (c_int, &str),
+    path: Text,
+    is_forbidden: impl FnOnce() -> bool,
+) -> bool {
     let (is_enabled, is_shell) = (IS_ENABLED.load(Relaxed), IS_SHELL.load(Relaxed));
-    if descriptor < 0 || !(is_enabled || is_shell) {
-        return;
+    if descriptor < 0 {
+        return false;
     }
     // SAFETY: The pointer is valid in this thread.
     let errno = unsafe { __errno_location().read() };
@@ -106,15 +117,61 @@ unsafe fn check((descriptor, warning): (c_int, &str), path: Text) {
     if may_be_marker && is_shell && preload::is_outside_system_sqlite() {
         // After a failure, the shell reads the marker itself, and the node logs a warning.
         drop(redirect_to_copy(&file));
-    } else if may_be_marker && is_enabled && is_marker(&file) && !IS_IN_EXTENSION.get() {
+    } else if may_be_marker && is_marker(&file) && !IS_IN_EXTENSION.get() {
+        if is_forbidden() {
+            return true;
+        }
         // SAFETY: Guaranteed by the caller.
         let path = unsafe { CStr::from_ptr(path) }.to_bytes();
         let parts = [b"libsqlrep: warning: ", path, warning.as_bytes()].map(IoSlice::new);
         // There is nowhere to report a failure to write a log message.
-        drop(borrow(STANDARD_ERROR).write_vectored(&parts));
+        drop(is_enabled.then(|| borrow(STANDARD_ERROR).write_vectored(&parts)));
     }
     // SAFETY: As above.
     unsafe { __errno_location().write(errno) };
+    false
+}
+
+/// The result of an open function.
+trait Opened {
+    const FAILED: Self;
+
+    /// # Safety
+    ///
+    /// The file must be open, and must not be used afterwards.
+    unsafe fn close(self);
+}
+
+impl Opened for c_int {
+    const FAILED: Self = -1;
+
+    unsafe fn close(self) {
+        // SAFETY: Guaranteed by the caller.
+        unsafe { close(self) };
+    }
+}
+
+impl Opened for Pointer {
+    const FAILED: Self = ptr::null_mut();
+
+    unsafe fn close(self) {
+        // SAFETY: Guaranteed by the caller.
+        unsafe { fclose(self) };
+    }
+}
+
+/// Returns the flags of `open` that matter in a mode of `fopen`.
+///
+/// # Safety
+///
+/// `mode` must be a C string.
+unsafe fn flags_of(mode: Text) -> c_int {
+    // SAFETY: Guaranteed by the caller.
+    match unsafe { mode.cast::<u8>().read() } {
+        b'w' => O_CREAT | O_TRUNC,
+        b'a' => O_CREAT,
+        _ => 0,
+    }
 }
 
 /// Returns the descriptor to check, and the warning if it is a marker. Many programs ensure with
@@ -138,13 +195,15 @@ fn descriptor_of(stream: Pointer) -> (c_int, &'static str) {
     }
 }
 
-/// Defines wrappers, each with the type of the real function and a way to get the descriptor.
+/// Defines wrappers, each with the type of the real function, the directory, path and flags of the
+/// call, and a way to get the descriptor.
 macro_rules! wrappers {
     ($($(#[$attribute:meta])* $name:ident),+: $signature:tt) => {
         $($(#[$attribute])* wrappers!(@one $name $signature);)+
     };
     (@one $name:ident {
-        ($($argument:ident: $type:ty),*) -> $result:ty, $real:ty, $path:ident, $descriptor:expr
+        ($($argument:ident: $type:ty),*) -> $result:ty, $real:ty,
+        ($at:expr, $path:ident, $flags:expr), $descriptor:expr
     }) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C-unwind" fn $name($($argument: $type),*) -> $result {
@@ -162,12 +221,24 @@ macro_rules! wrappers {
             }
             // SAFETY: The C library has this function, with this type.
             let real = unsafe { os::function_at::<$real>(REAL.load(Relaxed)) };
+            // SAFETY: The path is the application's C string.
+            let is_forbidden = || forbids_open(unsafe { Place::new($at, $path) });
+            let flags: c_int = $flags;
+            if flags & O_TRUNC != 0 && is_forbidden() {
+                return Opened::FAILED;
+            }
             // SAFETY: The arguments are the application's own.
             let result = unsafe { real($($argument),*) };
             let descriptor = ($descriptor)(result);
             // SAFETY: The real function has accepted the path if there is a descriptor.
-            unsafe { check(descriptor, $path) };
-            result
+            if !unsafe { check(descriptor, $path, || flags & O_CREAT == 0 && is_forbidden()) } {
+                return result;
+            }
+            // SAFETY: The program has yet to receive the file.
+            unsafe { Opened::close(result) };
+            // SAFETY: The pointer is valid in this thread.
+            unsafe { __errno_location().write(EPERM) };
+            Opened::FAILED
         }
     };
 }
@@ -176,30 +247,31 @@ macro_rules! wrappers {
 wrappers!(open, #[cfg(target_env = "gnu")] open64: {
     (path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int, ...) -> c_int,
-    path, |result| unless_exempt(result, flags)
+    (AT_FDCWD, path, flags), |result| unless_exempt(result, flags)
 });
 wrappers!(openat, #[cfg(target_env = "gnu")] openat64: {
     (directory: c_int, path: Text, flags: c_int, mode: c_uint) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int, ...) -> c_int,
-    path, |result| unless_exempt(result, flags)
+    (directory, path, flags), |result| unless_exempt(result, flags)
 });
 wrappers!(fopen, #[cfg(target_env = "gnu")] fopen64: {
     (path: Text, mode: Text) -> Pointer,
     unsafe extern "C-unwind" fn(Text, Text) -> Pointer,
-    path, descriptor_of
+    // SAFETY: The mode is the application's C string.
+    (AT_FDCWD, path, unsafe { flags_of(mode) }), descriptor_of
 });
 // Programs that are compiled with `_FORTIFY_SOURCE`, such as tar, call these variants.
 #[cfg(target_env = "gnu")]
 wrappers!(__open_2, __open64_2: {
     (path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(Text, c_int) -> c_int,
-    path, |result| (result, WARNING)
+    (AT_FDCWD, path, flags), |result| (result, WARNING)
 });
 #[cfg(target_env = "gnu")]
 wrappers!(__openat_2, __openat64_2: {
     (directory: c_int, path: Text, flags: c_int) -> c_int,
     unsafe extern "C-unwind" fn(c_int, Text, c_int) -> c_int,
-    path, |result| (result, WARNING)
+    (directory, path, flags), |result| (result, WARNING)
 });
 
 extern "C" fn enable() {

@@ -17,10 +17,10 @@ use super::{IS_IN_EXTENSION, catching, os, preload};
 use crate::error::{Error, Result};
 use crate::{removal, warnings};
 
-const AT_FDCWD: c_int = -100;
+pub(super) const AT_FDCWD: c_int = -100;
 const RENAME_NOREPLACE: c_uint = 1;
 const PATH_BYTES_MAX: usize = 4096;
-const EPERM: c_int = 1;
+pub(super) const EPERM: c_int = 1;
 const EIO: c_int = 5;
 
 unsafe extern "C" {
@@ -30,13 +30,13 @@ unsafe extern "C" {
 
 /// A path, and the descriptor of the directory that it is relative to.
 #[derive(Clone, Copy)]
-struct Place<'a>(c_int, &'a [u8]);
+pub(super) struct Place<'a>(c_int, &'a [u8]);
 
 impl Place<'_> {
     /// # Safety
     ///
     /// `path` must be null, or a C string that outlives the result.
-    unsafe fn new(directory: c_int, path: Text) -> Self {
+    pub(super) unsafe fn new(directory: c_int, path: Text) -> Self {
         // SAFETY: Guaranteed by the caller.
         let path = (!path.is_null()).then(|| unsafe { CStr::from_ptr(path) });
         Self(directory, path.map_or(&[], CStr::to_bytes))
@@ -47,15 +47,22 @@ impl Place<'_> {
         self.1.split_at(slash.map_or(0, |at| at + 1))
     }
 
-    fn is_in_mounted_directory(self) -> bool {
-        let (mut marker, (directory, _)) = ([0_u8; PATH_BYTES_MAX], self.split());
-        let length = directory.len() + MARKER.len();
-        length < PATH_BYTES_MAX && {
-            marker[..directory.len()].copy_from_slice(directory);
-            marker[directory.len()..length].copy_from_slice(MARKER.as_bytes());
-            // SAFETY: The buffer ends with a zero byte.
-            unsafe { faccessat(self.0, marker.as_ptr().cast(), 0, 0) == 0 }
+    /// Returns whether the marker exists whose path begins with `start`.
+    fn has_marker(self, start: [&[u8]; 2]) -> bool {
+        let (mut marker, mut length) = ([0_u8; PATH_BYTES_MAX], 0);
+        for part in [start[0], start[1], MARKER.as_bytes()] {
+            if length + part.len() >= PATH_BYTES_MAX {
+                return false;
+            }
+            marker[length..][..part.len()].copy_from_slice(part);
+            length += part.len();
         }
+        // SAFETY: The buffer ends with a zero byte.
+        unsafe { faccessat(self.0, marker.as_ptr().cast(), 0, 0) == 0 }
+    }
+
+    fn is_in_mounted_directory(self) -> bool {
+        self.has_marker([self.split().0, b""])
     }
 
     /// Returns the path with a canonical directory, if that directory exists.
@@ -71,12 +78,16 @@ impl Place<'_> {
     }
 }
 
-/// Runs `change` if one of `places` may be a database. Returns the wrapper's result, or `None` if
-/// the C library must handle the call.
-fn intercept(places: &[Place<'_>], change: impl FnOnce() -> Result<bool>) -> Option<c_int> {
+/// Runs `change` if `place` or another path of the call may belong to a mounted directory. Returns
+/// the wrapper's result, or `None` if the C library must handle the call.
+fn intercept(
+    place: Place<'_>,
+    has_other: impl FnOnce() -> bool,
+    change: impl FnOnce() -> Result<bool>,
+) -> Option<c_int> {
     // SAFETY: The pointer is valid in this thread.
     let before = unsafe { __errno_location().read() };
-    let is_concerned = places.iter().any(|place| place.is_in_mounted_directory())
+    let is_concerned = (place.is_in_mounted_directory() || has_other())
         && !IS_IN_EXTENSION.get()
         // A node removes placeholders itself.
         && !std::env::current_exe().is_ok_and(|program| program.ends_with("sqlrep"));
@@ -85,7 +96,7 @@ fn intercept(places: &[Place<'_>], change: impl FnOnce() -> Result<bool>) -> Opt
         None | Some(Ok(false)) => (None, before),
         Some(Ok(true)) => (Some(0), before),
         Some(Err(error)) => {
-            let path = Path::new(OsStr::from_bytes(places[0].1)).display();
+            let path = Path::new(OsStr::from_bytes(place.1)).display();
             catching((), || warnings::print(&format!("{path}: {error}")));
             let is_rejected = matches!(error, Error::Rejected(_));
             (Some(-1), if is_rejected { EPERM } else { EIO })
@@ -96,14 +107,26 @@ fn intercept(places: &[Place<'_>], change: impl FnOnce() -> Result<bool>) -> Opt
     result
 }
 
-fn on_unlink(place: Place<'_>) -> Option<c_int> {
-    intercept(&[place], || removal::delete(&place.resolve()))
+/// Returns whether a program mustn't read or truncate the file, and sets `errno` if so.
+pub(super) fn forbids_open(place: Place<'_>) -> bool {
+    let check = || removal::require_ordinary(&place.resolve()).map(|()| false);
+    intercept(place, || false, check).is_some()
 }
 
-/// Placeholders that other flags exchange are rejected as copies.
+fn on_unlink(place: Place<'_>) -> Option<c_int> {
+    intercept(place, || false, || removal::delete(&place.resolve()))
+}
+
 fn on_rename(from: Place<'_>, to: Place<'_>, flags: c_uint) -> Option<c_int> {
-    let rename = || removal::rename(&from.resolve(), &to.resolve(), flags == 0);
-    (flags <= RENAME_NOREPLACE).then(|| intercept(&[from, to], rename))?
+    let has_other = || to.is_in_mounted_directory() || from.has_marker([from.1, b"/"]);
+    intercept(from, has_other, || {
+        let (from, to) = (from.resolve(), to.resolve());
+        if flags > RENAME_NOREPLACE {
+            removal::require_ordinary(&from)?;
+            return removal::require_ordinary(&to).map(|()| false);
+        }
+        removal::rename(&from, &to, flags == 0)
+    })
 }
 
 /// Defines a wrapper that calls the real function unless `$handled` has a result.

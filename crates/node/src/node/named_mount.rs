@@ -4,6 +4,7 @@ use crate::mount::{Mounts, check_mode};
 use crate::service::NodeService;
 use crate::{NodeError, PageService, PageServiceOptions};
 use futures_util::future::BoxFuture;
+use sqlrep_core::DatabaseId;
 use sqlrep_service::catalog::DatabaseError;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ pub struct NamedMounts {
 
 /// The database that has a mount's name.
 pub struct MountedDatabase {
+    id: DatabaseId,
     mounts: Arc<Mounts>,
     stop: Weak<watch::Sender<bool>>,
 }
@@ -46,6 +48,7 @@ impl NamedMounts {
             let binding = node.tenants.look_up(name).await?.binding;
             let database = node.tenants.service(binding).await?;
             Ok(MountedDatabase {
+                id: binding.id,
                 mounts: node.extras.mounts.of(&database.peers, &database.storage),
                 stop: self.stop.clone(),
             })
@@ -54,6 +57,12 @@ impl NamedMounts {
 }
 
 impl MountedDatabase {
+    /// Returns the database's ID.
+    #[must_use]
+    pub fn id(&self) -> DatabaseId {
+        self.id
+    }
+
     /// Like [`Node::page_service`](crate::Node::page_service). The board must be a new file.
     ///
     /// # Errors

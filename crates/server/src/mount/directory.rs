@@ -7,12 +7,13 @@
 use super::files::MountFiles;
 use super::first_request;
 use super::placeholders::{Found, Placeholders, unsuitable};
-use sqlrep_core::{CatalogError, Retry};
-use sqlrep_node::{NamedMounts, PageService, PageServiceOptions};
+use sqlrep_core::{CatalogError, DatabaseId, Retry};
+use sqlrep_node::{MountedDatabase, NamedMounts, PageService, PageServiceOptions};
 use sqlrep_pages_wire::directory::{OpenMode, Request};
 use sqlrep_pages_wire::{Failure, FailureKind, Message, Response};
 use sqlrep_service::Admin;
 use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, check_name};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,6 +23,9 @@ use tokio::time::{sleep, timeout};
 
 /// Minimum interval between two comparisons of the directory with the whole catalog.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Maximum time by which a placeholder's modification time precedes the database's last change.
+const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -109,21 +113,47 @@ impl Directory {
             }
             sleep(RETRY_DELAY).await;
         }
-        let (mut catalog, mut scans) = (self.catalog().watch(), true);
+        let mut catalog = self.catalog().watch();
         loop {
             catalog.mark_unchanged();
-            let followed = self.with_files(move |files, catalog| files.follow(catalog, scans));
-            let error = followed.await.err();
+            let error = self.with_files(Placeholders::follow).await.err();
             problem.send_replace(error.as_ref().map(io::Error::to_string));
             if error.is_some() {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
-            scans = false;
             sleep(FOLLOW_INTERVAL).await;
             if catalog.changed().await.is_err() {
                 return std::future::pending().await;
             }
+        }
+    }
+
+    /// Touches the placeholder of each database that changes, because a cleanup by age would
+    /// otherwise delete one that is in use. Any of them may have changed before the start.
+    pub(super) async fn follow_changes(self: &Arc<Self>) {
+        let (mut seen, mut checksums) = (None, BTreeMap::new());
+        loop {
+            sleep(TOUCH_INTERVAL).await;
+            let applied = self.admin.applied_index();
+            if applied == seen {
+                continue;
+            }
+            // Without a leader, nothing changes, and the next turn tries again.
+            let Ok(mut rows) = self.catalog().list().await else {
+                continue;
+            };
+            rows.retain(|row| row.deleted_ms.is_none());
+            let now = rows.iter().map(|row| (row.id, row.checksum)).collect();
+            rows.retain(|row| checksums.get(&row.id) != Some(&row.checksum));
+            let touch = move |files: &mut Placeholders, _: &sqlrep_core::Catalog| {
+                let results = rows.iter().map(|row| files.touch(&row.name));
+                results.fold(Ok(()), Result::and)
+            };
+            if let Err(error) = self.with_files(touch).await {
+                tracing::warn!(%error, "failed to set the modification time of a placeholder");
+            }
+            (seen, checksums) = (applied, now);
         }
     }
 
@@ -143,7 +173,8 @@ impl Directory {
             (_, Ok(request)) => self.handle(request).await,
         };
         let (response, service) = match handled {
-            Ok(service) => (Response::Released, service),
+            Ok(Some((id, service))) => (Response::Status(id.to_string()), Some(service)),
+            Ok(None) => (Response::Status(String::new()), None),
             Err(failure) => (Response::Failed(failure), None),
         };
         if let (Ok(()), Some(service)) = (
@@ -154,18 +185,31 @@ impl Directory {
         }
     }
 
-    async fn handle(self: &Arc<Self>, request: Request) -> Result<Option<PageService>, Failure> {
-        match request {
-            Request::Open { name, mode } => self.open(name, mode).await.map(Some),
-            Request::Delete { name } => self.delete(name).await.map(|()| None),
-            Request::Rename { from, to } => self.rename(from, to).await.map(|()| None),
-        }
+    async fn handle(
+        self: &Arc<Self>,
+        request: Request,
+    ) -> Result<Option<(DatabaseId, PageService)>, Failure> {
+        let database = match request {
+            Request::Open { name, mode, id } if id.is_empty() => self.open(name, mode).await?,
+            Request::Open { name, id, .. } => self.reopen(&name, &id).await?,
+            Request::Delete { name } => return self.delete(name).await.map(|()| None),
+            Request::Rename { from, to, replaces } => {
+                return self.rename(from, to, replaces).await.map(|()| None);
+            }
+        };
+        let id = database.id();
+        let service = database.serve(self.options.clone()).map_err(unavailable)?;
+        Ok(Some((id, service)))
     }
 
-    async fn open(self: &Arc<Self>, name: String, mode: OpenMode) -> Result<PageService, Failure> {
+    async fn open(
+        self: &Arc<Self>,
+        name: String,
+        mode: OpenMode,
+    ) -> Result<MountedDatabase, Failure> {
         check_file_name(&name)?;
         let mut found = self.source.find(&name).await;
-        if mode != OpenMode::Again && matches!(found, Ok(_) | Err(DatabaseError::NotFound)) {
+        if matches!(found, Ok(_) | Err(DatabaseError::NotFound)) {
             let is_empty = self.check_file(name.clone()).await?;
             if found.is_err() && (mode == OpenMode::Create || is_empty) {
                 match self.catalog().create(&name).await {
@@ -176,7 +220,18 @@ impl Directory {
                 self.follow_name(name).await?;
             }
         }
-        (found.map_err(failure)?.serve(self.options.clone())).map_err(unavailable)
+        found.map_err(failure)
+    }
+
+    async fn reopen(&self, name: &str, id: &str) -> Result<MountedDatabase, Failure> {
+        check_file_name(name)?;
+        match self.source.find(name).await {
+            Ok(database) if database.id().to_string() == id => Ok(database),
+            Ok(_) | Err(DatabaseError::NotFound) => Err(rejected(
+                "the database was deleted or renamed after this connection opened it",
+            )),
+            Err(error) => Err(failure(error)),
+        }
     }
 
     /// Checks the invariant, and returns whether the file was empty.
@@ -187,6 +242,9 @@ impl Directory {
                 catalog.find(&name).map(|row| row.binding.id),
             );
             let was_there = id.is_some() && files.known(&name) == id;
+            if found == Found::Placeholder && id.is_none() && files.is_foreign(&name) {
+                return Ok((Found::Copy, false));
+            }
             files.follow_name(catalog, &name)?;
             Ok((found, was_there))
         };
@@ -196,12 +254,12 @@ impl Directory {
                  db create` and `sqlrep load --database`",
             )),
             (Found::Copy, _) => Err(rejected(
-                "the file is a copy of another database's placeholder, and contains no data; use \
-                 `sqlrep db fork`, VACUUM INTO or SQLite's backup API",
+                "the file is a copy of a placeholder, and contains no data; delete it, and use \
+                 `sqlrep db fork`, `sqlrep db undelete`, VACUUM INTO or SQLite's backup API",
             )),
             (Found::Nothing | Found::Empty, true) => Err(rejected(
-                "the file was deleted or emptied without libsqlrep, so its database still has its \
-                 data; run `sqlrep db delete`, or restart the node to get the file back",
+                "the file was deleted or emptied, but its database still has its data; restart the \
+                 node to get the file back, or run `sqlrep db delete` to discard the data",
             )),
             (found, _) => Ok(found == Found::Empty),
         }
@@ -222,7 +280,12 @@ impl Directory {
         self.follow_name(name).await
     }
 
-    async fn rename(self: &Arc<Self>, from: String, to: String) -> Result<(), Failure> {
+    async fn rename(
+        self: &Arc<Self>,
+        from: String,
+        to: String,
+        replaces: bool,
+    ) -> Result<(), Failure> {
         check_file_name(&from)?;
         check_file_name(&to)?;
         // The target must stay if there is no source, as after an attempt that has succeeded.
@@ -237,9 +300,23 @@ impl Directory {
                 "a database can't replace a local file; delete that file first",
             ));
         }
-        self.delete(to.clone()).await?;
-        self.catalog().rename(&from, &to).await.map_err(failure)?;
-        self.follow_name(from).await?;
-        self.follow_name(to).await
+        if replaces {
+            self.delete(to.clone()).await?;
+        }
+        let name = from.clone();
+        let is_wal = self.with_files(move |files, _| Ok(files.wal_mode_path(&name).exists()));
+        let is_wal = is_wal.await.map_err(rejected)?;
+        let renamed = self.catalog().rename(&from, &to).await;
+        let keeps_wal = is_wal && renamed.is_ok();
+        let follow = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
+            files.follow_name(catalog, &from)?;
+            files.follow_name(catalog, &to)?;
+            keeps_wal.then(|| files.set_wal_mode(&to)).transpose()
+        };
+        self.with_files(follow).await.map_err(rejected)?;
+        renamed.map_err(|error| match error {
+            DatabaseError::Change(CatalogError::Exists) if !replaces => rejected(error),
+            _ => failure(error),
+        })
     }
 }

@@ -160,7 +160,11 @@ impl Mounts {
                 self.tasks.spawn(async move {
                     reject_until_admitted(&listener, obstacle).await;
                     let serve = |stream| directory.clone().serve(stream);
-                    tokio::join!(directory.follow_catalog(problem), accept(listener, serve));
+                    let (names, times) = (
+                        directory.follow_catalog(problem),
+                        directory.follow_changes(),
+                    );
+                    tokio::join!(names, times, accept(listener, serve));
                 });
                 tracing::info!(path = %mount.path.display(), "mounted the directory");
                 continue;

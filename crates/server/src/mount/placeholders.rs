@@ -35,14 +35,19 @@ pub(super) fn unsuitable(name: &str) -> Option<&'static str> {
 
 pub(super) struct Placeholders {
     files: MountFiles,
-    /// The databases for which this process has found or written a file.
+    /// The databases for which this process has found or written a placeholder.
     known: BTreeMap<String, DatabaseId>,
+    /// Whether the placeholders that an earlier process has left are gone or known.
+    has_scanned: bool,
 }
 
 impl Placeholders {
     pub(super) const fn new(files: MountFiles) -> Self {
-        let known = BTreeMap::new();
-        Self { files, known }
+        Self {
+            files,
+            known: BTreeMap::new(),
+            has_scanned: false,
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -73,23 +78,53 @@ impl Placeholders {
         self.known.get(name).copied()
     }
 
+    /// Returns whether a placeholder under `name` was put there by another program.
+    pub(super) fn is_foreign(&self, name: &str) -> bool {
+        self.has_scanned && self.known(name).is_none()
+    }
+
     /// Writes the placeholder of a new database, unless another file has its name. It needs no
     /// sync, because the next start writes it again.
-    pub(super) fn add(&mut self, name: &str, id: DatabaseId) -> io::Result<()> {
+    fn add(&mut self, name: &str, id: DatabaseId) -> io::Result<()> {
         let path = self.path(name);
-        let is_free = self.known(name) != Some(id)
-            && !Marker::guard_path(&path).exists()
-            && match self.find(name)? {
-                Found::Empty => fs::remove_file(&path).map(|()| true).map_err(at(&path))?,
-                found => found == Found::Nothing,
-            };
-        if is_free {
-            let mut file = File::create_new(&path).map_err(at(&path))?;
-            file.write_all(placeholder(name).as_bytes())?;
-            self.files.grant_access(&path)?;
+        if self.known(name) == Some(id) || Marker::guard_path(&path).exists() {
+            return Ok(());
+        }
+        match self.find(name)? {
+            Found::Copy | Found::Other => return Ok(()),
+            Found::Placeholder => {}
+            found @ (Found::Nothing | Found::Empty) => {
+                if found == Found::Empty {
+                    fs::remove_file(&path).map_err(at(&path))?;
+                }
+                let mut file = File::create_new(&path).map_err(at(&path))?;
+                file.write_all(placeholder(name).as_bytes())?;
+                self.files.grant_access(&path)?;
+            }
         }
         self.known.insert(name.to_owned(), id);
         Ok(())
+    }
+
+    /// Renews the modification time of a placeholder, by writing the same contents again.
+    pub(super) fn touch(&self, name: &str) -> io::Result<()> {
+        if self.known(name).is_none() || self.find(name)? != Found::Placeholder {
+            return Ok(());
+        }
+        let path = self.path(name);
+        let file = File::options().write(true).open(&path);
+        let touched = file.and_then(|mut file| file.write_all(placeholder(name).as_bytes()));
+        touched.map_err(at(&path))
+    }
+
+    pub(super) fn wal_mode_path(&self, name: &str) -> PathBuf {
+        stem(self.files.socket_path(), name).with_added_extension("wal-mode")
+    }
+
+    pub(super) fn set_wal_mode(&self, name: &str) -> io::Result<()> {
+        let path = self.wal_mode_path(name);
+        File::create(&path).map_err(at(&path))?;
+        self.files.grant_access(&path)
     }
 
     /// Removes the files of a name that no database has.
@@ -98,7 +133,7 @@ impl Placeholders {
             fs::remove_file(self.path(name)).map_err(at(&self.path(name)))?;
         }
         self.known.remove(name);
-        let mode = stem(self.files.socket_path(), name).with_added_extension("wal-mode");
+        let mode = self.wal_mode_path(name);
         match fs::remove_file(&mode) {
             Err(error)
                 if !matches!(
@@ -120,11 +155,10 @@ impl Placeholders {
         }
     }
 
-    /// Brings all files up to date, and returns the first failure. `scans` also finds the
-    /// placeholders that an earlier process has left.
-    pub(super) fn follow(&mut self, catalog: &Catalog, scans: bool) -> io::Result<()> {
+    /// Brings all files up to date, and returns the first failure.
+    pub(super) fn follow(&mut self, catalog: &Catalog) -> io::Result<()> {
         let mut names: Vec<String> = Vec::new();
-        if scans {
+        if !self.has_scanned {
             for entry in fs::read_dir(self.path(""))? {
                 names.extend(entry?.file_name().into_string());
             }
@@ -142,6 +176,7 @@ impl Placeholders {
         names.retain(|name| unsuitable(name).is_none());
         let results = names.iter().map(|name| self.follow_name(catalog, name));
         let errors: Vec<_> = results.filter_map(Result::err).collect();
+        self.has_scanned |= errors.is_empty();
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 }

@@ -7,6 +7,7 @@ use crate::waiting::until;
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 const READ: &str = "SELECT v FROM t";
 
@@ -118,18 +119,89 @@ fn a_program_deletes_and_renames_databases_as_files() {
     assert_eq!(emptied.run("SELECT count(*) FROM sqlite_schema"), "0");
     assert_eq!(open("c").run(READ), "b");
 
-    // A move out of the directory would copy a file without data, and delete the database.
-    for script in [
-        "mv c ..",
-        "python3 -c 'import shutil; shutil.move(\"c\", \"../moved\")'",
-        "echo text > ../local && mv ../local c",
-    ] {
-        assert!(!shell(&directory, script), "{script}");
-    }
-    assert!(shell(&directory, "cp c copy && rm copy"));
-    assert_eq!(open("c").run(READ), "b");
     db(&cluster, 0, &["undelete", "a", "back"]);
     assert_eq!(open("back").run(READ), "a");
+    open("c").run("PRAGMA journal_mode = WAL");
+    assert!(shell(&directory, "mv c d"));
+    assert_eq!(open("d").run("PRAGMA journal_mode"), "wal");
+}
+
+#[test]
+fn a_program_can_neither_copy_nor_overwrite_a_placeholder() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let open = |name: &str| application.open(directory.join(name));
+    for name in ["a", "b"] {
+        open(name).run(&format!("CREATE TABLE t AS SELECT '{name}' v"));
+    }
+    let python = |code| format!("python3 -c 'import ctypes, shutil; {code}'");
+    let exchange = r#"exit(ctypes.CDLL(None).renameat2(-100, b"a", -100, b"b", 2))"#;
+    for script in [
+        "mv a ..",
+        &python(r#"shutil.move("a", "../moved")"#),
+        "gzip a",
+        "cp a ../copy && rm a",
+        "tar cf ../all.tar --remove-files a",
+        "echo text > ../local && mv ../local a",
+        "cp ../local a",
+        &python(r#"shutil.move("../local", "a")"#),
+        ": > a",
+        &python(exchange),
+        "mv \"$PWD\" ../elsewhere",
+        "ln a ../link && rm a",
+    ] {
+        assert!(!shell(&directory, script), "{script}");
+        assert_eq!(open("a").run(READ), "a", "{script}");
+    }
+    assert!(shell(&directory, "rm ../link && touch a && flock a true"));
+
+    // The node's own files stay, so that later databases are still replicated.
+    assert!(!shell(&directory, "rm -r \"$PWD\""));
+    wait_for_files(&directory, &[]);
+    assert_eq!(open("a").run("SELECT count(*) FROM sqlite_schema"), "0");
+    db(&cluster, 0, &["delete", "a"]);
+}
+
+#[test]
+fn a_rename_that_must_not_replace_loses_no_database() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    for name in 0..6 {
+        let database = application.open(directory.join(name.to_string()));
+        database.run("CREATE TABLE t (v)");
+    }
+    let script = "for n in 0 1 2 3 4 5; do mv -n $n winner & done; wait";
+    assert!(shell(&directory, script));
+    assert!(shell(&directory, "test -f winner -a $(ls | wc -l) = 6"));
+}
+
+#[test]
+fn an_open_connection_never_reaches_a_later_database_of_its_name() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let open = || application.open(directory.join("a"));
+    let old = open();
+    old.run("CREATE TABLE t AS SELECT 'old' v");
+    assert!(shell(&directory, "rm a"));
+    open().run("CREATE TABLE t AS SELECT 'new' v");
+    assert!(old.try_run(READ).is_err() && old.try_run("DELETE FROM t").is_err());
+    assert_eq!(open().run(READ), "new");
+}
+
+/// A cleanup by age would otherwise delete a database that is in use.
+#[test]
+fn a_write_renews_the_modification_time() {
+    let (cluster, application) = (start(1), Application::python());
+    let path = directory(&cluster, 0).join("a");
+    let database = application.open(&path);
+    for table in ["t", "u"] {
+        let file = fs::File::open(&path).unwrap();
+        file.set_modified(UNIX_EPOCH).unwrap();
+        database.run(&format!("CREATE TABLE {table} (v)"));
+        until("the placeholder is touched", || {
+            (file.metadata().unwrap().modified().unwrap() > UNIX_EPOCH).then_some(())
+        });
+    }
 }
 
 #[test]
@@ -137,7 +209,7 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     let (mut cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
     let path = |name| directory.join(name);
-    for name in ["deleted", "emptied", "overwritten"] {
+    for name in ["deleted", "emptied", "overwritten", "restored"] {
         application
             .open(path(name))
             .run("CREATE TABLE t AS SELECT 'kept' v");
@@ -147,6 +219,9 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
         .open(&local)
         .run("CREATE TABLE t AS SELECT 'local' v");
     fs::copy(path("deleted"), path("copy")).unwrap();
+    let saved = fs::read(path("restored")).unwrap();
+    assert!(shell(&directory, "rm restored"));
+    fs::write(path("restored"), saved).unwrap();
     fs::remove_file(path("deleted")).unwrap();
     fs::write(path("emptied"), "").unwrap();
     for name in ["overwritten", "new"] {
@@ -154,6 +229,7 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     }
     for name in [
         "copy",
+        "restored",
         "deleted",
         "emptied",
         "overwritten",
@@ -176,4 +252,12 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     for name in ["overwritten", "new"] {
         assert_eq!(fs::read(path(name)).unwrap(), fs::read(&local).unwrap());
     }
+    // The file is moved away only after its database has been created.
+    db(&cluster, 0, &["create", "new"]);
+    assert_eq!(
+        application.try_open(path("new")).err(),
+        Some(SQLITE_CANTOPEN)
+    );
+    fs::remove_file(path("new")).unwrap();
+    application.open(path("new")).run("CREATE TABLE t (v)");
 }
