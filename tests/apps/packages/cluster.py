@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from network import Network
-from processes import TIMEOUT, Command, Server, host_port, new_address, serve, wait_until
+from processes import TIMEOUT, Command, Server, host_port, new_address, output_of, serve, wait_until
 
 NODES = range(3)
 
@@ -31,10 +31,12 @@ def request(
 class Cluster:
     """The processes stop when `stack` closes, in the reverse order of their start."""
 
-    def __init__(self, program: Path, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, program: Path, directory: Path, stack: ExitStack, databases: bool) -> None:
         self.program, self.directory, self.stack = program, directory, stack
         self.http = [new_address() for _ in NODES]
         self.raft = [new_address() for _ in NODES]
+        self.dqlite = [new_address() for _ in NODES]
+        self.backup = directory / "backup"
         self.network = Network()
         proxies = [host_port(self.network.add_proxy(address)) for address in self.raft]
         self.nodes: list[Server] = []
@@ -55,6 +57,15 @@ class Cluster:
                 # Apache's workers run as another user.
                 "mount-mode": "0666",
             }
+            if databases:
+                self.files(node).mkdir()
+                flags |= {
+                    "databases": "true",
+                    "mount-dir": self.files(node),
+                    "mount-begin": "immediate",
+                    "dqlite-addr": host_port(self.dqlite[node]),
+                    "backup": self.backup,
+                }
             command = [program, "node", *(f"--{name}={value}" for name, value in flags.items())]
             self.nodes.append(self.serve(f"node-{node}", command))
         for node in NODES:
@@ -68,6 +79,16 @@ class Cluster:
         """Returns the path that a program opens through `sqlrep mount`."""
         return self.directory / f"app-{node}/app.sqlite"
 
+    def files(self, node: int) -> Path:
+        """Returns the mounted directory of a cluster with several databases."""
+        return self.directory / f"files-{node}"
+
+    def names(self) -> set[str]:
+        """Returns the names of the live databases other than the default one."""
+        command = [self.program, "db", "list", "--json", f"--addr={host_port(self.http[0])}"]
+        rows = json.loads(output_of(command))
+        return {row["name"] for row in rows if not row["deleted"]} - {"default"}
+
     def serve(self, name: str, command: Command) -> Server:
         return self.stack.enter_context(serve(command, self.directory / f"{name}.log"))
 
@@ -79,9 +100,10 @@ class Cluster:
         daemon.wait_until("the mount", lambda: path.is_symlink() and os.access(path, os.R_OK))
         return daemon
 
-    def query(self, node: int, sql: str) -> list[list[Any]]:
+    def query(self, node: int, sql: str, name: str = "default") -> list[list[Any]]:
         """Runs a statement over HTTP, and returns its rows."""
-        status, body = request(self.http[node], "/db/request?level=linearizable", [sql])
+        prefix = "" if name == "default" else f"/dbs/{name}"
+        status, body = request(self.http[node], f"{prefix}/db/request?level=linearizable", [sql])
         assert status == 200, (sql, status, body)
         [result] = json.loads(body)["results"]
         assert "error" not in result, (sql, result)

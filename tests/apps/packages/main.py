@@ -12,13 +12,19 @@ from pathlib import Path
 
 import bank
 import bindings
+import databases
 import fossil
 import gitea
 import mediawiki
 from cluster import Cluster
 from install import Installer
 
-PARTS = {
+WITH_DATABASES = {
+    "mediawiki-login": databases.test_mediawiki,
+    "active-record": databases.test_active_record,
+    "tenants": databases.test_tenants,
+}
+PARTS = WITH_DATABASES | {
     "bindings": bindings.test,
     "gitea": gitea.test,
     "bank": bank.test,
@@ -36,7 +42,7 @@ def run(part: str, program: Path, installer: Installer) -> bool:
     os.environ["XDG_CACHE_HOME"] = str(directory / "cache")
     try:
         with ExitStack() as stack:
-            PARTS[part](Cluster(program, directory, stack), installer)
+            PARTS[part](Cluster(program, directory, stack, part in WITH_DATABASES), installer)
     except Exception:  # noqa: BLE001 (the other parts still run)
         traceback.print_exc()
         for log in sorted(directory.glob("*.log")):

@@ -27,6 +27,7 @@ pub(super) fn check(setup: &Setup) -> TaskResult<()> {
         "node --check counter.cjs",
         "sh -n counter.sh",
         "ruby -wc packages/clients/insert.rb",
+        "ruby -wc packages/clients/tasks.rb",
         "php -l packages/clients/insert.php",
         "node --check packages/clients/insert.mjs",
         "sh -n packages/clients/insert.sh",
