@@ -145,6 +145,8 @@ struct State {
     /// Queued jobs, keyed by a sequence number that reflects their arrival order.
     jobs: BTreeMap<u64, Queued>,
     next: u64,
+    /// The token of the query that each worker took last, until it asks for another job.
+    running: Vec<Option<Cancel>>,
     /// Workers that have found the queue empty.
     idle: Vec<usize>,
     /// Whether a worker has been woken but has not yet checked the queue.
@@ -199,7 +201,12 @@ impl Queue {
         if just_woken {
             state.woken = false;
         }
-        let Some((_, job)) = state.jobs.pop_first() else {
+        let job = state.jobs.pop_first().map(|(_, job)| job);
+        state.running[worker] = match &job {
+            Some((Job::Query(query), _)) => Some(query.limits.cancel.clone()),
+            _ => None,
+        };
+        let Some(job) = job else {
             state.idle.push(worker);
             return None;
         };
@@ -248,6 +255,7 @@ impl Readers {
         let state = State {
             jobs: BTreeMap::new(),
             next: 0,
+            running: vec![None; readers],
             idle: (0..readers).rev().collect(),
             woken: false,
             closed: false,
@@ -413,6 +421,8 @@ impl Readers {
         let jobs = {
             let mut state = self.queue.state();
             state.closed = true;
+            // SQLite forgets an interrupt that arrives before the statement has started.
+            state.running.iter().flatten().for_each(Cancel::cancel);
             std::mem::take(&mut state.jobs)
         };
         jobs.into_values().for_each(|(job, _)| job.reject());

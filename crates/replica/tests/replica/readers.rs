@@ -3,7 +3,7 @@
 
 use super::fixture::*;
 use sqlrep_disk::{Fault, Operation};
-use sqlrep_env::{Entropy, Env, Executor, Wake, Worker};
+use sqlrep_env::{Clock, Entropy, Env, Executor, Moment, UnixMillis, Wake, Worker};
 use sqlrep_replica::{
     CheckpointPolicy, QueryJob, ReadOnlyJob, ReaderOptions, Readers, Replica, ReplicaError,
 };
@@ -478,4 +478,45 @@ fn long_query_blocks_no_others_and_is_interrupted_on_close() {
     readers.close(move || sender.lock().unwrap().send(()).unwrap());
     drop(ended.recv_timeout(LONG).unwrap());
     closed.recv_timeout(LONG).unwrap();
+}
+
+/// Holds the next caller between two waits of a barrier.
+struct PausingClock {
+    inner: Arc<dyn Clock>,
+    pause: Mutex<Option<Arc<Barrier>>>,
+}
+
+impl Clock for PausingClock {
+    fn now(&self) -> Moment {
+        let pause = self.pause.lock().unwrap().take();
+        if let Some(barrier) = pause {
+            barrier.wait();
+            barrier.wait();
+        }
+        self.inner.now()
+    }
+
+    fn wall(&self) -> UnixMillis {
+        self.inner.wall()
+    }
+}
+
+/// SQLite forgets an interrupt that arrives while no statement is running.
+#[test]
+fn closing_interrupts_a_query_that_has_left_the_queue_but_not_started() {
+    let (mut env, barrier) = (Env::real(), Arc::new(Barrier::new(2)));
+    let (inner, pause) = (env.clock.clone(), Mutex::default());
+    let clock = Arc::new(PausingClock { inner, pause });
+    env.clock = clock.clone();
+    let node = Node::on_env(10, env);
+    let readers = pool(&node.replica, 1);
+    let endless =
+        "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+    let (long, ended) = job(endless);
+    *clock.pause.lock().unwrap() = Some(barrier.clone());
+    let _ticket = readers.query(long).unwrap();
+    barrier.wait();
+    readers.close(|| {});
+    barrier.wait();
+    drop(ended.recv_timeout(LONG).unwrap());
 }
