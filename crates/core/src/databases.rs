@@ -105,31 +105,43 @@ pub enum CatalogChange {
         /// See [`DatabaseRow::bytes_max`].
         bytes_max: u64,
     },
+    /// Deletes a live database and gives its name to another one, so that the name is never free.
+    Replace {
+        /// The database that gets the name.
+        database: Binding,
+        /// The database that has the name.
+        replaced: Binding,
+        /// The current time in Unix milliseconds.
+        now_ms: u64,
+    },
 }
 
 /// Maximum size of a database that one entry copies. All other databases wait meanwhile.
 pub const FORK_BYTES_MAX: u64 = 4 << 20;
 
 impl CatalogChange {
-    /// Returns the database whose binding this change ends.
-    pub(crate) const fn target(&self) -> Option<Binding> {
+    /// Returns the databases whose bindings this change ends.
+    pub(crate) fn targets(&self) -> Vec<Binding> {
         match self {
-            Self::Create { .. } | Self::Limit { .. } => None,
+            Self::Create { .. } | Self::Limit { .. } => Vec::new(),
             Self::Name { database, .. }
             | Self::Delete { database, .. }
-            | Self::Purge { database } => Some(*database),
+            | Self::Purge { database } => vec![*database],
+            Self::Replace {
+                database, replaced, ..
+            } => vec![*database, *replaced],
         }
     }
 
-    /// Returns the existing database that this change affects or copies.
-    pub(crate) fn existing(&self) -> Option<DatabaseId> {
+    /// Returns the existing databases that this change affects or copies.
+    pub(crate) fn existing(&self) -> Vec<Binding> {
         match self {
             Self::Create {
                 contents: Contents::CopyOf(database),
                 ..
             }
-            | Self::Limit { database, .. } => Some(database.id),
-            _ => Some(self.target()?.id),
+            | Self::Limit { database, .. } => vec![*database],
+            _ => self.targets(),
         }
     }
 }

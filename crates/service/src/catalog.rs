@@ -173,6 +173,9 @@ pub trait Catalog: Send + Sync {
     /// Describes the live database with this name.
     async fn describe(&self, name: &str) -> Result<DatabaseInfo, DatabaseError>;
 
+    /// Like [`describe`](Self::describe), as far as this node has applied the log.
+    fn describe_here(&self, name: &str) -> Option<DatabaseInfo>;
+
     /// Returns the live database with this name. An unknown name never means the default database.
     async fn open(&self, name: &str) -> Result<Arc<dyn NamedDatabase>, DatabaseError>;
 
@@ -202,6 +205,9 @@ pub trait Catalog: Send + Sync {
 
     /// Renames a database, and ends its open transactions.
     async fn rename(&self, from: &str, to: &str) -> Result<(), DatabaseError>;
+
+    /// Like [`rename`](Self::rename), but deletes a database that has the new name, atomically.
+    async fn replace(&self, from: &str, to: &str) -> Result<(), DatabaseError>;
 
     /// Deletes a database, whose contents are kept for 24 hours.
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError>;

@@ -131,6 +131,29 @@ impl Catalog {
                 bytes_max: *bytes_max,
                 ..old(database)?.clone()
             },
+            CatalogChange::Replace {
+                database,
+                replaced,
+                now_ms,
+            } => {
+                let (new, gone) = (old(database)?.clone(), old(replaced)?.clone());
+                if gone.deleted_ms.is_some() || database == replaced {
+                    return Err(CatalogError::Unbound);
+                }
+                let name = gone.name.clone();
+                self.remove(replaced.id);
+                self.insert(DatabaseRow {
+                    binding: rebound(replaced.id),
+                    deleted_ms: Some(*now_ms),
+                    ..gone
+                });
+                DatabaseRow {
+                    binding: rebound(database.id),
+                    name,
+                    deleted_ms: None,
+                    ..new
+                }
+            }
             CatalogChange::Purge { database } => {
                 old(database)?;
                 self.remove(database.id);
@@ -299,6 +322,29 @@ mod tests {
         assert_eq!((restored.id, catalog.deleted().count()), (first.id, 0));
         apply(catalog, &CatalogChange::Purge { database: second }, 8).unwrap();
         assert_eq!(Vec::from_iter(catalog.live().map(|row| &*row.name)), ["b"]);
+    }
+
+    #[test]
+    fn a_replacement_ends_both_bindings_or_neither() {
+        let catalog = &mut Catalog::default();
+        let [a, b, c] = [(1, "a"), (2, "b"), (3, "c")]
+            .map(|(at, name)| apply(catalog, &create(name, None), at).unwrap());
+        let replace = |database, replaced| CatalogChange::Replace {
+            database,
+            replaced,
+            now_ms: 9,
+        };
+        let moved = apply(catalog, &replace(a, b), 4).unwrap();
+        assert_eq!(
+            (moved.id, catalog.find("b").unwrap().binding),
+            (a.id, moved)
+        );
+        let gone = catalog.get(b.id).unwrap().clone();
+        assert_eq!((&*gone.name, gone.deleted_ms), ("b", Some(9)));
+        assert!(catalog.find("a").is_none());
+        for change in [(a, c), (c, b), (c, gone.binding), (c, c)].map(|it| replace(it.0, it.1)) {
+            assert_eq!(apply(catalog, &change, 5), Err(CatalogError::Unbound));
+        }
     }
 
     #[test]

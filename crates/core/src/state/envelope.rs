@@ -289,6 +289,14 @@ mod tests {
                 },
                 b"\x04\x03\x06\x07",
             ),
+            (
+                CatalogChange::Replace {
+                    database,
+                    replaced: crate::Binding::default(),
+                    now_ms: 8,
+                },
+                b"\x05\x03\x06\x00\x00\x08",
+            ),
         ] {
             let (new, key) = (DatabaseId(4), Key::of_gateway((1, 2, 3), b"", since));
             let expected = [

@@ -118,18 +118,13 @@ impl<M: StateMachine> Writes<M> {
             waited: since.elapsed(),
         };
         drop(timeout_at(deadline, own).await.map_err(expired)?);
-        let target = change
-            .target()
-            .filter(|target| target.id != DatabaseId::DEFAULT);
-        let writer = match target {
-            Some(target) if !self.state.is_bound(target) => {
-                return self.outcome_of(&key).unwrap_or(Err(CatalogError::Unbound));
-            }
-            Some(target) => Some(self.writers.get(target.id).await?),
-            None => None,
-        };
-        let _pause = writer.as_ref().map(|writer| writer.queue.pause());
-        if let Some(writer) = &writer {
+        let mut targets = change.targets();
+        if !targets.iter().all(|target| self.state.is_bound(*target)) {
+            return self.outcome_of(&key).unwrap_or(Err(CatalogError::Unbound));
+        }
+        targets.retain(|target| target.id != DatabaseId::DEFAULT);
+        let _pauses = Vec::from_iter(targets.iter().map(|it| self.writers.pause_one(it.id)));
+        for writer in targets.iter().filter_map(|it| self.writers.find(it.id)) {
             timeout_at(deadline, writer.drained())
                 .await
                 .map_err(expired)?;

@@ -34,6 +34,10 @@ pub(crate) struct Writer<M: StateMachine> {
 }
 
 impl<M: StateMachine> Writer<M> {
+    fn is_among(&self, only: Option<DatabaseId>) -> bool {
+        only.is_none_or(|id| id == self.database.id)
+    }
+
     /// Waits until no proposal for this database is in flight. The queue must be paused.
     pub(crate) async fn drained(&self) {
         self.queue.wait_until_submitted().await;
@@ -45,8 +49,8 @@ impl<M: StateMachine> Writer<M> {
 
 struct State<M: StateMachine> {
     further: BTreeMap<DatabaseId, Arc<Writer<M>>>,
-    /// Number of pauses of all writers, which include those that are started meanwhile.
-    pauses: usize,
+    /// The database of each pause, or `None` for all. They include writers that start meanwhile.
+    pauses: Vec<Option<DatabaseId>>,
     is_closed: bool,
 }
 
@@ -81,7 +85,7 @@ impl<M: StateMachine> Writers<M> {
             default: Arc::new(default),
             state: Mutex::new(State {
                 further: BTreeMap::new(),
-                pauses: 0,
+                pauses: Vec::new(),
                 is_closed: false,
             }),
             raft,
@@ -137,7 +141,8 @@ impl<M: StateMachine> Writers<M> {
             queue: Arc::new(Requests::<M>::new(&local.settings)),
         });
         writer.queue.copy_reclaims(&self.default.queue);
-        (0..state.pauses).for_each(|_| writer.queue.begin_pause());
+        let pauses = state.pauses.iter().filter(|only| writer.is_among(**only));
+        pauses.for_each(|_| writer.queue.begin_pause());
         if let Some(outdated) = state.further.insert(id, writer.clone()) {
             outdated.queue.close(&WriteError::Unbound);
         }
@@ -192,10 +197,20 @@ impl<M: StateMachine> Writers<M> {
 
     /// Pauses the queues of all databases until the returned guard is dropped.
     pub(crate) fn pause(&self) -> Pause<'_, M> {
+        self.begin_pause(None)
+    }
+
+    /// Like [`pause`](Self::pause), for one database. It isn't opened, as its files may be lost.
+    pub(crate) fn pause_one(&self, id: DatabaseId) -> Pause<'_, M> {
+        self.begin_pause(Some(id))
+    }
+
+    fn begin_pause(&self, only: Option<DatabaseId>) -> Pause<'_, M> {
         let mut state = self.state();
-        state.pauses += 1;
-        self.with(&state).for_each(|it| it.queue.begin_pause());
-        Pause(self)
+        state.pauses.push(only);
+        let writers = self.with(&state).filter(|it| it.is_among(only));
+        writers.for_each(|it| it.queue.begin_pause());
+        Pause(self, only)
     }
 
     /// Waits until no proposal of this node is in flight. The caller must have paused all queues.
@@ -222,13 +237,17 @@ impl<M: StateMachine> State<M> {
     }
 }
 
-/// Keeps the queues of all databases paused until it is dropped.
-pub(crate) struct Pause<'a, M: StateMachine>(&'a Writers<M>);
+/// Keeps the queue of one database, or all queues, paused until it is dropped.
+pub(crate) struct Pause<'a, M: StateMachine>(&'a Writers<M>, Option<DatabaseId>);
 
 impl<M: StateMachine> Drop for Pause<'_, M> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.pauses -= 1;
-        self.0.with(&state).for_each(|it| it.queue.end_pause());
+        let (mut state, only) = (self.0.state(), self.1);
+        let own = state.pauses.iter().position(|it| *it == only);
+        state
+            .pauses
+            .swap_remove(own.expect("every pause is listed"));
+        let writers = self.0.with(&state).filter(|it| it.is_among(only));
+        writers.for_each(|it| it.queue.end_pause());
     }
 }

@@ -7,7 +7,7 @@ use super::named::Named;
 use async_trait::async_trait;
 use sqlrep_core::{CatalogChange, Contents, DatabaseId, DatabaseRow, Databases};
 use sqlrep_service::catalog::{
-    Catalog, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, check_name,
+    Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, check_name,
 };
 use std::sync::Arc;
 
@@ -69,6 +69,14 @@ impl Catalog for NodeService {
         Ok(self.describe_row(&self.tenants.look_up(name).await?))
     }
 
+    fn describe_here(&self, name: &str) -> Option<DatabaseInfo> {
+        let row = match name {
+            DEFAULT_DATABASE => default_row(),
+            _ => self.watch().borrow().find(name)?.clone(),
+        };
+        Some(self.describe_row(&row))
+    }
+
     async fn open(&self, name: &str) -> Result<Arc<dyn NamedDatabase>, DatabaseError> {
         let binding = match self.tenants.find(name) {
             Some(binding) => binding,
@@ -114,6 +122,20 @@ impl Catalog for NodeService {
             .change(CatalogChange::Name { database, name })
             .await
             .map(drop)
+    }
+
+    async fn replace(&self, from: &str, to: &str) -> Result<(), DatabaseError> {
+        let replaced = match self.tenants.look_up_further(to).await {
+            Ok(replaced) if from != to => replaced,
+            Ok(_) | Err(DatabaseError::NotFound) => return self.rename(from, to).await,
+            Err(error) => return Err(error),
+        };
+        let change = CatalogChange::Replace {
+            database: self.tenants.look_up_further(from).await?,
+            replaced,
+            now_ms: self.tenants.now_ms(),
+        };
+        self.tenants.change(change).await.map(drop)
     }
 
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError> {

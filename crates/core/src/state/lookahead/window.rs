@@ -111,7 +111,8 @@ impl Window {
             }
             Content::Catalog { change, new, key } => {
                 self.keys.admit(id, &[Item { key: Some(key) }]);
-                for database in [Some(new), change.existing()].into_iter().flatten() {
+                let existing = change.existing().into_iter().map(|binding| binding.id);
+                for database in existing.chain([new]) {
                     self.push(database, id.index, None);
                 }
             }

@@ -167,7 +167,31 @@ fn a_damaged_or_missing_file_is_repaired_without_sending_the_other_databases() {
     });
 }
 
+fn a_database_whose_only_file_is_missing_can_be_deleted() {
+    simulated(async || {
+        let mut world = World::with_size(6, 1);
+        let mut nodes = start(&mut world, &["kept", "lost"]).await;
+        insert(&nodes[0], "kept", 7).await;
+        let id = catalog(&nodes[0]).describe("lost").await.unwrap().id;
+        checkpoint(&nodes).await;
+        Box::pin(nodes.remove(0).stop()).await;
+        let disk = &world.disks[0];
+        for name in disk.list("db/tenants").unwrap() {
+            if name.starts_with(&id.to_string()) {
+                disk.remove(&format!("db/tenants/{name}")).unwrap();
+            }
+        }
+        let nodes = world.ready().await;
+        catalog(&nodes[0]).delete("lost").await.unwrap();
+        catalog(&nodes[0]).purge(id).await.unwrap();
+        checkpoint(&nodes).await;
+        let added = [world.add_node().await];
+        assert_eq!(sum(&added, "kept").await, 7);
+    });
+}
+
 test_in_both_modes!(
+    a_database_whose_only_file_is_missing_can_be_deleted,
     busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing,
     a_snapshot_has_only_the_changed_databases_and_survives_a_power_loss,
     a_transfer_resumes_inside_a_database_that_has_changed_meanwhile,
