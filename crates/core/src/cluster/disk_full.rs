@@ -15,10 +15,8 @@
 //! [`QUERY_INTERVAL`], and rejects writes immediately.
 
 use crate::cluster::Membership;
-use crate::peers::{PeerRequest, PeerResponse};
 use crate::raft::StepDownRequests;
 use crate::{NodeId, StateMachine};
-use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,9 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Minimum interval between queries for the other voters' free space.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Timeout for a query. A voter that does not respond in time is assumed to have a full disk.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: StateMachine> Membership<M> {
     /// Logs when the disk becomes full and when it has space again. While the disk is full, tries
@@ -74,7 +69,7 @@ impl<M: StateMachine> Membership<M> {
         if last_failure.is_some_and(|at| at.elapsed() < QUERY_INTERVAL) {
             return false;
         }
-        let transferred = match self.successor_with_space().await {
+        let transferred = match self.peers.able_successor().await {
             Some(to) => self.transfer_to(to).await,
             None => false,
         };
@@ -100,21 +95,8 @@ impl<M: StateMachine> Membership<M> {
         self.raft.leader_term().is_none()
     }
 
-    /// Returns the most up-to-date voter that has free space.
-    async fn successor_with_space(&self) -> Option<NodeId> {
-        let deadline = Instant::now() + QUERY_TIMEOUT;
-        let others = self.raft.responsive_voters();
-        let others = others.into_iter().filter(|id| *id != self.state.node);
-        let request = others.map(|node| async move {
-            let response = self.peers.call(node, PeerRequest::Space, deadline).await;
-            matches!(response, Ok(PeerResponse::Space(true))).then_some(node)
-        });
-        let with_space: Vec<NodeId> = join_all(request).await.into_iter().flatten().collect();
-        self.raft.successor(|node| with_space.contains(&node))
-    }
-
-    /// Returns whether this node is in service and has log space, so that a leader whose disk is
-    /// full can transfer leadership to it.
+    /// Returns whether this node is in service and has log space, so that a leader that can't
+    /// serve can transfer leadership to it.
     pub(crate) fn has_space(&self) -> bool {
         !self.state.log.is_full() && self.state.serves()
     }

@@ -43,7 +43,9 @@ impl<M: StateMachine> Integrity<M> {
     /// Transfers leadership away whenever this node is the leader. Never returns.
     async fn avoid_leadership(&self) {
         while self.raft.wait_until_leader().await.is_some() {
-            if let Some(to) = self.raft.successor(|_| true) {
+            // Two quarantined nodes could otherwise prefer each other to an intact one.
+            let able = self.peers.able_successor().await;
+            if let Some(to) = able.or_else(|| self.raft.successor(|_| true)) {
                 tracing::warn!(
                     node = %self.state.node,
                     %to,

@@ -27,6 +27,7 @@ mod describe;
 mod error;
 mod node_info;
 mod one_shot;
+mod successor;
 mod wire;
 
 pub(crate) use byte_limit::ByteReservation;

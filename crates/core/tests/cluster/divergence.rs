@@ -467,6 +467,21 @@ async fn members_that_no_node_can_repair_exit() {
     }
 }
 
+/// Two quarantined members must not pass the leadership back and forth.
+#[tokio::test(start_paused = true)]
+async fn the_only_intact_member_becomes_the_leader_and_repairs_the_others() {
+    for intact in 0..3 {
+        let (cluster, _) = three().await;
+        let faulty = others(&cluster, cluster.nodes[intact].id);
+        for node in &faulty {
+            node.member.distrust(&unread());
+        }
+        for node in faulty {
+            repaired(node).await;
+        }
+    }
+}
+
 /// A restart cannot fix a diverged state, and a suspended member is repaired if another node can do
 /// so.
 #[tokio::test(start_paused = true)]
