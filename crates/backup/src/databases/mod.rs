@@ -22,7 +22,7 @@ pub use upkeep::{Need, Upkeep, delete_all, maintain, resume};
 
 use crate::error::BackupError;
 use crate::owner::Provenance;
-use crate::plan::{Goal, Plan, list_uploads};
+use crate::plan::{Goal, Plan, list_uploads, newest};
 use crate::stamp::Stamp;
 use crate::store::Store;
 use sqlrep_env::Clock;
@@ -151,7 +151,13 @@ pub async fn find_database(
             let renamed = || then.databases.get(&newest.find(name)?.id);
             let had_name = then.databases.values().filter(|row| row.name == name);
             let deleted = || had_name.max_by_key(|row| row.deleted_ms.or(row.purged_ms));
-            then.find(name).or_else(deleted).or_else(renamed).cloned()
+            let row = then.find(name).or_else(deleted).or_else(renamed);
+            // A file from before that time may be listed only in a later manifest.
+            let last = |row: &Listed| newest.databases.get(&row.id)?.upload;
+            row.map(|row| Listed {
+                upload: row.upload.map(|upload| last(row).unwrap_or(upload)),
+                ..row.clone()
+            })
         }
     };
     let was_deleted = newest.databases.values().any(|row| row.name == name);
@@ -189,10 +195,20 @@ impl Listed {
             from: last.next(),
             to: upload.txid,
         };
-        match Plan::find(&store, goal).await {
-            Err(BackupError::Empty { .. }) => Err(missing(Txid(0))),
-            Ok(plan) if goal == Goal::Newest && plan.txid < upload.txid => Err(missing(plan.txid)),
-            plan => Ok(Some((store, plan?))),
+        let plan = match Plan::find(&store, goal).await {
+            Err(BackupError::Empty { .. }) => return Err(missing(Txid(0))),
+            plan => plan?,
+        };
+        let is_short = match goal {
+            _ if plan.txid >= upload.txid => false,
+            Goal::Newest => true,
+            Goal::Txid(txid) | Goal::Until(txid) if txid == plan.txid => false,
+            // The plan has checked that a later file continues from it, if there is one.
+            _ => (newest(&*store).await?).is_none_or(|file| file.max <= plan.txid),
+        };
+        match is_short {
+            true => Err(missing(plan.txid)),
+            false => Ok(Some((store, plan))),
         }
     }
 }

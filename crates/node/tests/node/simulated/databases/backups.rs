@@ -5,7 +5,7 @@ use crate::simulated::memory_store::{MemoryStore, default_backup};
 use crate::simulated::mode::{select, test_in_both_modes};
 use crate::simulated::sessions::leader;
 use crate::simulated::world::{LIMIT, World, simulated};
-use sqlrep_backup::databases::{Manifest, database_path, read_manifest};
+use sqlrep_backup::databases::{Manifest, database_path, find_database, read_manifest};
 use sqlrep_backup::{Goal, Level, Plan, Store, read_back};
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
@@ -224,16 +224,17 @@ fn lost_files_are_noticed_by_a_restore_and_replaced_by_the_cluster() {
         sleep(Duration::from_secs(900)).await;
         let path = path_of(&nodes[0], "a").await;
         (store.contents().files).retain(|key, _| key.0 != path || key.1.level == Level::SNAPSHOTS);
-        let planned = manifest(&store)
-            .await
-            .find("a")
-            .unwrap()
-            .plan(&*store, Goal::Newest)
-            .await;
-        assert!(matches!(
-            planned,
-            Err(sqlrep_backup::BackupError::Missing { .. })
-        ));
+        for (before_ms, goal) in [
+            (None, Goal::Newest),
+            (Some(i64::MAX), Goal::Before(i64::MAX)),
+        ] {
+            let row = find_database(&*store, "a", before_ms, Env::real().clock).await;
+            let planned = row.unwrap().plan(&*store, goal).await;
+            assert!(
+                matches!(planned, Err(sqlrep_backup::BackupError::Missing { .. })),
+                "{goal:?}"
+            );
+        }
         for lost in ["none", &path, "dbs/catalog", ""] {
             store
                 .contents()
