@@ -173,6 +173,13 @@ impl Connection<'_> {
         self.state.transaction.is_none()
     }
 
+    /// Returns whether the open transaction has run a statement that may write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_written(&self) -> bool {
+        (self.state.transaction.as_ref()).is_some_and(|open| open.wrote)
+    }
+
     /// Returns the state from which the next request resumes. An open transaction stays open.
     #[must_use]
     pub fn save(mut self) -> State {

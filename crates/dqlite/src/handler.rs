@@ -231,18 +231,23 @@ impl<'a> RequestHandler<'a> {
         Ok(Output::default())
     }
 
-    async fn finish_deletion(&mut self, has_committed: bool) -> Result<(), Failure> {
-        if !self.sqlite.is_autocommit() || !std::mem::take(&mut self.deletes_database) {
-            return Ok(());
-        }
+    /// Deletes the database in place of a COMMIT, so that no other write can come in between.
+    async fn commit_deletion(&mut self) -> Result<Output, Failure> {
         let opened = self
             .further
             .as_ref()
-            .filter(|it| has_committed && it.database.has_name());
-        match opened {
-            Some(opened) => Ok(opened.database.delete().await?),
-            None => Ok(()),
+            .expect("only a further database can be deleted");
+        let deleted = opened.database.delete().await;
+        self.deletes_database = false;
+        let rolled_back = self
+            .sqlite
+            .run(Statement::text("ROLLBACK"), Rows::Keep)
+            .await;
+        if let Err(error) = rolled_back {
+            tracing::debug!(%error, "failed to end the transaction of a deletion");
         }
+        deleted?;
+        Ok(Output::default())
     }
 
     fn is_deletion(&self, sql: &str) -> bool {
@@ -314,6 +319,10 @@ impl<'a> RequestHandler<'a> {
         self.sqlite.start_request(true);
         let result = match (commits(sql), self.failed_commit.take()) {
             (true, Some(failure)) => Err(failure),
+            // As in dqlite, any other change of the transaction cancels the deletion.
+            (true, None) if self.deletes_database && !self.sqlite.may_have_written() => {
+                Box::pin(self.commit_deletion()).await
+            }
             _ => self
                 .sqlite
                 .run(statement, Rows::Keep)
@@ -326,7 +335,9 @@ impl<'a> RequestHandler<'a> {
         {
             self.failed_commit = Some(failure.clone());
         }
-        self.finish_deletion(result.is_ok() && commits(sql)).await?;
+        // A BEGIN succeeds if the cluster has ended the previous transaction.
+        let has_begun = result.is_ok() && starts_with(sql, &["BEGIN"]);
+        self.deletes_database &= !self.sqlite.is_autocommit() && !has_begun;
         let result = result?;
         if result.changes_rows {
             self.counts.rows = result.affected;
@@ -361,10 +372,12 @@ fn first(sql: &str, takes_tail: bool) -> Result<&str, Failure> {
 }
 
 fn commits(sql: &str) -> bool {
+    starts_with(sql, &["COMMIT", "END"])
+}
+
+fn starts_with(sql: &str, keywords: &[&str]) -> bool {
     let first = tokens(sql).find(|token| *token != ";").unwrap_or_default();
-    ["COMMIT", "END"]
-        .iter()
-        .any(|word| word.eq_ignore_ascii_case(first))
+    keywords.iter().any(|word| word.eq_ignore_ascii_case(first))
 }
 
 fn parameters(sql: &str) -> usize {

@@ -35,7 +35,7 @@ pub(crate) fn is_rejected(sql: &str) -> bool {
 }
 
 pub(crate) fn deletes_database(sql: &str) -> bool {
-    parse(sql).is_some_and(|(name, _)| name.eq_ignore_ascii_case("delete_database"))
+    parse(sql).is_some_and(|(name, sets)| !sets && name.eq_ignore_ascii_case("delete_database"))
 }
 
 pub(crate) fn sets_busy_timeout(sql: &str) -> bool {

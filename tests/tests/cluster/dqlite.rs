@@ -22,7 +22,7 @@ pub(crate) fn text(text: &str) -> Vec<u8> {
 }
 
 /// The start of a response: its type, a number, and a string if it has one.
-type Reply = (u8, u64, String);
+pub(crate) type Reply = (u8, u64, String);
 
 /// Encodes a request.
 fn message(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -79,7 +79,7 @@ impl Client {
         )
     }
 
-    fn exec(&mut self, sql: &str) -> Reply {
+    pub(crate) fn exec(&mut self, sql: &str) -> Reply {
         self.call(EXEC_SQL, &[vec![0; 8], text(sql)].concat())
     }
 

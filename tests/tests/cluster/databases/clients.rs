@@ -165,6 +165,21 @@ fn dqlite_names_become_databases_without_hiding_existing_data() {
         (app.number(SUM), pooled.number(SUM), sum(node, "new.db")),
         (17, 1, 1)
     );
+    // As in dqlite, another change cancels the deletion.
+    new.execute_ok("BEGIN IMMEDIATE; PRAGMA delete_database; INSERT INTO t VALUES (2); COMMIT");
+    new.execute_ok("BEGIN IMMEDIATE; INSERT INTO t VALUES (3); PRAGMA delete_database; COMMIT");
+    new.execute_ok("BEGIN IMMEDIATE");
+    new.exec("PRAGMA delete_database = 0");
+    new.execute_ok("COMMIT");
+    assert_eq!(sum(node, "new.db"), 6);
+
+    // The deletion never reaches a later database of the name.
+    new.execute_ok("BEGIN IMMEDIATE; PRAGMA delete_database");
+    succeed(node, &["db", "rename", "new.db", "moved.db"]);
+    succeed(node, &["db", "fork", "moved.db", "new.db"]);
+    assert_eq!(new.exec("COMMIT").0, 0);
+    assert_eq!((sum(node, "new.db"), sum(node, "moved.db")), (6, 6));
+    succeed(node, &["db", "delete", "moved.db"]);
     new.execute_ok("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT");
     assert_eq!(names(node), ["default"]);
     assert_eq!(pooled.number("SELECT count(*) FROM sqlite_schema"), 0);
