@@ -18,8 +18,7 @@ use async_trait::async_trait;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
 use sqlrep_replica::ContextGenerator;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
-use sqlrep_sql::{Draft, Reply, Request, SqlFailure, TransactionReply};
-use sqlrep_vfs::rusqlite::InterruptHandle;
+use sqlrep_sql::{Draft, Reply, Request, SqlFailure, Stop, TransactionReply};
 use std::sync::Arc;
 
 pub(super) struct OptimisticTransaction {
@@ -42,13 +41,13 @@ struct Open {
     version: Version,
 }
 
-/// Interrupts the running statement when its caller stops waiting.
-struct Stop(Option<InterruptHandle>);
+/// Stops the statement when its caller stops waiting.
+struct StopOnDrop(Option<Stop>);
 
-impl Drop for Stop {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        if let Some(handle) = &self.0 {
-            handle.interrupt();
+        if let Some(token) = &self.0 {
+            token.stop();
         }
     }
 }
@@ -234,11 +233,9 @@ impl Transaction for OptimisticTransaction {
             return Err(error);
         }
         self.state = State::Taken;
-        let mut stop = Stop(Some(open.draft.interrupt_handle()));
+        let mut stop = StopOnDrop(Some(open.draft.stop_token()));
         let job = move || (open.draft.run(&request, || open.contexts.generate()), open);
         let (ran, open) = self.context.on_worker(job).await?;
-        // SQLite clears an interrupt only when no statement is active, and an R*Tree keeps one
-        // active until the transaction ends.
         stop.0.take();
         match ran {
             Ok(TransactionReply { reply, open: true }) => {

@@ -32,6 +32,7 @@ pub struct Draft {
     writer: Writer,
     transaction: OpenTransaction,
     record: Record,
+    stop: Stop,
     /// The oldest rules under which the replay may run.
     replay_rules: Rules,
 }
@@ -93,7 +94,8 @@ impl Draft {
     }
 
     fn of(mut writer: Writer) -> Result<Self, SqlFailure> {
-        let transaction = OpenTransaction::begin(&mut writer, Stop::default())?;
+        let stop = Stop::default();
+        let transaction = OpenTransaction::begin(&mut writer, stop.clone())?;
         let request = Request {
             transaction: true,
             shape: Shape::Request,
@@ -107,6 +109,7 @@ impl Draft {
             writer,
             transaction,
             record,
+            stop,
             replay_rules: Rules::default(),
         })
     }
@@ -134,6 +137,14 @@ impl Draft {
     #[must_use]
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.writer.connection.interrupt_handle()
+    }
+
+    /// Returns a token that stops a long statement, which ends the transaction. Unlike an
+    /// interrupt, it also affects a statement that hasn't started yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stop_token(&self) -> Stop {
+        self.stop.clone()
     }
 
     /// Returns the number of SQL texts recorded for the commit.
@@ -165,6 +176,7 @@ impl Draft {
             transaction,
             record,
             replay_rules,
+            ..
         } = self;
         let statements = match *replay_rules < Rules::V6 {
             true => request.sql_statements(),

@@ -62,6 +62,26 @@ fn seeded_fixture() -> Fixture {
     fixture
 }
 
+/// SQLite forgets an interrupt that arrives before the statement has started.
+#[test]
+fn a_draft_stops_a_long_statement_that_starts_later() {
+    let fixture = seeded_fixture();
+    let mut draft = draft(&fixture);
+    draft.stop_token().stop();
+    let long = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 99999) \
+                SELECT max(i) FROM n";
+    let request = Request {
+        statements: vec![Statement::text(long)],
+        ..Request::default()
+    };
+    let (now, seed) = (UnixMillis(0), 0);
+    assert!(
+        draft
+            .run(&request, || ExecutionContext { now, seed })
+            .is_err()
+    );
+}
+
 /// Rule 41: the replay produces the results that the session saw, including random values and
 /// times. No change is visible before the replay.
 #[test]
