@@ -168,9 +168,13 @@ impl Client {
         Ok(())
     }
 
+    fn send_first(&mut self, request: &directory::Request) -> Result<()> {
+        self.with_link(|link| link.send_first(request))
+    }
+
     /// Sends the first request of a link to a mounted directory.
     fn call_directory(&mut self, request: &directory::Request, limit: Instant) -> Result<String> {
-        self.with_link(|link| link.send_first(request))?;
+        self.send_first(request)?;
         match self.receive(limit) {
             Ok(Response::Status(id)) => Ok(id),
             other => {
@@ -184,13 +188,22 @@ impl Client {
     #[cfg(all(any(shared_library, test), target_os = "linux"))]
     #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
     pub(crate) fn change_directory(mut self, request: &directory::Request) -> Result<()> {
+        // A program may have chosen what to delete by files that the node couldn't keep current.
+        let waits = !matches!(request, directory::Request::Delete { .. });
         let mut backoff = self.backoff();
         loop {
-            let opened = self.open_link();
-            match opened.and_then(|()| self.call_directory(request, backoff.limit())) {
-                Ok(_) => return Ok(()),
-                Err(error) => backoff.pause_after(error)?,
+            let sent = self.open_link().and_then(|()| self.send_first(request));
+            let error = match sent.map(|()| self.receive(backoff.limit())) {
+                Ok(Ok(Response::Status(_))) => return Ok(()),
+                Ok(Ok(Response::Failed(failure))) => failure.into(),
+                Ok(lost) => Error::Unknown(self.failure(lost).to_string()),
+                Err(error) => error,
+            };
+            // After an unknown outcome, another attempt could hit a later database of that name.
+            if !waits || matches!(error, Error::Unknown(_)) {
+                return Err(error);
             }
+            backoff.pause_after(error)?;
         }
     }
 

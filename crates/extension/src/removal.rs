@@ -2,8 +2,10 @@
 //! the operations on a placeholder that would seem to save or restore its data.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_pages_wire::Marker;
 use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
@@ -11,6 +13,13 @@ use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::{directory, markers};
+
+/// The hash of the path that the program has just failed to overwrite. `cp -f` deletes it next.
+static NOT_OVERWRITTEN: AtomicU64 = AtomicU64::new(0);
+
+fn hash(path: &Path) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(path)
+}
 
 /// Returns the marker for `path` if the file is the placeholder of its name, and not a copy.
 fn database_at(path: &Path) -> Result<Option<Marker>> {
@@ -49,9 +58,25 @@ fn protect_mount(path: &Path) -> Result<()> {
 pub(crate) fn require_ordinary(path: &Path) -> Result<()> {
     match database_at(path)? {
         None => Ok(()),
+        Some(Marker { database, .. }) => rejected(&format!(
+            "{database} stands for a replicated database, and can't be copied, linked or \
+             overwritten; use VACUUM INTO, `sqlrep backup --database` or `sqlrep load --database`"
+        )),
+    }
+}
+
+/// Like [`require_ordinary`], for a file that is about to be truncated.
+pub(crate) fn require_overwritable(path: &Path) -> Result<()> {
+    require_ordinary(path).inspect_err(|_| NOT_OVERWRITTEN.store(hash(path), Relaxed))
+}
+
+/// Fails if a SQLite that bypasses the library would create an unreplicated database at `path`.
+pub(crate) fn require_unmounted(path: &Path) -> Result<()> {
+    match directory::marker_of(path)? {
+        None => Ok(()),
         Some(_) => rejected(
-            "the file stands for a replicated database, and can't be copied or overwritten; use \
-             VACUUM INTO, `sqlrep backup --database` or `sqlrep load --database`",
+            "a database in a mounted directory must be opened through libsqlrep; use the default \
+             VFS, and load the library in $SQLREP_LIBRARY if the program has its own SQLite",
         ),
     }
 }
@@ -62,8 +87,8 @@ pub(crate) fn delete(path: &Path) -> Result<bool> {
     let Some(marker) = database_at(path)? else {
         return Ok(false);
     };
-    if fs::symlink_metadata(path).is_ok_and(|file| file.nlink() > 1) {
-        return rejected("the database has a hard link, which wouldn't keep its data");
+    if NOT_OVERWRITTEN.swap(0, Relaxed) == hash(path) {
+        return rejected("a database isn't deleted in order to overwrite it");
     }
     let name = marker.database.clone();
     Client::new(marker, 0).change_directory(&Request::Delete { name })?;

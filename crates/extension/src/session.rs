@@ -50,8 +50,8 @@ impl Session {
         Self::of(client, connected, sqlite_version, is_read_only)
     }
 
-    /// Like [`open`](Self::open), for a file in a mounted directory. It fails if the node rejects
-    /// the name.
+    /// Like [`open`](Self::open), for a file in a mounted directory. It waits for the node, because
+    /// the name may have another database, or none, by the time of the first statement.
     pub(crate) fn open_in_directory(
         (marker, mode): (Marker, OpenMode),
         sqlite_version: u32,
@@ -59,10 +59,11 @@ impl Session {
     ) -> Result<Self> {
         let mut client = Client::new(marker, sqlite_version);
         client.open_mode = mode;
-        match client.connect(soon()) {
-            Err(error @ Error::Rejected(_)) => Err(error),
-            connected => Ok(Self::of(client, connected, sqlite_version, is_read_only)),
+        let mut backoff = client.backoff();
+        while let Err(error) = client.connect(backoff.limit()) {
+            backoff.pause_after(error)?;
         }
+        Ok(Self::of(client, Ok(()), sqlite_version, is_read_only))
     }
 
     fn of(client: Client, connected: Result<()>, sqlite_version: u32, is_read_only: bool) -> Self {
@@ -418,7 +419,8 @@ impl Session {
 fn partly_committed(error: &Error) -> Error {
     Error::Unknown(format!(
         "SQLite had already committed any changes to another file when the replicated database \
-         failed ({error}); open the mount as the main database, so that it commits first"
+         failed ({error}); open the mount as the main database, so that it commits first, \
+         and change only one mount in a transaction"
     ))
 }
 

@@ -44,7 +44,8 @@ pub enum OpenMode {
     Existing,
 }
 
-/// The first message of a connection.
+/// The first message of a connection. Only an open may be repeated after an unknown outcome,
+/// because the name may have another database by then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Selects the database of the connection.
@@ -68,7 +69,7 @@ pub enum Request {
         from: String,
         /// The new file name.
         to: String,
-        /// Whether a database that has the new name is deleted first.
+        /// Whether a database that has the new name is deleted in the same step.
         replaces: bool,
     },
 }

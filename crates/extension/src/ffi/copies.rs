@@ -5,7 +5,8 @@
 //! placeholder in a mounted directory it fails, because the program could go on to delete that.
 //!
 //! A wrapper can run in a signal handler, after `fork()` or inside an allocator, so it neither
-//! allocates nor locks. Cancellation of a thread unwinds through it, so it has no destructors.
+//! allocates nor locks, except as in [`unlinks`](super::unlinks). Cancellation of a thread unwinds
+//! through it, so it has no destructors.
 //!
 //! The node notices the copies that bypass the wrappers, but can't tell which program made them.
 
@@ -16,20 +17,21 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::FileExt;
 use std::ptr;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicPtr};
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
 use super::types::{Pointer, Text};
 use super::unlinks::{AT_FDCWD, EPERM, Place, forbids_open};
 use super::{IS_IN_EXTENSION, catching, os, preload};
-use crate::{scratch, warnings};
+use crate::{removal, scratch, warnings};
 
 const STANDARD_ERROR: c_int = 2;
 const O_ACCMODE: c_int = 0o3;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
+const O_EXCL: c_int = 0o200;
 const O_TRUNC: c_int = 0o1000;
 const O_NOFOLLOW: c_int = match cfg!(any(
     target_arch = "arm",
@@ -60,7 +62,6 @@ unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
     fn fileno(stream: Pointer) -> c_int;
     fn dup2(old: c_int, new: c_int) -> c_int;
-    fn close(descriptor: c_int) -> c_int;
     fn fclose(stream: Pointer) -> c_int;
 }
 
@@ -147,7 +148,7 @@ impl Opened for c_int {
 
     unsafe fn close(self) {
         // SAFETY: Guaranteed by the caller.
-        unsafe { close(self) };
+        unsafe { os::close(self) };
     }
 }
 
@@ -187,6 +188,15 @@ fn unless_exempt(descriptor: c_int, flags: c_int) -> (c_int, &'static str) {
     }
 }
 
+/// Returns whether the open itself would do harm in a mounted directory.
+fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
+    if flags & O_TRUNC != 0 {
+        return forbids_open(place(), removal::require_overwritable);
+    }
+    flags & (SQLITE_FLAGS | O_EXCL | O_APPEND) == SQLITE_FLAGS
+        && forbids_open(place(), removal::require_unmounted)
+}
+
 fn descriptor_of(stream: Pointer) -> (c_int, &'static str) {
     match stream.is_null() {
         true => (-1, WARNING),
@@ -207,31 +217,20 @@ macro_rules! wrappers {
     }) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C-unwind" fn $name($($argument: $type),*) -> $result {
-            static REAL: AtomicPtr<std::ffi::c_void> = AtomicPtr::new(ptr::null_mut());
-            #[cfg_attr(shared_library, used, unsafe(link_section = ".init_array"))]
-            static CONSTRUCTOR: extern "C" fn() = resolve;
-            extern "C" fn resolve() {
-                let name = concat!(stringify!($name), "\0");
-                // SAFETY: The name is a C string.
-                REAL.store(unsafe { preload::next_function(name.as_ptr().cast()) }, Relaxed);
-            }
-            // The constructor of another library can run first.
-            if REAL.load(Relaxed).is_null() {
-                resolve();
-            }
-            // SAFETY: The C library has this function, with this type.
-            let real = unsafe { os::function_at::<$real>(REAL.load(Relaxed)) };
+            let real = preload::real_function!($name as $real);
             // SAFETY: The path is the application's C string.
-            let is_forbidden = || forbids_open(unsafe { Place::new($at, $path) });
+            let place = || unsafe { Place::new($at, $path) };
             let flags: c_int = $flags;
-            if flags & O_TRUNC != 0 && is_forbidden() {
+            if is_forbidden_in_advance(place, flags) {
                 return Opened::FAILED;
             }
             // SAFETY: The arguments are the application's own.
             let result = unsafe { real($($argument),*) };
             let descriptor = ($descriptor)(result);
+            let is_forbidden =
+                || flags & O_CREAT == 0 && forbids_open(place(), removal::require_ordinary);
             // SAFETY: The real function has accepted the path if there is a descriptor.
-            if !unsafe { check(descriptor, $path, || flags & O_CREAT == 0 && is_forbidden()) } {
+            if !unsafe { check(descriptor, $path, is_forbidden) } {
                 return result;
             }
             // SAFETY: The program has yet to receive the file.

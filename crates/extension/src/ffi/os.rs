@@ -44,7 +44,7 @@ pub(crate) const PIPE_BYTES: usize = 4096;
 unsafe extern "C" {
     fn poll(descriptors: *mut PollFd, count: PollCount, timeout_ms: c_int) -> c_int;
     fn getentropy(buffer: *mut u8, length: usize) -> c_int;
-    fn close(descriptor: c_int) -> c_int;
+    pub(super) fn close(descriptor: c_int) -> c_int;
     fn write(descriptor: c_int, buffer: *const c_void, length: usize) -> isize;
     fn mmap(
         address: *mut c_void,

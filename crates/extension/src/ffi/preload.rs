@@ -191,6 +191,31 @@ pub(super) unsafe fn next_function(name: Text) -> Pointer {
     next.unwrap_or_else(|| find(ptr::null_mut()))
 }
 
+/// Evaluates to the function of the C library that the wrapper `$name` replaces. It is found when
+/// the library is loaded, because `dlsym` may allocate.
+macro_rules! real_function {
+    ($name:ident as $type:ty) => {{
+        use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
+        use $crate::ffi::{os, preload};
+        static REAL: AtomicPtr<std::ffi::c_void> = AtomicPtr::new(std::ptr::null_mut());
+        #[cfg_attr(shared_library, used, unsafe(link_section = ".init_array"))]
+        static CONSTRUCTOR: extern "C" fn() = resolve;
+        extern "C" fn resolve() {
+            let name = concat!(stringify!($name), "\0");
+            // SAFETY: The name is a C string.
+            let function = unsafe { preload::next_function(name.as_ptr().cast()) };
+            REAL.store(function, Relaxed);
+        }
+        // The constructor of another library can run first.
+        if REAL.load(Relaxed).is_null() {
+            resolve();
+        }
+        // SAFETY: The C library has this function, with this type.
+        unsafe { os::function_at::<$type>(REAL.load(Relaxed)) }
+    }};
+}
+pub(super) use real_function;
+
 /// Returns the function that the wrapper `name` replaces, after registering the VFS with its
 /// SQLite.
 fn prepare(name: &CStr) -> Option<Pointer> {

@@ -1,19 +1,17 @@
-//! Wrappers of the C library's functions that delete and rename files, for mounted directories.
+//! Wrappers of the C functions that delete, rename and link files, for mounted directories.
 //!
 //! A wrapper can run in a signal handler or after `fork()`. It therefore neither allocates nor
-//! locks, unless the file's directory is mounted.
+//! locks, unless the file's directory is mounted, or the call follows a symbolic link.
 
 use std::ffi::{CStr, OsStr, c_int, c_uint};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::ptr;
-use std::sync::atomic::AtomicPtr;
-use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_pages_wire::directory::MARKER;
 
+use super::preload::real_function;
 use super::types::Text;
-use super::{IS_IN_EXTENSION, catching, os, preload};
+use super::{IS_IN_EXTENSION, catching};
 use crate::error::{Error, Result};
 use crate::{removal, warnings};
 
@@ -26,6 +24,7 @@ const EIO: c_int = 5;
 unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
     fn faccessat(directory: c_int, path: Text, mode: c_int, flags: c_int) -> c_int;
+    fn readlinkat(directory: c_int, path: Text, buffer: *mut u8, bytes: usize) -> isize;
 }
 
 /// A path, and the descriptor of the directory that it is relative to.
@@ -62,7 +61,19 @@ impl Place<'_> {
     }
 
     fn is_in_mounted_directory(self) -> bool {
-        self.has_marker([self.split().0, b""])
+        let (directory, name) = self.split();
+        !name.is_empty() && self.has_marker([directory, b""])
+    }
+
+    fn is_symbolic_link(self) -> bool {
+        // SAFETY: A path that isn't empty is a C string, and the buffer has one byte.
+        !self.1.is_empty() && unsafe { readlinkat(self.0, self.1.as_ptr().cast(), &mut 0, 1) } > 0
+    }
+
+    /// Like [`resolve`](Self::resolve), but follows a symbolic link.
+    fn target(self) -> PathBuf {
+        let path = self.resolve();
+        path.canonicalize().unwrap_or(path)
     }
 
     /// Returns the path with a canonical directory, if that directory exists.
@@ -107,10 +118,16 @@ fn intercept(
     result
 }
 
-/// Returns whether a program mustn't read or truncate the file, and sets `errno` if so.
-pub(super) fn forbids_open(place: Place<'_>) -> bool {
-    let check = || removal::require_ordinary(&place.resolve()).map(|()| false);
-    intercept(place, || false, check).is_some()
+/// Returns whether the file that `place` leads to fails `check`, and sets `errno` if so.
+pub(super) fn forbids_open(place: Place<'_>, check: fn(&Path) -> Result<()>) -> bool {
+    let check = || check(&place.target()).map(|()| false);
+    intercept(place, || place.is_symbolic_link(), check).is_some()
+}
+
+/// A hard link would seem to keep the data of a database that is then deleted or replaced.
+fn on_link(from: Place<'_>) -> Option<c_int> {
+    let check = || removal::require_ordinary(&from.resolve()).map(|()| false);
+    intercept(from, || false, check)
 }
 
 fn on_unlink(place: Place<'_>) -> Option<c_int> {
@@ -118,7 +135,8 @@ fn on_unlink(place: Place<'_>) -> Option<c_int> {
 }
 
 fn on_rename(from: Place<'_>, to: Place<'_>, flags: c_uint) -> Option<c_int> {
-    let has_other = || to.is_in_mounted_directory() || from.has_marker([from.1, b"/"]);
+    let has_other =
+        || to.is_in_mounted_directory() || !from.1.is_empty() && from.has_marker([from.1, b"/"]);
     intercept(from, has_other, || {
         let (from, to) = (from.resolve(), to.resolve());
         if flags > RENAME_NOREPLACE {
@@ -135,25 +153,11 @@ macro_rules! wrapper {
         $(#[$attribute])*
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
-            static REAL: AtomicPtr<std::ffi::c_void> = AtomicPtr::new(ptr::null_mut());
-            #[cfg_attr(shared_library, used, unsafe(link_section = ".init_array"))]
-            static CONSTRUCTOR: extern "C" fn() = resolve;
-            extern "C" fn resolve() {
-                let name = concat!(stringify!($name), "\0");
-                // SAFETY: The name is a C string.
-                REAL.store(unsafe { preload::next_function(name.as_ptr().cast()) }, Relaxed);
-            }
-            // The constructor of another library can run first.
-            if REAL.load(Relaxed).is_null() {
-                resolve();
-            }
             // SAFETY: The paths are the application's C strings.
             if let Some(result) = unsafe { $handled } {
                 return result;
             }
-            type Real = unsafe extern "C" fn($($type),*) -> c_int;
-            // SAFETY: The C library has this function, with this type.
-            let real = unsafe { os::function_at::<Real>(REAL.load(Relaxed)) };
+            let real = real_function!($name as unsafe extern "C" fn($($type),*) -> c_int);
             // SAFETY: The arguments are the application's own.
             unsafe { real($($argument),*) }
         }
@@ -164,6 +168,9 @@ wrapper!(unlink(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
 wrapper!(remove(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
 wrapper!(unlinkat(at: c_int, path: Text, flags: c_int) =>
     (flags == 0).then(|| on_unlink(Place::new(at, path))).flatten());
+wrapper!(link(from: Text, to: Text) => on_link(Place::new(AT_FDCWD, from)));
+wrapper!(linkat(from_at: c_int, from: Text, to_at: c_int, to: Text, flags: c_int) =>
+    on_link(Place::new(from_at, from)));
 wrapper!(rename(from: Text, to: Text) =>
     on_rename(Place::new(AT_FDCWD, from), Place::new(AT_FDCWD, to), 0));
 wrapper!(renameat(from_at: c_int, from: Text, to_at: c_int, to: Text) =>

@@ -15,6 +15,7 @@ use sqlrep_service::Admin;
 use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, check_name};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::UnixStream;
@@ -26,6 +27,9 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum time by which a placeholder's modification time precedes the database's last change.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The age from which a program may have chosen a placeholder for its modification time.
+const OLD: Duration = Duration::from_secs(60);
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -40,14 +44,17 @@ fn unavailable(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Unavailable, why.to_string())
 }
 
-/// Every request can be repeated after an unknown outcome.
+/// The library repeats an open after an unknown outcome, but not a deletion or a renaming.
 fn failure(error: DatabaseError) -> Failure {
     match error {
         // Another client has changed the name since it was looked up.
         DatabaseError::Change(CatalogError::Exists | CatalogError::Unbound)
         | DatabaseError::Read(_) => unavailable(error),
-        _ if error.retry() == Retry::Useless => rejected(error),
-        _ => unavailable(error),
+        _ => match error.retry() {
+            Retry::Safe => unavailable(error),
+            Retry::Ambiguous => Failure::new(FailureKind::Unknown, error.to_string()),
+            Retry::Useless => rejected(error),
+        },
     }
 }
 
@@ -65,6 +72,8 @@ pub(super) struct Directory {
     options: PageServiceOptions,
     connections: Semaphore,
     placeholders: Mutex<Placeholders>,
+    /// Whether the modification times include the changes from before the start.
+    has_touched: AtomicBool,
 }
 
 impl Directory {
@@ -80,6 +89,7 @@ impl Directory {
             connections: Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)),
             options,
             placeholders: Mutex::new(Placeholders::new(files)),
+            has_touched: AtomicBool::new(false),
         })
     }
 
@@ -132,9 +142,9 @@ impl Directory {
     /// Touches the placeholder of each database that changes, because a cleanup by age would
     /// otherwise delete one that is in use. Any of them may have changed before the start.
     pub(super) async fn follow_changes(self: &Arc<Self>) {
-        let (mut seen, mut checksums) = (None, BTreeMap::new());
+        let (mut seen, mut earlier) = (None, BTreeMap::new());
         loop {
-            sleep(TOUCH_INTERVAL).await;
+            sleep(seen.map_or(RETRY_DELAY, |_| TOUCH_INTERVAL)).await;
             let applied = self.admin.applied_index();
             if applied == seen {
                 continue;
@@ -144,8 +154,8 @@ impl Directory {
                 continue;
             };
             rows.retain(|row| row.deleted_ms.is_none());
-            let now = rows.iter().map(|row| (row.id, row.checksum)).collect();
-            rows.retain(|row| checksums.get(&row.id) != Some(&row.checksum));
+            let now = rows.iter().map(|row| (row.id, row.clone())).collect();
+            rows.retain(|row| earlier.get(&row.id) != Some(row));
             let touch = move |files: &mut Placeholders, _: &sqlrep_core::Catalog| {
                 let results = rows.iter().map(|row| files.touch(&row.name));
                 results.fold(Ok(()), Result::and)
@@ -153,7 +163,8 @@ impl Directory {
             if let Err(error) = self.with_files(touch).await {
                 tracing::warn!(%error, "failed to set the modification time of a placeholder");
             }
-            (seen, checksums) = (applied, now);
+            (seen, earlier) = (applied, now);
+            self.has_touched.store(true, Ordering::Relaxed);
         }
     }
 
@@ -270,11 +281,31 @@ impl Directory {
         followed.await.map_err(rejected)
     }
 
+    /// Fails if an old placeholder lacks changes that this node has missed. A cleanup by age
+    /// would otherwise delete a database that is in use on other machines.
+    async fn check_age(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
+        let has_touched = self.has_touched.load(Ordering::Relaxed);
+        let (seen, own) = (self.catalog().describe_here(name), name.to_owned());
+        let age = self.with_files(move |files, _| files.age(&own)).await;
+        if age.map_err(rejected)? < OLD {
+            return Ok(());
+        }
+        match self.catalog().describe(name).await {
+            Ok(now) if has_touched && seen.as_ref() == Some(&now) => Ok(()),
+            Ok(_) => Err(unavailable(
+                "the file was out of date on this machine; check that it is still to be deleted",
+            )),
+            Err(DatabaseError::NotFound) => Ok(()),
+            Err(error) => Err(failure(error)),
+        }
+    }
+
     async fn delete(self: &Arc<Self>, name: String) -> Result<(), Failure> {
         check_file_name(&name)?;
+        self.check_age(&name).await?;
         match self.catalog().delete(&name).await {
             Ok(id) => tracing::info!(name, %id, "an application deleted a database"),
-            Err(DatabaseError::NotFound) => {}
+            Err(DatabaseError::NotFound | DatabaseError::Change(CatalogError::Unbound)) => {}
             Err(error) => return Err(failure(error)),
         }
         self.follow_name(name).await
@@ -288,10 +319,9 @@ impl Directory {
     ) -> Result<(), Failure> {
         check_file_name(&from)?;
         check_file_name(&to)?;
-        // The target must stay if there is no source, as after an attempt that has succeeded.
-        self.catalog().describe(&from).await.map_err(failure)?;
         if from == to {
-            return Ok(());
+            let found = self.catalog().describe(&from).await;
+            return found.map(drop).map_err(failure);
         }
         let target = to.clone();
         let found = self.with_files(move |files, _| files.find(&target)).await;
@@ -300,13 +330,13 @@ impl Directory {
                 "a database can't replace a local file; delete that file first",
             ));
         }
-        if replaces {
-            self.delete(to.clone()).await?;
-        }
         let name = from.clone();
         let is_wal = self.with_files(move |files, _| Ok(files.wal_mode_path(&name).exists()));
         let is_wal = is_wal.await.map_err(rejected)?;
-        let renamed = self.catalog().rename(&from, &to).await;
+        let renamed = match replaces {
+            true => self.catalog().replace(&from, &to).await,
+            false => self.catalog().rename(&from, &to).await,
+        };
         let keeps_wal = is_wal && renamed.is_ok();
         let follow = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
             files.follow_name(catalog, &from)?;

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// What the directory has under a database's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,11 +91,18 @@ impl Placeholders {
         if self.known(name) == Some(id) || Marker::guard_path(&path).exists() {
             return Ok(());
         }
+        if self.known(name).is_some() {
+            self.forget(name)?;
+        }
         match self.find(name)? {
             Found::Copy | Found::Other => return Ok(()),
             Found::Placeholder => {}
             found @ (Found::Nothing | Found::Empty) => {
                 if found == Found::Empty {
+                    // A program that has the file open must not take it for an empty database.
+                    if let Err(error) = self.write_in_place(name) {
+                        tracing::debug!(%error, "failed to write to an application's empty file");
+                    }
                     fs::remove_file(&path).map_err(at(&path))?;
                 }
                 let mut file = File::create_new(&path).map_err(at(&path))?;
@@ -108,13 +116,26 @@ impl Placeholders {
 
     /// Renews the modification time of a placeholder, by writing the same contents again.
     pub(super) fn touch(&self, name: &str) -> io::Result<()> {
-        if self.known(name).is_none() || self.find(name)? != Found::Placeholder {
+        if self.find(name)? != Found::Placeholder {
             return Ok(());
         }
+        self.write_in_place(name)
+    }
+
+    fn write_in_place(&self, name: &str) -> io::Result<()> {
         let path = self.path(name);
         let file = File::options().write(true).open(&path);
         let touched = file.and_then(|mut file| file.write_all(placeholder(name).as_bytes()));
         touched.map_err(at(&path))
+    }
+
+    /// Returns the time since a file was modified, or zero if there is none.
+    pub(super) fn age(&self, name: &str) -> io::Result<Duration> {
+        let path = self.path(name);
+        match fs::symlink_metadata(&path).and_then(|file| file.modified()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Duration::ZERO),
+            modified => Ok(modified.map_err(at(&path))?.elapsed().unwrap_or_default()),
+        }
     }
 
     pub(super) fn wal_mode_path(&self, name: &str) -> PathBuf {
@@ -132,6 +153,11 @@ impl Placeholders {
         if self.find(name)? == Found::Placeholder {
             fs::remove_file(self.path(name)).map_err(at(&self.path(name)))?;
         }
+        self.forget(name)
+    }
+
+    /// Forgets the database that had `name`, so that the next one doesn't inherit its WAL mode.
+    fn forget(&mut self, name: &str) -> io::Result<()> {
         self.known.remove(name);
         let mode = self.wal_mode_path(name);
         match fs::remove_file(&mode) {

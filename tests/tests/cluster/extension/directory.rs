@@ -6,10 +6,23 @@ use crate::cluster::Cluster;
 use crate::waiting::until;
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const READ: &str = "SELECT v FROM t";
+
+const DELETE_A: &[u8] = b"\x06\0\0\0\x81\x01\0\0\0a";
+const FAILED: u8 = 128;
+const UNAVAILABLE: &[u8] = b"\x06\0\0\0\x80\0\0\0\0\0";
+
+fn socket(directory: &Path) -> Option<PathBuf> {
+    let mut files = fs::read_dir(directory).unwrap().map(Result::unwrap);
+    let socket = files.find(|file| file.file_type().is_ok_and(|kind| kind.is_socket()));
+    socket.map(|socket| socket.path())
+}
 
 fn directory(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.nodes[node].directory.with_extension("mounted")
@@ -148,12 +161,16 @@ fn a_program_can_neither_copy_nor_overwrite_a_placeholder() {
         ": > a",
         &python(exchange),
         "mv \"$PWD\" ../elsewhere",
-        "ln a ../link && rm a",
+        "ln a ../link",
+        "cp -f ../local a",
+        "ln -s \"$PWD/a\" ../symbolic && gzip -c ../symbolic > ../a.gz",
+        "cp ../local ../symbolic",
+        &python(r#"import sqlite3; sqlite3.connect("file:c?vfs=unix-excl", uri=True)"#),
     ] {
         assert!(!shell(&directory, script), "{script}");
         assert_eq!(open("a").run(READ), "a", "{script}");
     }
-    assert!(shell(&directory, "rm ../link && touch a && flock a true"));
+    assert!(shell(&directory, "touch a && flock a true && rm -f ''"));
 
     // The node's own files stay, so that later databases are still replicated.
     assert!(!shell(&directory, "rm -r \"$PWD\""));
@@ -176,6 +193,54 @@ fn a_rename_that_must_not_replace_loses_no_database() {
 }
 
 #[test]
+fn a_name_is_never_free_while_its_database_is_replaced() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let open = |name: &str| application.open(directory.join(name));
+    open("live").run("PRAGMA journal_mode = WAL");
+    for name in 0..20 {
+        open(&name.to_string()).run(&format!("CREATE TABLE t AS SELECT {name} v"));
+    }
+    std::thread::scope(|scope| {
+        let script = "for n in $(seq 0 19); do mv $n live || exit; done";
+        let mover = scope.spawn(|| shell(&directory, script));
+        while !mover.is_finished() {
+            // An open would create a missing database. It can also lose the one that it has found.
+            drop(application.try_open(directory.join("live")));
+        }
+        assert!(mover.join().unwrap());
+    });
+    assert_eq!(open("live").run(READ), "19");
+    assert_eq!(open("live").run("PRAGMA journal_mode"), "delete");
+    let list = db(&cluster, 0, &["list"]);
+    assert_eq!(list.matches("live").count(), 21, "{list}");
+}
+
+#[test]
+fn a_deletion_or_renaming_with_an_unknown_outcome_is_not_repeated() {
+    let (mut cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    drop(application.open(directory.join("a")));
+    cluster.nodes[0].kill();
+    let socket = socket(&directory).unwrap();
+    // A deletion doesn't even wait for a node that is unavailable.
+    for (script, response) in [("rm a", &[][..]), ("mv a b", &[]), ("rm a", UNAVAILABLE)] {
+        fs::remove_file(&socket).unwrap();
+        let listener = UnixListener::bind(&socket).unwrap();
+        std::thread::scope(|scope| {
+            let program = scope.spawn(|| shell(&directory, script));
+            let mut stream = listener.accept().unwrap().0;
+            stream.read_exact(&mut [0; DELETE_A.len()]).unwrap();
+            stream.write_all(response).unwrap();
+            drop(stream);
+            assert!(!program.join().unwrap());
+        });
+        listener.set_nonblocking(true).unwrap();
+        assert!(listener.accept().is_err(), "{script}");
+    }
+}
+
+#[test]
 fn an_open_connection_never_reaches_a_later_database_of_its_name() {
     let (cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
@@ -190,18 +255,82 @@ fn an_open_connection_never_reaches_a_later_database_of_its_name() {
 
 /// A cleanup by age would otherwise delete a database that is in use.
 #[test]
-fn a_write_renews_the_modification_time() {
+fn a_write_or_a_replacement_renews_the_modification_time() {
     let (cluster, application) = (start(1), Application::python());
     let path = directory(&cluster, 0).join("a");
     let database = application.open(&path);
-    for table in ["t", "u"] {
+    application
+        .open(path.with_file_name("b"))
+        .run("CREATE TABLE t (v)");
+    for table in [Some("t"), Some("u"), None] {
         let file = fs::File::open(&path).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
-        database.run(&format!("CREATE TABLE {table} (v)"));
+        match table {
+            Some(table) => drop(database.run(&format!("CREATE TABLE {table} (v)"))),
+            None => assert!(shell(path.parent().unwrap(), "mv b a")),
+        }
         until("the placeholder is touched", || {
             (file.metadata().unwrap().modified().unwrap() > UNIX_EPOCH).then_some(())
         });
     }
+}
+
+#[test]
+fn a_cleanup_by_age_spares_a_database_whose_writes_the_node_has_missed() {
+    let (mut cluster, application) = (start(3), Application::python());
+    let [own, other] = [0, 1].map(|node| directory(&cluster, node));
+    let database = application.open(other.join("a"));
+    wait_for_files(&own, &["a"]);
+    cluster.nodes[0].kill();
+    let file = fs::File::open(own.join("a")).unwrap();
+    file.set_modified(UNIX_EPOCH).unwrap();
+    database.run("CREATE TABLE t AS SELECT 'used' v");
+    (1..3).for_each(|node| cluster.nodes[node].kill());
+    spawn(&mut cluster, 0);
+    let mut stream = until("the node listens", || {
+        UnixStream::connect(socket(&own)?).ok()
+    });
+    stream.write_all(DELETE_A).unwrap();
+    (1..3).for_each(|node| spawn(&mut cluster, node));
+    let mut response = [0; 5];
+    stream.read_exact(&mut response).unwrap();
+    assert_eq!(response[4], FAILED);
+    cluster.wait_until_ready();
+    assert_eq!(application.open(own.join("a")).run(READ), "used");
+    until("an old file is deleted once the node is current", || {
+        file.set_modified(UNIX_EPOCH).unwrap();
+        shell(&own, "rm a").then_some(())
+    });
+}
+
+#[test]
+fn an_open_waits_for_the_node_and_selects_its_database() {
+    let (mut cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    cluster.nodes[0].kill();
+    let socket = socket(&directory).unwrap();
+    fs::remove_file(&socket).unwrap();
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // The node starts only after the first attempt has failed.
+            drop(listener.accept().unwrap());
+            drop(listener);
+            spawn(&mut cluster, 0);
+        });
+        drop(application.open(directory.join("a")));
+        assert!(directory.join("a").exists());
+    });
+}
+
+#[test]
+fn an_empty_file_that_becomes_a_database_no_longer_reads_as_empty() {
+    let (cluster, application) = (start(1), Application::python());
+    let path = directory(&cluster, 0).join("a");
+    let file = fs::File::create_new(&path).unwrap();
+    application.open(&path).run("CREATE TABLE t (v)");
+    let text = std::io::read_to_string(file).unwrap();
+    assert!(text.contains("contains no data"), "{text}");
 }
 
 #[test]
