@@ -3,7 +3,7 @@
 //! Only the apply worker and the lookahead change the committed state, and nothing else runs during
 //! their turns. A sample after each turn therefore covers every state that a backup can read.
 
-use crate::world::World;
+use crate::world::{DATABASES, World};
 use sqlrep_env::{Executor, Turn, Wake, Worker};
 use sqlrep_service::Admin;
 use std::sync::{Arc, OnceLock, Weak};
@@ -32,14 +32,18 @@ impl Sampler {
         self.sample();
     }
 
-    fn sample(&self) {
+    pub(crate) fn sample(&self) {
         let Some(admin) = self.admin.get().and_then(Weak::upgrade) else {
             return;
         };
-        let status = admin.status();
-        if let Some(applied) = status.log.applied {
-            self.world
-                .checksum(self.node, applied.index.0, status.sqlite.checksum);
+        let Some(applied) = admin.status().log.applied else {
+            return;
+        };
+        let catalog = admin.catalog().expect("every node has a catalog");
+        for world in self.world.databases(DATABASES.len()) {
+            if let Some(row) = catalog.describe_here(world.name()) {
+                world.checksum(self.node, applied.index.0, row.checksum);
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::world::World;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::{BackupError, Content, FileId, Level, Store, StoredFile};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,7 +55,8 @@ struct State {
     slow_until: Duration,
     /// Uploads that are still in flight after their sender timed out, each with its arrival time.
     late: Vec<(Duration, Key, Object)>,
-    damaged: bool,
+    /// The backups in which [`Bucket::damage`] has destroyed data.
+    damaged: BTreeSet<Path>,
 }
 
 /// The simulated object store. Clones share the same contents.
@@ -97,9 +98,9 @@ impl Bucket {
         self.state().version
     }
 
-    /// Returns whether [`damage`](Self::damage) has destroyed data.
-    pub(crate) fn was_damaged(&self) -> bool {
-        self.state().damaged
+    /// Returns whether [`damage`](Self::damage) has destroyed data of the backup at `path`.
+    pub(crate) fn was_damaged(&self, path: &str) -> bool {
+        self.state().damaged.contains(path)
     }
 
     /// Makes every request from `node` fail for `duration`.
@@ -119,12 +120,18 @@ impl Bucket {
         self.state().slow_until = until;
     }
 
-    /// Truncates the newest file of the default database, or deletes all its snapshots or all its
-    /// files. Returns a description of the damage, or `None` if it has no file.
+    /// Truncates the newest file of one backup, or deletes all its snapshots or all its files.
+    /// Returns a description of the damage, or `None` if there is no file.
     pub(crate) fn damage(&self) -> Option<String> {
         let mut state = self.state();
         let files = &mut state.contents.files;
-        let own = files.iter_mut().filter(|((path, _), _)| path.is_empty());
+        // Choosing among the files makes the short-lived forks unlikely victims.
+        let paths = Vec::from_iter(files.keys().map(|(path, _)| path));
+        let victim = match paths.last()? {
+            only if only.is_empty() => Path::default(),
+            _ => Path::clone(*self.random.pick(&paths)),
+        };
+        let own = files.iter_mut().filter(|((path, _), _)| *path == victim);
         let ((_, id), newest) = own.max_by_key(|((_, id), _)| id.max)?;
         let what = match self.random.below(3) {
             0 => {
@@ -133,17 +140,17 @@ impl Bucket {
                 format!("{id} is truncated to {length} bytes")
             }
             1 => {
-                files.retain(|(path, id), _| !path.is_empty() || id.level != Level::SNAPSHOTS);
+                files.retain(|(path, id), _| *path != victim || id.level != Level::SNAPSHOTS);
                 "all snapshots are deleted".to_owned()
             }
             _ => {
-                files.retain(|(path, _), _| !path.is_empty());
+                files.retain(|(path, _), _| *path != victim);
                 "all files are deleted".to_owned()
             }
         };
         state.version += 1;
-        state.damaged = true;
-        Some(what)
+        state.damaged.insert(victim.clone());
+        Some(format!("{what} in {victim}/"))
     }
 
     /// Ends all faults. Damage stays until the cluster repairs it.

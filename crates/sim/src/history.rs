@@ -209,10 +209,6 @@ impl History {
         set.expect("a simulation has at most one rewind");
     }
 
-    pub(crate) fn was_rewound(&self) -> bool {
-        self.abandoned.get().is_some()
-    }
-
     pub(crate) fn has_durable_write_since_rewind(&self) -> bool {
         self.abandoned.get().is_some_and(|abandoned| {
             let is_durable = |call: &Call| call.result() == Some(&CallResult::BackedUp);

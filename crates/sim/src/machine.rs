@@ -68,6 +68,7 @@ struct State {
     disk_failed: bool,
     /// The generation of the database in which a bit was flipped.
     corrupt_generation: Option<u64>,
+    corrupt_tenants: BTreeSet<String>,
     /// The number of the last boot in which the node reported that it was quarantined.
     quarantined_in_boot: u64,
     /// The milestones that have been reached, each with its database.
@@ -270,6 +271,7 @@ impl Machine {
                 status: None,
                 disk_failed: false,
                 corrupt_generation: None,
+                corrupt_tenants: BTreeSet::new(),
                 quarantined_in_boot: 0,
                 reached: BTreeSet::new(),
             })),
@@ -452,7 +454,7 @@ impl Machine {
         match Box::pin(Node::start(self.options(boot, disk, sampler.clone()))).await {
             Ok(node) => {
                 sampler.attach(&node.admin());
-                self.serve(node, boot).await;
+                self.serve(node, boot, &sampler).await;
             }
             Err(error) => self.handle_start_failure(&error),
         }
@@ -497,11 +499,28 @@ impl Machine {
         true
     }
 
-    /// Silently flips a bit in a file of the change log, and returns that file's path.
-    pub(crate) fn rot_changes(&self, random: &Random) -> Option<String> {
+    /// Like [`rot_below`](Self::rot_below), for the files of the further databases.
+    pub(crate) fn rot_tenant(&self, random: &Random) -> Option<String> {
+        let path = self.rot_below("db/tenants/", random)?;
+        let mut state = self.state();
+        state.disk_failed = true;
+        state.corrupt_tenants.insert(path.clone());
+        Some(path)
+    }
+
+    /// Returns whether the disk still has a further database's file that has rotted.
+    pub(crate) fn has_corrupt_tenant(&self) -> bool {
+        let paths = self.disk().list_all();
+        paths
+            .iter()
+            .any(|path| self.state().corrupt_tenants.contains(path))
+    }
+
+    /// Silently flips a bit in a file of `directory`, and returns that file's path.
+    pub(crate) fn rot_below(&self, directory: &str, random: &Random) -> Option<String> {
         let disk = self.disk();
         let mut paths = disk.list_all();
-        paths.retain(|path| path.starts_with("changes/"));
+        paths.retain(|path| path.starts_with(directory));
         let path = (!paths.is_empty()).then(|| random.pick(&paths))?;
         let bytes = disk.read_file(path).filter(|bytes| !bytes.is_empty())?;
         disk.flip(path, random.below(bytes.len() as u64), 1 << random.below(8));
@@ -544,7 +563,7 @@ impl Machine {
         }
     }
 
-    async fn serve(&self, node: Node, boot: u64) {
+    async fn serve(&self, node: Node, boot: u64, sampler: &Sampler) {
         let mut tasks = JoinSet::new();
         let api = journal::api(&self.world, self, &node, boot);
         crate::workload::spawn(&mut tasks, (&self.world, self, boot), &node, &api);
@@ -558,7 +577,10 @@ impl Machine {
                     return;
                 }
                 () = wait_for_command(&mut commands) => {}
-                () = tokio::time::sleep(STATUS_INTERVAL) => self.sample_status(&node.status()),
+                () = tokio::time::sleep(STATUS_INTERVAL) => {
+                    sampler.sample();
+                    self.sample_status(&node.status());
+                }
             }
             let command = *commands.borrow_and_update();
             match command {
@@ -592,10 +614,6 @@ impl Machine {
     fn sample_status(&self, status: &Status) {
         if status.role == Role::Leader {
             self.world.leads(self.number, status.term.0);
-        }
-        if let Some(applied) = status.log.applied {
-            self.world
-                .checksum(self.number, applied.index.0, status.sqlite.checksum);
         }
         let mismatches = status.metrics.get("checksum_mismatches_total");
         if mismatches.is_none_or(|count| *count > 0.0) {

@@ -75,7 +75,9 @@ pub fn run(seed: u64) -> Report {
     }
     let mut simulation = Simulation {
         faults: Faults::new(&world, &machines, &bucket),
-        restores: Restores::new(&world, &bucket, host.path()).of(shape.databases),
+        restores: (world.databases(shape.databases))
+            .map(|world| Restores::new(&world, &bucket, host.path()))
+            .collect(),
         shape,
         world,
         machines,
@@ -105,7 +107,7 @@ struct Simulation {
     machines: Vec<Machine>,
     shape: SimulationConfig,
     faults: Faults,
-    restores: Restores,
+    restores: Vec<Restores>,
     sim: Sim<'static>,
 }
 
@@ -152,7 +154,7 @@ impl Simulation {
             self.await_backup();
         }
         self.stop();
-        self.restores.check();
+        self.restores.iter_mut().for_each(Restores::check);
         check::all(&self.world, &self.machines);
     }
 
@@ -172,7 +174,7 @@ impl Simulation {
             self.world
                 .problem(format_args!("the simulation failed: {error}"));
         }
-        self.restores.step();
+        self.restores.iter_mut().for_each(Restores::step);
     }
 
     /// Waits until every consumer has reproduced the final state, and every node has served its
@@ -190,14 +192,12 @@ impl Simulation {
         }
     }
 
-    /// Waits until a restore yields the cluster's final state.
+    /// Waits until a restore yields the final state of each database.
     fn await_backup(&mut self) {
-        let is_complete = |simulation: &Self| {
-            let status = simulation.machines[0].status();
-            status.is_some_and(|status| simulation.restores.has_restored(status.sqlite.checksum))
-        };
+        let is_complete =
+            |simulation: &Self| simulation.restores.iter().all(|it| it.has_restored(1));
         if self.until(BACKUP_MAX, is_complete) {
-            self.restores.count_repair();
+            self.restores.iter().for_each(Restores::count_repair);
         } else {
             self.world.problem(format_args!(
                 "the backup did not reach the final state within {BACKUP_MAX:?}"

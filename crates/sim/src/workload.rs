@@ -7,7 +7,7 @@ use crate::machine::Machine;
 use crate::world::World;
 use sqlrep_core::DatabaseId;
 use sqlrep_http_api::InProcess;
-use sqlrep_node::{Mode, NamedMounts, Node, PageServiceOptions};
+use sqlrep_node::{Mode, NamedMounts, Node, PageService, PageServiceOptions};
 use sqlrep_service::catalog::{DatabaseError, NamedDatabase};
 use sqlrep_service::{Admin, ChangeFeed, Database};
 use std::sync::Arc;
@@ -31,12 +31,6 @@ struct Workload {
     database: Arc<dyn Database>,
 }
 
-fn page_options() -> PageServiceOptions {
-    let mut options = PageServiceOptions::default();
-    options.writer_timeout = pages::WRITER_TIMEOUT;
-    options
-}
-
 pub(crate) fn spawn(
     tasks: &mut JoinSet<()>,
     (world, machine, boot): (&World, &Machine, u64),
@@ -55,13 +49,9 @@ pub(crate) fn spawn(
     let has_pages = !shape.file_loads && shape.mode == Mode::Page;
     default.spawn_writers(tasks, CLIENTS);
     if has_pages {
-        let mut options = page_options();
-        let shared = shape.leases.then(|| Shared::attach(&mut options));
+        let (options, shared) = default.page_options();
         let service = node.page_service(options).expect("the mode is page mode");
-        if let Some(shared) = shared {
-            tasks.spawn((default.client(CLIENTS + 3)).read_under_leases(service.clone(), shared));
-        }
-        tasks.spawn(default.client(CLIENTS).run_on_pages(service));
+        default.spawn_mounted(tasks, service, shared);
     }
     let feed = node.admin().change_feed();
     default.spawn_others(
@@ -96,6 +86,20 @@ impl Workload {
         for number in (0..clients).filter(|_| !self.machine.shape.file_loads) {
             tasks.spawn(self.client(number).run());
         }
+    }
+
+    fn page_options(&self) -> (PageServiceOptions, Option<Shared>) {
+        let mut options = PageServiceOptions::default();
+        options.writer_timeout = pages::WRITER_TIMEOUT;
+        let shared = (self.machine.shape.leases).then(|| Shared::attach(&mut options));
+        (options, shared)
+    }
+
+    fn spawn_mounted(&self, tasks: &mut JoinSet<()>, service: PageService, shared: Option<Shared>) {
+        if let Some(shared) = shared {
+            tasks.spawn((self.client(CLIENTS + 3)).read_under_leases(service.clone(), shared));
+        }
+        tasks.spawn(self.client(CLIENTS).run_on_pages(service));
     }
 
     fn spawn_others(&self, tasks: &mut JoinSet<()>, id: DatabaseId, feed: Arc<dyn ChangeFeed>) {
@@ -140,8 +144,11 @@ impl Workload {
         // A snapshot ends the service of a further database.
         while let Some(mounts) = &mounts {
             let found = mounts.find(self.world.name()).await.ok();
-            if let Some(service) = found.and_then(|found| found.serve(page_options()).ok()) {
-                self.client(CLIENTS).run_on_pages(service).await;
+            let (options, shared) = self.page_options();
+            if let Some(service) = found.and_then(|found| found.serve(options).ok()) {
+                let mut mounted = JoinSet::new();
+                self.spawn_mounted(&mut mounted, service, shared);
+                mounted.join_all().await;
             }
             sleep(RETRY_INTERVAL).await;
         }

@@ -33,10 +33,13 @@ pub(crate) enum Lineage {
     Abandoned,
 }
 
+/// For each database and applied index, the checksum and the node that first reported it.
+type Checksums = BTreeMap<(usize, u64), (u64, u64)>;
+
 /// The recorded state of the cluster at the time its data directories were copied.
 pub(crate) struct SavedWorld {
     leaders: BTreeMap<u64, u64>,
-    checksums: BTreeMap<u64, (u64, u64)>,
+    checksums: Checksums,
     /// The length of the history, and the feed, of each database.
     databases: Vec<(usize, Ledger)>,
 }
@@ -51,14 +54,15 @@ struct State {
     formed: bool,
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// For each applied index, the database checksum and the node that first reported it.
-    checksums: BTreeMap<u64, (u64, u64)>,
+    checksums: Checksums,
+    /// The checksum that each node last reported for each database.
+    latest: BTreeMap<(usize, u64), u64>,
     /// Sessions of each database that are waiting for another client to continue them.
     lent: [VecDeque<SharedSession>; DATABASES.len()],
-    /// Whether a node's default database can be ahead of its applied index.
+    /// Whether a node's databases can be ahead of its applied index.
     has_lookahead: bool,
-    /// Checksums of the states from before a rewind.
-    abandoned: BTreeSet<u64>,
+    /// The databases and checksums of the states from before a rewind.
+    abandoned: BTreeSet<(usize, u64)>,
     load_began: bool,
 }
 
@@ -92,6 +96,7 @@ impl World {
                 formed: false,
                 leaders: BTreeMap::new(),
                 checksums: BTreeMap::new(),
+                latest: BTreeMap::new(),
                 lent: Default::default(),
                 has_lookahead: false,
                 abandoned: BTreeSet::new(),
@@ -220,10 +225,11 @@ impl World {
         } else {
             index
         };
+        self.state().latest.insert((self.database, node), checksum);
         let known = *self
             .state()
             .checksums
-            .entry(index)
+            .entry((self.database, index))
             .or_insert((checksum, node));
         if known.0 != checksum {
             let (theirs, other) = known;
@@ -234,14 +240,19 @@ impl World {
         }
     }
 
+    pub(crate) fn latest_checksum(&self, node: u64) -> Option<u64> {
+        self.state().latest.get(&(self.database, node)).copied()
+    }
+
     /// Returns the timeline of the state with this checksum, or `None` if no node ever applied such
     /// a state.
     pub(crate) fn lineage(&self, checksum: u64) -> Option<Lineage> {
         let state = self.state();
-        if state.checksums.values().any(|known| known.0 == checksum) {
+        let mut own = (state.checksums).range((self.database, 0)..(self.database + 1, 0));
+        if own.any(|(_, known)| known.0 == checksum) {
             return Some(Lineage::Current);
         }
-        let is_abandoned = state.abandoned.contains(&checksum);
+        let is_abandoned = state.abandoned.contains(&(self.database, checksum));
         is_abandoned.then_some(Lineage::Abandoned)
     }
 
@@ -266,7 +277,10 @@ impl World {
         let mut state = self.state();
         state.leaders = saved.leaders;
         let abandoned = std::mem::replace(&mut state.checksums, saved.checksums);
-        state.abandoned = abandoned.into_values().map(|known| known.0).collect();
+        state.abandoned = abandoned
+            .into_iter()
+            .map(|(at, known)| (at.0, known.0))
+            .collect();
     }
 
     /// Announces that a load is about to begin, so that a fault can target it.

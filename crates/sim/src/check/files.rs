@@ -22,7 +22,8 @@ pub(crate) fn check(world: &World, machines: &[Machine]) {
             Ok(base) => found.push((machine.number, base)),
             // A flipped bit remains in the file if the node never read the page.
             Err(Corruption { generation, what })
-                if machine.corrupt_generation() == Some(generation) =>
+                if machine.corrupt_generation() == Some(generation)
+                    || machine.has_corrupt_tenant() =>
             {
                 world.note(format_args!("{}'s files: {what}", name(machine.number)));
             }

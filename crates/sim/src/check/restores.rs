@@ -9,13 +9,13 @@ use crate::client::journal::SELECT;
 use crate::history::{CallResult, JournalOp, Operation};
 use crate::random::Random;
 use crate::world::{Lineage, World};
-use sqlrep_backup::databases::{Manifest, read_manifest};
+use sqlrep_backup::databases::{Manifest, database_path, read_manifest};
 use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
 use sqlrep_env::Env;
 use sqlrep_store::{PageNumber, page_hash};
 use sqlrep_vfs::rusqlite::{self, Connection};
-use std::fmt::Display;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +27,25 @@ const OLDER: &str = "restores of an older state";
 const AFTER_REWIND: &str = "restores after a rewind";
 const FURTHER: &str = "restores of further databases";
 const REPAIRED: &str = "damaged backups that were repaired";
+const FURTHER_REPAIRED: &str = "damaged backups of further databases that were repaired";
 
 /// Names of the counters for each kind of restore that was checked.
-pub(crate) const COUNTERS: [&str; 6] = [RESTORE, MERGED, OLDER, AFTER_REWIND, REPAIRED, FURTHER];
+pub(crate) const COUNTERS: [&str; 7] = [
+    RESTORE,
+    MERGED,
+    OLDER,
+    AFTER_REWIND,
+    REPAIRED,
+    FURTHER,
+    FURTHER_REPAIRED,
+];
 
 /// Maximum time between two restores while the backup changes, in milliseconds.
 const INTERVAL_MS: u64 = 800;
 
 const FILE: &str = "restored.db";
+
+const MANIFEST_PATH: &str = "dbs/catalog";
 
 /// A restored database that passed SQLite's integrity check.
 #[derive(Debug)]
@@ -43,7 +54,7 @@ struct Database {
     journal: Vec<u64>,
 }
 
-/// Restores and checks one backup.
+/// Restores and checks the backup of one database.
 pub(crate) struct Restores {
     world: World,
     bucket: Bucket,
@@ -57,7 +68,8 @@ pub(crate) struct Restores {
     /// The checksum of the last restore.
     newest: Option<u64>,
     failed: bool,
-    databases: usize,
+    /// The backups on which the restores have depended.
+    paths: BTreeSet<String>,
 }
 
 impl Restores {
@@ -74,13 +86,18 @@ impl Restores {
             version: 0,
             newest: None,
             failed: false,
-            databases: 1,
+            paths: [if world.database == 0 {
+                ""
+            } else {
+                MANIFEST_PATH
+            }
+            .to_owned()]
+            .into(),
         }
     }
 
-    /// Also checks the further ones among the first `databases`.
-    pub(crate) fn of(self, databases: usize) -> Self {
-        Self { databases, ..self }
+    fn was_damaged(&self) -> bool {
+        self.paths.iter().any(|path| self.bucket.was_damaged(path))
     }
 
     /// Checks the backup if it has changed and a check is due.
@@ -90,17 +107,23 @@ impl Restores {
         }
     }
 
-    /// Returns whether the last restore yielded the state with `checksum` and the backup has not
+    /// Returns whether the last restore yielded the state that `node` has, and the backup has not
     /// changed since.
-    pub(crate) fn has_restored(&self, checksum: u64) -> bool {
-        self.newest == Some(checksum) && self.bucket.version() == self.version
+    pub(crate) fn has_restored(&self, node: u64) -> bool {
+        let latest = self.world.latest_checksum(node);
+        latest.is_some() && self.newest == latest && self.bucket.version() == self.version
     }
 
     /// Counts a repair if the backup was damaged. Called once the backup is complete at the end of
     /// the simulation.
     pub(crate) fn count_repair(&self) {
-        if self.bucket.was_damaged() {
-            self.world.count(REPAIRED);
+        if self.was_damaged() {
+            let is_default = self.world.database == 0;
+            self.world.count(if is_default {
+                REPAIRED
+            } else {
+                FURTHER_REPAIRED
+            });
         }
     }
 
@@ -110,7 +133,7 @@ impl Restores {
         self.version = self.bucket.version();
         self.newest = None;
         // Report only the first problem, because a broken backup would fail every later check too.
-        if let Err(problem) = self.check_newest().and_then(|()| self.check_further())
+        if let Err(problem) = self.check_newest()
             && !std::mem::replace(&mut self.failed, true)
         {
             self.world.problem(problem);
@@ -118,8 +141,9 @@ impl Restores {
     }
 
     fn check_newest(&mut self) -> Result<(), String> {
-        let was_damaged = self.bucket.was_damaged();
-        let (plan, bytes) = match self.restore(Goal::Newest) {
+        let restored = self.restore(Goal::Newest);
+        let was_damaged = self.was_damaged();
+        let (plan, bytes) = match restored {
             Ok(restored) => restored,
             // Until the backup is repaired, it is acceptable for the restore to fail.
             Err(_) if was_damaged => return Ok(()),
@@ -132,11 +156,13 @@ impl Restores {
         let txid = plan.txid;
         let (database, lineage) = verify(&self.world, txid, &bytes)?;
         self.world.note(format_args!(
-            "restored {txid} from {} files: {:016x}, {lineage:?}",
+            "restored {txid} of {} from {} files: {:016x}, {lineage:?}",
+            self.world.name(),
             plan.files.len(),
             database.checksum
         ));
-        self.world.count(RESTORE);
+        let is_default = self.world.database == 0;
+        self.world.count(if is_default { RESTORE } else { FURTHER });
         self.newest = Some(database.checksum);
         if plan.files[1..].iter().any(|file| file.id.level.0 > 0) {
             self.world.count(MERGED);
@@ -164,7 +190,7 @@ impl Restores {
 
     /// Restores an older state. The state may have expired, but a successful restore must be
     /// correct.
-    fn check_older(&self, txid: Txid) -> Result<(), String> {
+    fn check_older(&mut self, txid: Txid) -> Result<(), String> {
         if let Ok((plan, bytes)) = self.restore(Goal::Until(txid)) {
             verify(&self.world, plan.txid, &bytes)?;
             self.world.count(OLDER);
@@ -172,48 +198,29 @@ impl Restores {
         Ok(())
     }
 
-    /// Restores each further database through the manifest.
-    fn check_further(&self) -> Result<(), String> {
-        for world in self.world.databases(self.databases).skip(1) {
-            let failed =
-                |error: &dyn Display| format!("the restore of {} failed: {error}", world.name());
-            let journal = match self.restore_named(world.name()) {
-                Ok(Some(bytes)) => inspect(&bytes).map_err(|error| failed(&error))?.journal,
-                Ok(None) => Vec::new(),
-                Err(error) => return Err(failed(&error)),
-            };
-            world.count(FURTHER);
-            // Until then, the backup may have either timeline.
-            if !world.history.was_rewound() || world.history.has_durable_write_since_rewind() {
-                record(&world, journal);
-            }
-        }
-        Ok(())
-    }
-
-    fn restore_named(&self, name: &str) -> Result<Option<Vec<u8>>, BackupError> {
-        let root = self.bucket.contents();
-        let manifest = (self.runtime).block_on(read_manifest(&root, None, Env::real().clock))?;
-        let mut live = manifest.iter().flat_map(Manifest::live);
-        let Some(row) = live.find(|row| row.name == name) else {
-            return Ok(None);
-        };
-        let found = self.runtime.block_on(row.plan(&root, Goal::Newest))?;
-        found
-            .map(|(store, plan)| self.download(store, plan))
-            .transpose()
-    }
-
-    fn restore(&self, goal: Goal) -> Result<(Plan, Vec<u8>), BackupError> {
-        let store: Arc<dyn Store> = Arc::new(self.bucket.contents());
-        let plan = self.runtime.block_on(Plan::find(&store, goal))?;
-        Ok((plan.clone(), self.download(store, plan)?))
-    }
-
-    fn download(&self, store: Arc<dyn Store>, plan: Plan) -> Result<Vec<u8>, BackupError> {
-        let restored = restore(store, plan, self.directory.join(FILE));
+    fn restore(&mut self, goal: Goal) -> Result<(Plan, Vec<u8>), BackupError> {
+        let (store, plan) = self.plan(goal)?;
+        let restored = restore(store, plan.clone(), self.directory.join(FILE));
         self.runtime.block_on(restored)?.persist(true)?;
-        Ok(read_file(&self.directory).expect("failed to read the restored file"))
+        let bytes = read_file(&self.directory).expect("failed to read the restored file");
+        Ok((plan, bytes))
+    }
+
+    /// Finds a further database through the manifest.
+    fn plan(&mut self, goal: Goal) -> Result<(Arc<dyn Store>, Plan), BackupError> {
+        let root: Arc<dyn Store> = Arc::new(self.bucket.contents());
+        if self.world.database == 0 {
+            let plan = self.runtime.block_on(Plan::find(&root, goal))?;
+            return Ok((root, plan));
+        }
+        let empty = || BackupError::Empty { place: root.name() };
+        let manifest = (self.runtime).block_on(read_manifest(&*root, None, Env::real().clock))?;
+        let mut live = manifest.iter().flat_map(Manifest::live);
+        let row = live.find(|row| row.name == self.world.name());
+        let row = row.ok_or_else(empty)?;
+        self.paths.insert(database_path(row.id));
+        let found = self.runtime.block_on(row.plan(&*root, goal))?;
+        found.ok_or_else(empty)
     }
 }
 

@@ -83,15 +83,15 @@ impl Shared {
 }
 
 impl Client {
-    /// Reads registers through `service` until the simulation reaches its quiet stage.
+    /// Reads registers through `service` until it stops, or the simulation reaches its quiet stage.
     pub(crate) async fn read_under_leases(self, service: PageService, shared: Shared) {
         self.set_up().await;
         // The connection fails only if the node is stopping.
         let Ok(mut connection) = self.connect(&service).await else {
             return;
         };
-        let mut reusable = None;
-        while self.world.stage() != Stage::Quiet {
+        let (mut reusable, mut is_open) = (None, true);
+        while is_open && self.world.stage() != Stage::Quiet {
             tokio::time::sleep(self.random.millis(1, 40)).await;
             let (register, level) = (self.random.below(REGISTERS), ReadLevel::Linearizable);
             let operation = Operation::Read { register, level };
@@ -115,6 +115,7 @@ impl Client {
                 Ok(values) => CallResult::Value(unsigned(values)),
                 Err(error) => {
                     self.check_error(&error);
+                    is_open = !matches!(error, ClientError::Closed(_));
                     CallResult::Rejected(error.to_string())
                 }
             };

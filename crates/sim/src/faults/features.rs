@@ -68,12 +68,13 @@ impl Schedule {
         let mut kinds = vec![OUTAGE, UNRELIABLE, SLOW, DEPOSED];
         kinds.retain(|_| has_backup && random.chance(50));
         world.note(format_args!("store faults: {kinds:?}"));
+        let damage_percent = if shape.databases > 1 { 60 } else { 20 };
         let when = |percent| random.chance(percent).then(|| random.millis(1_000, 6_000));
         Self {
             kinds,
             next: random.millis(0, 3_000),
             rewind: when(if has_backup { 35 } else { 0 }).map(Rewind::CopyAt),
-            damage_at: when(if has_backup { 20 } else { 0 }),
+            damage_at: when(if has_backup { damage_percent } else { 0 }),
             failover_at: when(if shape.file_loads { 80 } else { 25 }),
             strand_at: (shape.feed.filter(|feed| feed.strands_leader))
                 .map(|_| random.millis(1_000, 5_000)),

@@ -351,19 +351,27 @@ impl Faults {
         }
     }
 
-    /// Flips a bit in the database file or the change log. Only one machine is ever affected,
+    /// Flips a bit in a database file or the change log. Only one machine is ever affected,
     /// because a corrupt majority cannot be distinguished from a correct one.
     fn rot(&self) {
         let machine = self.machine(self.corruptible_node);
         if machine.shape.feed.is_some()
             && self.random.chance(50)
-            && let Some(path) = machine.rot_changes(&self.random)
+            && let Some(path) = machine.rot_below("changes/", &self.random)
         {
             self.world.note(format_args!(
                 "bit rot in {path} on {}",
                 name(machine.number)
             ));
             return self.world.count(DAMAGED_LOG);
+        }
+        if machine.shape.databases > 1
+            && self.random.chance(70)
+            && let Some(path) = machine.rot_tenant(&self.random)
+        {
+            let node = name(machine.number);
+            self.world.note(format_args!("bit rot in {path} on {node}"));
+            return self.world.count("bit rot");
         }
         if machine.rot(&self.random) {
             self.world
