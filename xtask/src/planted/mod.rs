@@ -59,7 +59,7 @@ const fn within(package: &'static str, file: &'static str, name: &'static str) -
 /// The name of each patch, and the test that must catch it.
 ///
 /// Crates come before their dependencies, so that reverting a patch rarely causes a rebuild.
-const BUGS: [(&str, Test); 40] = [
+const BUGS: [(&str, Test); 42] = [
     (
         "database-written-under-a-lost-name",
         within(
@@ -82,6 +82,14 @@ const BUGS: [(&str, Test); 40] = [
             "sqlrep-node",
             "node",
             "simulated::databases::backups::a_failing_database_holds_back_the_index_but_not_the_other_databases",
+        ),
+    ),
+    (
+        "database-visited-while-idle",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::backups::idle_databases_cause_no_requests_and_a_purged_one_expires",
         ),
     ),
     (
@@ -122,6 +130,14 @@ const BUGS: [(&str, Test); 40] = [
             "sqlrep-node",
             "node",
             "simulated::databases::storage::statement::busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing",
+        ),
+    ),
+    (
+        "database-cut-without-the-setting",
+        within(
+            "sqlrep-node",
+            "node",
+            "simulated::databases::storage::statement::a_cluster_with_one_database_proposes_no_cut",
         ),
     ),
     (

@@ -42,6 +42,22 @@ fn busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing() {
     });
 }
 
+/// Earlier releases can't read a cut.
+fn a_cluster_with_one_database_proposes_no_cut() {
+    simulated(async || {
+        let mut world = World::new(1);
+        let nodes = world.ready().await;
+        write(&nodes[0], "default", "CREATE TABLE t (x, filler)").await;
+        for _ in 0..3 {
+            insert(&nodes[0], "default", 1).await;
+            assert!(sum(&nodes, "default").await > 0);
+            let applied = nodes[0].status().log.applied;
+            sleep(Duration::from_secs(3)).await;
+            assert_eq!(nodes[0].status().log.applied, applied);
+        }
+    });
+}
+
 /// Isolates a follower until the leader has purged what `change` writes, and returns both nodes.
 pub(crate) async fn lag<'a>(
     world: &World,
@@ -191,6 +207,7 @@ fn a_database_whose_only_file_is_missing_can_be_deleted() {
 }
 
 test_in_both_modes!(
+    a_cluster_with_one_database_proposes_no_cut,
     a_database_whose_only_file_is_missing_can_be_deleted,
     busy_databases_are_checkpointed_and_an_idle_cluster_proposes_nothing,
     a_snapshot_has_only_the_changed_databases_and_survives_a_power_loss,
