@@ -12,7 +12,7 @@ use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::{directory, markers};
+use crate::{directory, markers, warnings};
 
 /// The hash of the path that the program has just failed to overwrite. `cp -f` deletes it next.
 static NOT_OVERWRITTEN: AtomicU64 = AtomicU64::new(0);
@@ -70,15 +70,18 @@ pub(crate) fn require_overwritable(path: &Path) -> Result<()> {
     require_ordinary(path).inspect_err(|_| NOT_OVERWRITTEN.store(hash(path), Relaxed))
 }
 
-/// Fails if a SQLite that bypasses the library would create an unreplicated database at `path`.
-pub(crate) fn require_unmounted(path: &Path) -> Result<()> {
-    match directory::marker_of(path)? {
-        None => Ok(()),
-        Some(_) => rejected(
-            "a database in a mounted directory must be opened through libsqlrep; use the default \
-             VFS, and load the library in $SQLREP_LIBRARY if the program has its own SQLite",
-        ),
+/// Warns if a SQLite that bypasses the library may be creating an unreplicated database at `path`.
+/// That can't be an error, because programs open their lock files with the same flags.
+pub(crate) fn warn_of_bypass(path: &Path) -> Result<()> {
+    let is_lock = (path.extension()).is_some_and(|it| it == "lock" || it == "pid");
+    if !is_lock && database_at(path)?.is_none() && directory::marker_of(path)?.is_some() {
+        warnings::print_once(&format!(
+            "{}: if this is a SQLite database, it isn't replicated; use the default VFS, and load \
+             the library in $SQLREP_LIBRARY if the program has its own SQLite",
+            path.display()
+        ));
     }
+    Ok(())
 }
 
 /// Deletes the database at `path`. Returns false if there is none, and the file is ordinary.

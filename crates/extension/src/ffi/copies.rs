@@ -188,13 +188,13 @@ fn unless_exempt(descriptor: c_int, flags: c_int) -> (c_int, &'static str) {
     }
 }
 
-/// Returns whether the open itself would do harm in a mounted directory.
+/// Checks an open that can itself do harm in a mounted directory. Returns whether it must fail.
 fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
     if flags & O_TRUNC != 0 {
         return forbids_open(place(), removal::require_overwritable);
     }
     flags & (SQLITE_FLAGS | O_EXCL | O_APPEND) == SQLITE_FLAGS
-        && forbids_open(place(), removal::require_unmounted)
+        && forbids_open(place(), removal::warn_of_bypass)
 }
 
 fn descriptor_of(stream: Pointer) -> (c_int, &'static str) {

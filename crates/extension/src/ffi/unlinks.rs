@@ -135,8 +135,10 @@ fn on_unlink(place: Place<'_>) -> Option<c_int> {
 }
 
 fn on_rename(from: Place<'_>, to: Place<'_>, flags: c_uint) -> Option<c_int> {
-    let has_other =
-        || to.is_in_mounted_directory() || !from.1.is_empty() && from.has_marker([from.1, b"/"]);
+    if from.1.is_empty() || to.1.is_empty() {
+        return None;
+    }
+    let has_other = || to.is_in_mounted_directory() || from.has_marker([from.1, b"/"]);
     intercept(from, has_other, || {
         let (from, to) = (from.resolve(), to.resolve());
         if flags > RENAME_NOREPLACE {

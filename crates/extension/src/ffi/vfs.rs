@@ -304,6 +304,7 @@ impl Opening<'_> {
 
     fn open_database(&self) -> Result<c_int> {
         if let Some(marker) = directory::marker_of(self.path)? {
+            directory::warn_if_held(self.path);
             return self.open_mounted(marker);
         }
         let requirement = markers::requirement(self.path);

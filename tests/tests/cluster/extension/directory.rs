@@ -165,7 +165,6 @@ fn a_program_can_neither_copy_nor_overwrite_a_placeholder() {
         "cp -f ../local a",
         "ln -s \"$PWD/a\" ../symbolic && gzip -c ../symbolic > ../a.gz",
         "cp ../local ../symbolic",
-        &python(r#"import sqlite3; sqlite3.connect("file:c?vfs=unix-excl", uri=True)"#),
     ] {
         assert!(!shell(&directory, script), "{script}");
         assert_eq!(open("a").run(READ), "a", "{script}");
@@ -331,6 +330,40 @@ fn an_empty_file_that_becomes_a_database_no_longer_reads_as_empty() {
     application.open(&path).run("CREATE TABLE t (v)");
     let text = std::io::read_to_string(file).unwrap();
     assert!(text.contains("contains no data"), "{text}");
+}
+
+#[test]
+fn a_program_is_warned_of_a_file_that_is_not_what_it_seems() {
+    let (cluster, library) = (start(1), Library::new());
+    for (code, warning) in [
+        (
+            "connect('file:a?vfs=unix-excl', uri=True)",
+            Some("isn't replicated"),
+        ),
+        (
+            "held = open('b', 'w+'); connect('b')",
+            Some("has this file open"),
+        ),
+        ("open('c', 'w').close(); connect('c')", None),
+        (
+            "os.open('c.lock', os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)",
+            None,
+        ),
+    ] {
+        let mut command = library.preloaded("python3");
+        command.args([
+            "-c",
+            &format!("import os; from sqlite3 import connect; {code}"),
+        ]);
+        command.env("SQLREP_LIBRARY_LOG", "1");
+        let output = command
+            .current_dir(directory(&cluster, 0))
+            .output()
+            .unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
+        let is_expected = warning.map_or(printed.is_empty(), |it| printed.contains(it));
+        assert!(output.status.success() && is_expected, "{code}: {printed}");
+    }
 }
 
 #[test]
