@@ -144,6 +144,14 @@ impl<M: StateMachine> Membership<M> {
         let metadata = self.state.metadata.borrow().clone();
         let addresses = &self.raft.shared.addresses;
         let candidate = |(id, peer): (&NodeId, &Peer)| (*id, addresses.of(*id, peer));
+        // The leader sends entries to a node whose addition it hasn't applied. That node must not
+        // conclude from them that it was a member and has been removed.
+        let leads = self.raft.leader_term().is_some() && metadata.members_at.is_some();
+        let newest = leads.then(|| self.raft.members());
+        let members = newest
+            .iter()
+            .flat_map(|it| &it.peers)
+            .chain(&metadata.members.peers);
         NodeInfo {
             node: self.state.node,
             directory: self.state.directory,
@@ -151,7 +159,7 @@ impl<M: StateMachine> Membership<M> {
             cluster: metadata.cluster_of(self.state.node),
             settings: metadata.settings.clone(),
             leader: self.raft.view().leader,
-            members: metadata.members.peers.iter().map(candidate).collect(),
+            members: members.map(candidate).collect(),
             members_at: metadata.members_at,
             config: self.config.borrow().clone(),
         }

@@ -42,6 +42,7 @@ pub(crate) struct NodeInfo {
     pub settings: Bytes,
     pub leader: Option<NodeId>,
     /// The last applied membership, with each member's current address as far as the node knows.
+    /// A leader also lists the members that it is adding.
     pub members: BTreeMap<NodeId, Peer>,
     pub members_at: Option<EntryId>,
     /// `None` until the node has been given its bootstrap plan.

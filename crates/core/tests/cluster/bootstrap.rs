@@ -325,6 +325,35 @@ async fn removed_node_does_not_rejoin_by_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restart_before_the_admission_is_committed_is_no_removal() {
+    let mut cluster = Cluster::empty();
+    for (id, join) in [(1, &[][..]), (2, &[1])] {
+        cluster
+            .enter(plan(id, join, None))
+            .await
+            .await
+            .unwrap()
+            .unwrap();
+    }
+    cluster.network.isolate(node(2));
+    let same = plan(3, &[1], None);
+    let first = cluster.enter(same.clone()).await;
+    until("the node has entries", || {
+        cluster.node(3).member.status().applied.is_some()
+    })
+    .await;
+    first.abort();
+    let member = cluster.restart_at(3, &same.own.1).await.member.clone();
+    let heal = async {
+        tokio::time::sleep(SECOND / 10).await;
+        cluster.network.heal();
+    };
+    tokio::join!(member.join_or_bootstrap(same), heal)
+        .0
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn removed_node_rejoins_at_its_next_start_if_configured() {
     for voter in [true, false] {
         let mut cluster = Cluster::empty();
