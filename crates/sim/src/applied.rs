@@ -36,13 +36,13 @@ impl Sampler {
         let Some(admin) = self.admin.get().and_then(Weak::upgrade) else {
             return;
         };
-        let Some(applied) = admin.status().log.applied else {
+        let Some(applied) = admin.applied_index() else {
             return;
         };
         let catalog = admin.catalog().expect("every node has a catalog");
         for world in self.world.databases(DATABASES.len()) {
             if let Some(row) = catalog.describe_here(world.name()) {
-                world.checksum(self.node, applied.index.0, row.checksum);
+                world.checksum(self.node, applied.0, row.checksum);
             }
         }
     }

@@ -488,11 +488,9 @@ impl Machine {
         let Some((generation, path)) = serve.max() else {
             return false;
         };
-        let bytes = disk.read_file(&path).map_or(0, |bytes| bytes.len());
-        let Ok(bytes @ 1..) = u64::try_from(bytes) else {
+        if !self.flip_bit(&path, random) {
             return false;
-        };
-        disk.flip(&path, random.below(bytes), 1 << random.below(8));
+        }
         let mut state = self.state();
         state.disk_failed = true;
         state.corrupt_generation = Some(generation);
@@ -518,13 +516,20 @@ impl Machine {
 
     /// Silently flips a bit in a file of `directory`, and returns that file's path.
     pub(crate) fn rot_below(&self, directory: &str, random: &Random) -> Option<String> {
-        let disk = self.disk();
-        let mut paths = disk.list_all();
+        let mut paths = self.disk().list_all();
         paths.retain(|path| path.starts_with(directory));
         let path = (!paths.is_empty()).then(|| random.pick(&paths))?;
-        let bytes = disk.read_file(path).filter(|bytes| !bytes.is_empty())?;
-        disk.flip(path, random.below(bytes.len() as u64), 1 << random.below(8));
-        Some(path.clone())
+        self.flip_bit(path, random).then(|| path.clone())
+    }
+
+    /// Returns false if the file is empty.
+    fn flip_bit(&self, path: &str, random: &Random) -> bool {
+        let disk = self.disk();
+        let bytes = disk.read_file(path).map_or(0, |bytes| bytes.len() as u64);
+        if bytes > 0 {
+            disk.flip(path, random.below(bytes), 1 << random.below(8));
+        }
+        bytes > 0
     }
 
     /// Returns the generation of the database that is known to be corrupt.
