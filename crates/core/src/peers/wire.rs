@@ -62,7 +62,7 @@ pub(crate) enum PeerRequest {
     Repair,
     /// Cancels these calls. Has no response of its own.
     Withdraw { calls: Vec<u64> },
-    /// Asks whether the receiver's log has free space, so that it could become the leader.
+    /// Asks whether the receiver is in service and its log has free space, as a leader must be.
     Space,
     /// Announces the caller's current address, and asks for the receiver's election state.
     Announce { peer: Peer },
@@ -121,7 +121,7 @@ pub(crate) enum PeerResponse {
     Repair(Result<(), String>),
     /// The call was withdrawn before it completed.
     Withdrawn,
-    /// Whether the log has free space.
+    /// Whether the node is in service and its log has free space.
     Space(bool),
     /// The response to `Announce`.
     Announced(ElectionState),
