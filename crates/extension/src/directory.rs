@@ -2,14 +2,13 @@
 //! them. The node decides what each name means, so a file in such a directory is never opened as a
 //! local database.
 
-use std::fs;
 use std::path::Path;
 
 use sqlrep_pages_wire::Marker;
 use sqlrep_pages_wire::directory::{MARKER, PLACEHOLDER_PREFIX};
 
 use crate::error::{Error, Result};
-use crate::{markers, process, warnings};
+use crate::{markers, process};
 
 /// Number of databases in directories whose caches a process keeps. They share one cache's limit.
 pub(crate) const CACHES: usize = 16;
@@ -30,21 +29,6 @@ fn is_mounted(directory: &Path) -> bool {
         || marker.exists()
         || Marker::guard_path(&marker).exists()
         || markers::is_listed(directory)
-}
-
-/// Warns if the program has the empty file open that is about to become a placeholder. No wrapper
-/// sees the reads with which it may go on to export the database.
-pub(crate) fn warn_if_held(path: &Path) {
-    let is_own = |entry: fs::DirEntry| fs::read_link(entry.path()).is_ok_and(|it| it == path);
-    if fs::metadata(path).is_ok_and(|file| file.len() == 0)
-        && fs::read_dir("/proc/self/fd").is_ok_and(|all| all.flatten().any(is_own))
-    {
-        warnings::print_once(&format!(
-            "{}: the program has this file open, but reading it returns none of the database's \
-             data; export to a file outside the mounted directory",
-            path.display()
-        ));
-    }
 }
 
 /// Returns the marker for `path` if it is in a mounted directory, and isn't a mount of its own.

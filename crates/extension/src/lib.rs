@@ -56,6 +56,8 @@ mod error;
 )]
 mod ffi;
 mod header;
+#[cfg(target_os = "linux")]
+mod held;
 mod host;
 mod link;
 mod markers;

@@ -3,6 +3,8 @@
 
 use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::os::fd::RawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,9 +14,11 @@ use sqlrep_pages_wire::directory::{MARKER, Request, placeholder};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::ffi::descriptors;
 use crate::{directory, markers, warnings};
 
-/// The hash of the path that the program has just failed to overwrite. `cp -f` deletes it next.
+/// The hash of the path that the program has just failed to overwrite. `cp -f` and Node's
+/// `copyFile` delete it next.
 static NOT_OVERWRITTEN: AtomicU64 = AtomicU64::new(0);
 
 fn hash(path: &Path) -> u64 {
@@ -70,18 +74,27 @@ pub(crate) fn require_overwritable(path: &Path) -> Result<()> {
     require_ordinary(path).inspect_err(|_| NOT_OVERWRITTEN.store(hash(path), Relaxed))
 }
 
+/// Keeps a program from using its new descriptor for `path` if that is a database. The open itself
+/// succeeds, because many programs only ensure with it that their database exists.
+pub(crate) fn disable_if_database(path: &Path, descriptor: RawFd) -> Result<()> {
+    match database_at(path)?.map(|_| descriptors::disable(descriptor)) {
+        Some(Err(_)) => require_overwritable(path),
+        _ => Ok(()),
+    }
+}
+
 /// Warns if a SQLite that bypasses the library may be creating an unreplicated database at `path`.
 /// That can't be an error, because programs open their lock files with the same flags.
-pub(crate) fn warn_of_bypass(path: &Path) -> Result<()> {
+pub(crate) fn warn_of_bypass(path: &Path) {
     let is_lock = (path.extension()).is_some_and(|it| it == "lock" || it == "pid");
-    if !is_lock && database_at(path)?.is_none() && directory::marker_of(path)?.is_some() {
+    let is_local = || matches!(database_at(path), Ok(None));
+    if !is_lock && is_local() && matches!(directory::marker_of(path), Ok(Some(_))) {
         warnings::print_once(&format!(
             "{}: if this is a SQLite database, it isn't replicated; use the default VFS, and load \
              the library in $SQLREP_LIBRARY if the program has its own SQLite",
             path.display()
         ));
     }
-    Ok(())
 }
 
 /// Deletes the database at `path`. Returns false if there is none, and the file is ordinary.
@@ -90,6 +103,9 @@ pub(crate) fn delete(path: &Path) -> Result<bool> {
     let Some(marker) = database_at(path)? else {
         return Ok(false);
     };
+    if fs::symlink_metadata(path).is_ok_and(|file| file.nlink() > 1) {
+        return rejected("the database has a hard link, which wouldn't keep its data");
+    }
     if NOT_OVERWRITTEN.swap(0, Relaxed) == hash(path) {
         return rejected("a database isn't deleted in order to overwrite it");
     }

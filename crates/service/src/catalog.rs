@@ -9,6 +9,7 @@ use crate::{
 use async_trait::async_trait;
 use sqlrep_core::{Binding, CatalogError, DatabaseId, ReadError, Retry};
 use sqlrep_sql::Counters;
+use std::io::Read;
 use std::sync::Arc;
 
 /// The name of the database that every cluster has.
@@ -199,6 +200,10 @@ pub trait Catalog: Send + Sync {
         };
         self.create_with(name, new).await
     }
+
+    /// Gives a SQLite file's contents to a new or empty database. It succeeds without a change if
+    /// the database has them already, so it can be repeated.
+    async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError>;
 
     /// Sets the size limit of a database, or removes it with 0.
     async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError>;

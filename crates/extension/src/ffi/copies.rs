@@ -22,13 +22,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
+use super::descriptors::O_ACCMODE;
 use super::types::{Pointer, Text};
 use super::unlinks::{AT_FDCWD, EPERM, Place, forbids_open};
 use super::{IS_IN_EXTENSION, catching, os, preload};
 use crate::{removal, scratch, warnings};
 
 const STANDARD_ERROR: c_int = 2;
-const O_ACCMODE: c_int = 0o3;
+const O_WRONLY: c_int = 0o1;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
 const O_EXCL: c_int = 0o200;
@@ -137,6 +138,9 @@ unsafe fn check(
 trait Opened {
     const FAILED: Self;
 
+    /// Returns the descriptor, which is negative after a failure.
+    fn descriptor(&self) -> c_int;
+
     /// # Safety
     ///
     /// The file must be open, and must not be used afterwards.
@@ -146,6 +150,10 @@ trait Opened {
 impl Opened for c_int {
     const FAILED: Self = -1;
 
+    fn descriptor(&self) -> c_int {
+        *self
+    }
+
     unsafe fn close(self) {
         // SAFETY: Guaranteed by the caller.
         unsafe { os::close(self) };
@@ -154,6 +162,14 @@ impl Opened for c_int {
 
 impl Opened for Pointer {
     const FAILED: Self = ptr::null_mut();
+
+    fn descriptor(&self) -> c_int {
+        match self.is_null() {
+            true => -1,
+            // SAFETY: The wrappers pass only a stream that they have just opened.
+            false => unsafe { fileno(*self) },
+        }
+    }
 
     unsafe fn close(self) {
         // SAFETY: Guaranteed by the caller.
@@ -169,8 +185,8 @@ impl Opened for Pointer {
 unsafe fn flags_of(mode: Text) -> c_int {
     // SAFETY: Guaranteed by the caller.
     match unsafe { mode.cast::<u8>().read() } {
-        b'w' => O_CREAT | O_TRUNC,
-        b'a' => O_CREAT,
+        b'w' => O_WRONLY | O_CREAT | O_TRUNC,
+        b'a' => O_WRONLY | O_CREAT,
         _ => 0,
     }
 }
@@ -194,26 +210,34 @@ fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> b
         return forbids_open(place(), removal::require_overwritable);
     }
     flags & (SQLITE_FLAGS | O_EXCL | O_APPEND) == SQLITE_FLAGS
-        && forbids_open(place(), removal::warn_of_bypass)
+        && forbids_open(place(), |path| {
+            removal::warn_of_bypass(path);
+            Ok(())
+        })
 }
 
-fn descriptor_of(stream: Pointer) -> (c_int, &'static str) {
-    match stream.is_null() {
-        true => (-1, WARNING),
-        // SAFETY: The wrappers pass only a stream that they have just opened.
-        false => (unsafe { fileno(stream) }, WARNING),
-    }
+/// Disables a writable descriptor of a placeholder that [`check`] lets pass. Returns whether the
+/// call must fail instead. A SQLite that bypasses the library rejects the file by itself.
+fn cannot_be_disabled<'a>(descriptor: c_int, place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
+    descriptor >= 0
+        && flags & (O_CREAT | O_EXCL | O_TRUNC) == O_CREAT
+        && flags & O_ACCMODE != 0
+        && flags & (SQLITE_FLAGS | O_APPEND) != SQLITE_FLAGS
+        && has_marker_size(&borrow(descriptor))
+        && forbids_open(place(), |path| {
+            removal::disable_if_database(path, descriptor)
+        })
 }
 
 /// Defines wrappers, each with the type of the real function, the directory, path and flags of the
-/// call, and a way to get the descriptor.
+/// call, and a way to choose the warning.
 macro_rules! wrappers {
     ($($(#[$attribute:meta])* $name:ident),+: $signature:tt) => {
         $($(#[$attribute])* wrappers!(@one $name $signature);)+
     };
     (@one $name:ident {
         ($($argument:ident: $type:ty),*) -> $result:ty, $real:ty,
-        ($at:expr, $path:ident, $flags:expr), $descriptor:expr
+        ($at:expr, $path:ident, $flags:expr), $warning:expr
     }) => {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C-unwind" fn $name($($argument: $type),*) -> $result {
@@ -226,11 +250,13 @@ macro_rules! wrappers {
             }
             // SAFETY: The arguments are the application's own.
             let result = unsafe { real($($argument),*) };
-            let descriptor = ($descriptor)(result);
+            let descriptor = result.descriptor();
             let is_forbidden =
                 || flags & O_CREAT == 0 && forbids_open(place(), removal::require_ordinary);
-            // SAFETY: The real function has accepted the path if there is a descriptor.
-            if !unsafe { check(descriptor, $path, is_forbidden) } {
+            if !cannot_be_disabled(descriptor, place, flags)
+                // SAFETY: The real function has accepted the path if there is a descriptor.
+                && !unsafe { check(($warning)(descriptor), $path, is_forbidden) }
+            {
                 return result;
             }
             // SAFETY: The program has yet to receive the file.
@@ -257,7 +283,7 @@ wrappers!(fopen, #[cfg(target_env = "gnu")] fopen64: {
     (path: Text, mode: Text) -> Pointer,
     unsafe extern "C-unwind" fn(Text, Text) -> Pointer,
     // SAFETY: The mode is the application's C string.
-    (AT_FDCWD, path, unsafe { flags_of(mode) }), descriptor_of
+    (AT_FDCWD, path, unsafe { flags_of(mode) }), |result| (result, WARNING)
 });
 // Programs that are compiled with `_FORTIFY_SOURCE`, such as tar, call these variants.
 #[cfg(target_env = "gnu")]

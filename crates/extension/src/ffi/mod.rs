@@ -7,6 +7,8 @@ mod connection;
 #[cfg_attr(test, allow(dead_code, reason = "compiled only to be linted"))]
 mod copies;
 mod database;
+#[cfg(target_os = "linux")]
+pub(crate) mod descriptors;
 mod file;
 mod first_write;
 #[cfg(all(any(shared_library, test), target_os = "linux"))]

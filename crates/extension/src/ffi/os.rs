@@ -24,9 +24,9 @@ type PollCount = std::ffi::c_ulong;
 type PollCount = std::ffi::c_uint;
 
 #[cfg(target_env = "gnu")]
-type FileOffset = std::ffi::c_long;
+pub(super) type FileOffset = std::ffi::c_long;
 #[cfg(not(target_env = "gnu"))]
-type FileOffset = i64;
+pub(super) type FileOffset = i64;
 
 const POLLIN: c_short = 1;
 const PROT_READ: c_int = 1;

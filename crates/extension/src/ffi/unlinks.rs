@@ -1,17 +1,18 @@
-//! Wrappers of the C functions that delete, rename and link files, for mounted directories.
+//! Wrappers of the C functions that delete, rename, link and truncate files in mounted directories.
 //!
 //! A wrapper can run in a signal handler or after `fork()`. It therefore neither allocates nor
 //! locks, unless the file's directory is mounted, or the call follows a symbolic link.
 
-use std::ffi::{CStr, OsStr, c_int, c_uint};
+use std::ffi::{CStr, CString, OsStr, c_int, c_uint};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use sqlrep_pages_wire::directory::MARKER;
 
+use super::os::FileOffset;
 use super::preload::real_function;
 use super::types::Text;
-use super::{IS_IN_EXTENSION, catching};
+use super::{IS_IN_EXTENSION, catching, descriptors};
 use crate::error::{Error, Result};
 use crate::{removal, warnings};
 
@@ -119,7 +120,7 @@ fn intercept(
 }
 
 /// Returns whether the file that `place` leads to fails `check`, and sets `errno` if so.
-pub(super) fn forbids_open(place: Place<'_>, check: fn(&Path) -> Result<()>) -> bool {
+pub(super) fn forbids_open(place: Place<'_>, check: impl FnOnce(&Path) -> Result<()>) -> bool {
     let check = || check(&place.target()).map(|()| false);
     intercept(place, || place.is_symbolic_link(), check).is_some()
 }
@@ -128,6 +129,16 @@ pub(super) fn forbids_open(place: Place<'_>, check: fn(&Path) -> Result<()>) -> 
 fn on_link(from: Place<'_>) -> Option<c_int> {
     let check = || removal::require_ordinary(&from.resolve()).map(|()| false);
     intercept(from, || false, check)
+}
+
+fn on_truncate(place: Place<'_>) -> Option<c_int> {
+    forbids_open(place, removal::require_overwritable).then_some(-1)
+}
+
+/// The call would fail anyway, but the program must be kept from deleting the database next.
+fn on_ftruncate(descriptor: c_int) -> Option<c_int> {
+    let path = descriptors::is_disabled(descriptor).then(|| format!("/proc/self/fd/{descriptor}"));
+    on_truncate(Place(AT_FDCWD, CString::new(path?).ok()?.as_bytes()))
 }
 
 fn on_unlink(place: Place<'_>) -> Option<c_int> {
@@ -156,6 +167,7 @@ macro_rules! wrapper {
         #[cfg_attr(shared_library, unsafe(no_mangle))]
         unsafe extern "C" fn $name($($argument: $type),*) -> c_int {
             // SAFETY: The paths are the application's C strings.
+            #[allow(unused_unsafe, reason = "some calls have no path")]
             if let Some(result) = unsafe { $handled } {
                 return result;
             }
@@ -170,6 +182,12 @@ wrapper!(unlink(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
 wrapper!(remove(path: Text) => on_unlink(Place::new(AT_FDCWD, path)));
 wrapper!(unlinkat(at: c_int, path: Text, flags: c_int) =>
     (flags == 0).then(|| on_unlink(Place::new(at, path))).flatten());
+wrapper!(truncate(path: Text, bytes: FileOffset) => on_truncate(Place::new(AT_FDCWD, path)));
+wrapper!(#[cfg(target_env = "gnu")]
+    truncate64(path: Text, bytes: i64) => on_truncate(Place::new(AT_FDCWD, path)));
+wrapper!(ftruncate(descriptor: c_int, bytes: FileOffset) => on_ftruncate(descriptor));
+wrapper!(#[cfg(target_env = "gnu")]
+    ftruncate64(descriptor: c_int, bytes: i64) => on_ftruncate(descriptor));
 wrapper!(link(from: Text, to: Text) => on_link(Place::new(AT_FDCWD, from)));
 wrapper!(linkat(from_at: c_int, from: Text, to_at: c_int, to: Text, flags: c_int) =>
     on_link(Place::new(from_at, from)));

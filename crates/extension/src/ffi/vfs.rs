@@ -304,7 +304,6 @@ impl Opening<'_> {
 
     fn open_database(&self) -> Result<c_int> {
         if let Some(marker) = directory::marker_of(self.path)? {
-            directory::warn_if_held(self.path);
             return self.open_mounted(marker);
         }
         let requirement = markers::requirement(self.path);
@@ -346,7 +345,12 @@ impl Opening<'_> {
             _ => OpenMode::Create,
         };
         let mut session = match directory::is_file(&marker) {
-            true => Session::open_in_directory((marker, mode), version, is_read_only)?,
+            true => {
+                let open = || Session::open_in_directory((marker, mode), version, is_read_only);
+                #[cfg(target_os = "linux")]
+                let open = || crate::held::disabling(self.path, open);
+                open()?
+            }
             false => Session::open(marker, version, is_read_only),
         };
         // SQLite never locks an immutable file, so the connection has one endless transaction.

@@ -436,7 +436,7 @@ impl Replacement {
 }
 
 /// The checksum of a database without pages.
-const EMPTY: u64 = 0;
+pub(crate) const EMPTY: u64 = 0;
 
 /// Number of bytes needed to recognize a SQLite file.
 const MAGIC_BYTES: u64 = MAGIC.len() as u64;

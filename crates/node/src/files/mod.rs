@@ -35,7 +35,7 @@ mod vacuum;
 mod validate;
 
 pub(crate) use backup::Downloads;
-pub(crate) use load::{Announce, Loads, Prepared};
+pub(crate) use load::{Announce, EMPTY, Loads, Prepared};
 pub(crate) use missing::find_missing_parts;
 pub(crate) use scratch::ScratchSpace;
 pub(crate) use turns::LoadTurns;

@@ -9,18 +9,42 @@ use sqlrep_core::{CatalogChange, Contents, DatabaseId, DatabaseRow, Databases};
 use sqlrep_service::catalog::{
     Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, check_name,
 };
+use std::io::Read;
 use std::sync::Arc;
 
 impl NodeService {
     async fn check_new_name(&self, name: &str) -> Result<(), DatabaseError> {
         check_name(name)?;
         self.tenants.refresh().await?;
+        self.check_aliases(name)
+    }
+
+    fn check_aliases(&self, name: &str) -> Result<(), DatabaseError> {
         match self.default_aliases().iter().any(|alias| alias == name) {
             true => Err(DatabaseError::InvalidName(
                 "it is in the setting default_aliases",
             )),
             false => Ok(()),
         }
+    }
+
+    async fn give_name(&self, from: &str, to: &str, replaces: bool) -> Result<(), DatabaseError> {
+        check_name(to)?;
+        let database = self.tenants.look_up_further(from).await?;
+        self.check_aliases(to)?;
+        let change = match self.tenants.find(to).filter(|_| replaces) {
+            Some(replaced) if replaced == database => return Ok(()),
+            Some(replaced) => CatalogChange::Replace {
+                database,
+                replaced,
+                now_ms: self.tenants.now_ms(),
+            },
+            None => CatalogChange::Name {
+                database,
+                name: to.to_owned(),
+            },
+        };
+        self.tenants.change(change).await.map(drop)
     }
 
     fn describe_row(&self, row: &DatabaseRow) -> DatabaseInfo {
@@ -106,6 +130,12 @@ impl Catalog for NodeService {
         Ok(created?.id)
     }
 
+    async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError> {
+        self.check_new_name(name).await?;
+        self.tenants.prepare_for_database().await?;
+        Box::pin(self.tenants.import(name, file)).await
+    }
+
     async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError> {
         let database = self.tenants.look_up_further(name).await?;
         let change = CatalogChange::Limit {
@@ -116,26 +146,11 @@ impl Catalog for NodeService {
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DatabaseError> {
-        self.check_new_name(to).await?;
-        let (database, name) = (self.tenants.look_up_further(from).await?, to.to_owned());
-        self.tenants
-            .change(CatalogChange::Name { database, name })
-            .await
-            .map(drop)
+        self.give_name(from, to, false).await
     }
 
     async fn replace(&self, from: &str, to: &str) -> Result<(), DatabaseError> {
-        let replaced = match self.tenants.look_up_further(to).await {
-            Ok(replaced) if from != to => replaced,
-            Ok(_) | Err(DatabaseError::NotFound) => return self.rename(from, to).await,
-            Err(error) => return Err(error),
-        };
-        let change = CatalogChange::Replace {
-            database: self.tenants.look_up_further(from).await?,
-            replaced,
-            now_ms: self.tenants.now_ms(),
-        };
-        self.tenants.change(change).await.map(drop)
+        self.give_name(from, to, true).await
     }
 
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError> {

@@ -1,12 +1,13 @@
 //! Creates databases: empty ones, and copies of another database or of a file.
 
 use super::tenants::Tenants;
-use crate::files::Prepared;
+use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
 use sqlrep_replica::DatabaseChunks;
 use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
+use std::io::Read;
 
 /// Maximum number of further databases, including deleted ones.
 const DATABASES_MAX: u32 = 100_000;
@@ -98,6 +99,32 @@ impl Tenants {
             }
             forked => forked,
         }
+    }
+
+    /// See [`Catalog::import`](sqlrep_service::catalog::Catalog::import).
+    pub(super) async fn import(
+        &self,
+        name: &str,
+        file: Box<dyn Read + Send>,
+    ) -> Result<(), DatabaseError> {
+        let file = self.default.loads.validate(file).await;
+        let file = file.map_err(DatabaseError::Copy)?;
+        let database = match self.look_up(name).await {
+            Err(DatabaseError::NotFound) => {
+                let created = self.create_from_file(NewRow::named(name, 0), file).await;
+                return created.map(drop);
+            }
+            found => found?.binding,
+        };
+        let target = self.service(database).await?;
+        match self.checksum(database.id.0) {
+            found if found == file.checksum() => return Ok(()),
+            EMPTY => {}
+            _ => return Err(CatalogError::Exists.into()),
+        }
+        let replacer = target.loads.start_replacement().await;
+        let replaced = async { replacer?.replace(file, Some(EMPTY)).await };
+        replaced.await.map(drop).map_err(DatabaseError::Copy)
     }
 
     pub(super) async fn create_from_file(

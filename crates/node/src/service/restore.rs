@@ -135,7 +135,7 @@ impl Tenants {
             .cloned()
     }
 
-    fn checksum(&self, id: u64) -> u64 {
+    pub(super) fn checksum(&self, id: u64) -> u64 {
         self.default.storage.store().tenant_state(id).checksum.0
     }
 

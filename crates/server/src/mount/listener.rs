@@ -1,8 +1,11 @@
 //! Accepts the connections of applications on the sockets of a server's mounts.
 
+use super::contents::Contents;
 use super::directory::Directory;
 use super::files::MountFiles;
+use super::imports::Imports;
 use super::named::{Current, Follower};
+use super::placeholders::Placeholders;
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
@@ -156,15 +159,15 @@ impl Mounts {
             self.markers.push(marker);
             let source = || node.named_mounts().map_err(|error| mount.error(error));
             if mount.is_directory() {
-                let directory = Directory::new(node.admin(), source()?, options, files.clone());
+                let contents =
+                    Contents::new(node.admin(), Placeholders::new(files.clone()), problem);
+                let (imports, importer) = Imports::start(contents.clone(), files.clone());
+                let directory = Directory::new(contents, imports, source()?, options);
                 self.tasks.spawn(async move {
                     reject_until_admitted(&listener, obstacle).await;
                     let serve = |stream| directory.clone().serve(stream);
-                    let (names, times) = (
-                        directory.follow_catalog(problem),
-                        directory.follow_changes(),
-                    );
-                    tokio::join!(names, times, accept(listener, serve));
+                    let (names, times) = (directory.follow_catalog(), directory.follow_changes());
+                    tokio::join!(names, times, importer, accept(listener, serve));
                 });
                 tracing::info!(path = %mount.path.display(), "mounted the directory");
                 continue;

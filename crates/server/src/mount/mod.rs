@@ -12,11 +12,17 @@
 
 mod admission;
 #[cfg(unix)]
+mod arrivals;
+#[cfg(unix)]
+mod contents;
+#[cfg(unix)]
 mod directory;
 #[cfg(unix)]
 mod files;
 #[cfg(unix)]
 mod first_request;
+#[cfg(unix)]
+mod imports;
 mod inspect;
 #[cfg(unix)]
 mod listener;
@@ -24,6 +30,8 @@ mod move_in;
 #[cfg(unix)]
 mod named;
 mod origin;
+#[cfg(unix)]
+mod original;
 #[cfg(unix)]
 mod placeholders;
 #[cfg(unix)]

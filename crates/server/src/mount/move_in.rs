@@ -201,7 +201,7 @@ fn lock_record(directory: &Path) -> io::Result<File> {
     Ok(record)
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(std::path::absolute(path)?.with_file_name("."))?.sync_all()
 }
 

@@ -1,10 +1,13 @@
 //! Keeps a placeholder for each database in a mounted directory.
 //!
-//! Invariant: only placeholders and empty files are replaced or removed. A missing placeholder
-//! never deletes a database, because the cleanup of one machine would then delete every tenant.
+//! Invariant: only placeholders, empty files and imported files are replaced or removed. A missing
+//! placeholder never deletes a database, because the cleanup of one machine would then delete every
+//! tenant.
 
+use super::arrivals::Arrivals;
 use super::files::MountFiles;
 use super::inspect::{at, file_type};
+use super::original::{self, Original, database_of, remove_if_exists};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
@@ -13,22 +16,42 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time for which a file that takes the name of a database is imported without being opened.
+const FREED_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Time that another machine gets to import a file in place of a database that it has removed.
+const IMPORT_GRACE: Duration = Duration::from_secs(3);
 
 /// What the directory has under a database's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
     Empty,
+    /// An empty file that its creator may be about to fill.
+    Unfinished,
     Placeholder,
     /// The placeholder of another name.
     Copy,
     Other,
 }
 
+/// What an open must do about the file of a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Open the database, or create it if the flags allow that.
+    Open,
+    /// Open the database or create it, because the file was empty.
+    Create,
+    Import,
+    Wait(&'static str),
+    Refuse(&'static str),
+}
+
 /// Returns why a file can't stand for a database, if it can't.
 pub(super) fn unsuitable(name: &str) -> Option<&'static str> {
-    let suffixes = ["-journal", "-wal", "-shm"];
-    (name.starts_with('.') || suffixes.iter().any(|suffix| name.ends_with(suffix))).then_some(
+    (name.starts_with('.') || database_of(name) != name).then_some(
         "a database in a mounted directory can't have a name that starts with a dot, or ends with \
          -journal, -wal or -shm",
     )
@@ -40,22 +63,36 @@ pub(super) struct Placeholders {
     known: BTreeMap<String, DatabaseId>,
     /// Whether the placeholders that an earlier process has left are gone or known.
     has_scanned: bool,
+    /// When names lost their databases, and whether a program on this machine has caused that.
+    freed: BTreeMap<String, (Instant, bool)>,
+    pub(super) arrivals: Arrivals,
 }
 
 impl Placeholders {
-    pub(super) const fn new(files: MountFiles) -> Self {
+    pub(super) fn new(files: MountFiles) -> Self {
         Self {
+            arrivals: Arrivals::new(files.marker_path().with_file_name("")),
+            freed: BTreeMap::new(),
             files,
             known: BTreeMap::new(),
             has_scanned: false,
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.files.marker_path().with_file_name(name)
     }
 
-    pub(super) fn find(&self, name: &str) -> io::Result<Found> {
+    pub(super) fn find(&mut self, name: &str) -> io::Result<Found> {
+        let found = self.read(name)?;
+        self.arrivals.update()?;
+        Ok(match found {
+            Found::Empty if self.arrivals.is_unfinished(name) => Found::Unfinished,
+            _ => found,
+        })
+    }
+
+    fn read(&self, name: &str) -> io::Result<Found> {
         let path = self.path(name);
         let Some(kind) = file_type(&path)? else {
             return Ok(Found::Nothing);
@@ -75,13 +112,83 @@ impl Placeholders {
     }
 
     /// Returns the database whose placeholder this process last saw under `name`.
-    pub(super) fn known(&self, name: &str) -> Option<DatabaseId> {
+    fn known(&self, name: &str) -> Option<DatabaseId> {
         self.known.get(name).copied()
     }
 
-    /// Returns whether a placeholder under `name` was put there by another program.
-    pub(super) fn is_foreign(&self, name: &str) -> bool {
-        self.has_scanned && self.known(name).is_none()
+    /// Brings the files of one name up to date, and decides whether they lead to its database.
+    pub(super) fn check(&mut self, catalog: &Catalog, name: &str) -> io::Result<Verdict> {
+        let (found, id) = (self.find(name)?, catalog.find(name).map(|it| it.binding.id));
+        let was_there = id.is_some() && self.known(name) == id;
+        let is_foreign = id.is_none() && self.has_scanned && self.known(name).is_none();
+        if found == Found::Copy || (found == Found::Placeholder && is_foreign) {
+            return Ok(Verdict::Refuse(
+                "the file is a copy of a placeholder, and contains no data; delete it, and use \
+                 `sqlrep db fork`, `sqlrep db undelete`, VACUUM INTO or SQLite's backup API",
+            ));
+        }
+        self.follow_name(catalog, name)?;
+        Ok(match found {
+            _ if found == Found::Unfinished || self.arrivals.has_unfinished_side_file(name) => {
+                Verdict::Wait("another program has created the file, and hasn't closed it yet")
+            }
+            Found::Other => Verdict::Import,
+            Found::Nothing | Found::Empty if was_there => Verdict::Refuse(
+                "the file was deleted or emptied, but its database still has its data; restart the \
+                 node to get the file back, or run `sqlrep db delete` to discard the data",
+            ),
+            _ if !original::logs(&self.path(name))?.is_empty() => Verdict::Refuse(
+                "a -wal or -journal file has come without its database, or after its import; \
+                 delete that file, or delete the database and copy it again",
+            ),
+            Found::Empty => Verdict::Create,
+            _ => Verdict::Open,
+        })
+    }
+
+    /// Returns whether `name` stands for a database or recently did. Any other SQLite file may be
+    /// one that a program is about to read, such as a backup, so only an open imports it.
+    pub(super) fn is_expected(&self, catalog: &Catalog, name: &str) -> bool {
+        unsuitable(name).is_none()
+            && (catalog.find(name).is_some()
+                || self.freed.contains_key(name)
+                || catalog.deleted().any(|row| row.name == name))
+            && !Marker::guard_path(&self.path(name)).exists()
+    }
+
+    /// Returns whether another machine may be about to import a file under `name`.
+    pub(super) fn may_be_imported_elsewhere(&self, name: &str) -> bool {
+        let freed = self.freed.get(name);
+        freed.is_some_and(|(at, is_own)| !is_own && at.elapsed() < IMPORT_GRACE)
+    }
+
+    /// Follows a deletion or renaming by a program on this machine.
+    pub(super) fn free(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
+        self.follow_name(catalog, name)?;
+        self.freed.insert(name.to_owned(), (Instant::now(), true));
+        Ok(())
+    }
+
+    /// Lets the placeholder return once the file that has overwritten it is gone.
+    pub(super) fn expect_removal(&mut self, name: &str) {
+        self.known.remove(name);
+    }
+
+    /// Puts a placeholder in place of a file that has been imported.
+    pub(super) fn adopt(
+        &mut self,
+        catalog: &Catalog,
+        name: &str,
+        original: Original,
+    ) -> io::Result<()> {
+        let is_wal = original.is_wal()?;
+        self.forget(name)?;
+        original.set_aside()?;
+        self.follow_name(catalog, name)?;
+        if is_wal {
+            self.set_wal_mode(name)?;
+        }
+        Ok(())
     }
 
     /// Writes the placeholder of a new database, unless another file has its name. It needs no
@@ -95,7 +202,7 @@ impl Placeholders {
             self.forget(name)?;
         }
         match self.find(name)? {
-            Found::Copy | Found::Other => return Ok(()),
+            Found::Unfinished | Found::Copy | Found::Other => return Ok(()),
             Found::Placeholder => {}
             found @ (Found::Nothing | Found::Empty) => {
                 if found == Found::Empty {
@@ -115,7 +222,7 @@ impl Placeholders {
     }
 
     /// Renews the modification time of a placeholder, by writing the same contents again.
-    pub(super) fn touch(&self, name: &str) -> io::Result<()> {
+    pub(super) fn touch(&mut self, name: &str) -> io::Result<()> {
         if self.find(name)? != Found::Placeholder {
             return Ok(());
         }
@@ -158,19 +265,12 @@ impl Placeholders {
 
     /// Forgets the database that had `name`, so that the next one doesn't inherit its WAL mode.
     fn forget(&mut self, name: &str) -> io::Result<()> {
-        self.known.remove(name);
-        let mode = self.wal_mode_path(name);
-        match fs::remove_file(&mode) {
-            Err(error)
-                if !matches!(
-                    error.kind(),
-                    ErrorKind::NotFound | ErrorKind::InvalidFilename
-                ) =>
-            {
-                Err(at(&mode)(error))
-            }
-            _ => Ok(()),
+        if self.known.remove(name).is_some() {
+            self.freed.insert(name.to_owned(), (Instant::now(), false));
+            self.arrivals.note(name);
+            original::remove_kept(&self.path(name))?;
         }
+        remove_if_exists(&self.wal_mode_path(name))
     }
 
     /// Brings the files of one name up to date.
@@ -181,14 +281,22 @@ impl Placeholders {
         }
     }
 
+    /// Returns the names whose files other programs may have changed.
+    pub(super) fn take_arrivals(&mut self) -> io::Result<Vec<String>> {
+        match self.has_scanned {
+            true => self.arrivals.take_settled(),
+            // The catalog may be outdated.
+            false => Ok(Vec::new()),
+        }
+    }
+
     /// Brings all files up to date, and returns the first failure.
     pub(super) fn follow(&mut self, catalog: &Catalog) -> io::Result<()> {
-        let mut names: Vec<String> = Vec::new();
-        if !self.has_scanned {
-            for entry in fs::read_dir(self.path(""))? {
-                names.extend(entry?.file_name().into_string());
-            }
-        }
+        self.freed.retain(|_, (at, _)| at.elapsed() < FREED_MAX);
+        let mut names = match self.has_scanned {
+            true => Vec::new(),
+            false => self.arrivals.list()?,
+        };
         names.extend(
             self.known
                 .keys()
@@ -202,6 +310,8 @@ impl Placeholders {
         names.retain(|name| unsuitable(name).is_none());
         let results = names.iter().map(|name| self.follow_name(catalog, name));
         let errors: Vec<_> = results.filter_map(Result::err).collect();
+        names.retain(|name| self.known(name).is_none());
+        names.iter().for_each(|name| self.arrivals.note(name));
         self.has_scanned |= errors.is_empty();
         errors.into_iter().next().map_or(Ok(()), Err)
     }

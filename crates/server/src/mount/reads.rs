@@ -10,9 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The properties of a file that differ after it has been replaced or modified.
-type Version = (u64, u64, u64, i64, i64);
+pub(super) type Version = (u64, u64, u64, i64, i64);
 
-fn version(file: Metadata) -> Version {
+pub(super) fn version(file: Metadata) -> Version {
     let (seconds, nanoseconds) = (file.ctime(), file.ctime_nsec());
     (file.dev(), file.ino(), file.len(), seconds, nanoseconds)
 }

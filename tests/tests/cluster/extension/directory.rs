@@ -12,7 +12,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-const READ: &str = "SELECT v FROM t";
+pub(super) const READ: &str = "SELECT v FROM t";
 
 const DELETE_A: &[u8] = b"\x06\0\0\0\x81\x01\0\0\0a";
 const FAILED: u8 = 128;
@@ -24,18 +24,18 @@ fn socket(directory: &Path) -> Option<PathBuf> {
     socket.map(|socket| socket.path())
 }
 
-fn directory(cluster: &Cluster, node: usize) -> PathBuf {
+pub(super) fn directory(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.nodes[node].directory.with_extension("mounted")
 }
 
-fn spawn(cluster: &mut Cluster, node: usize) {
+pub(super) fn spawn(cluster: &mut Cluster, node: usize) {
     let (mut flags, directory) = (cluster.bootstrap_flags(), directory(cluster, node));
     fs::create_dir_all(&directory).unwrap();
     flags.push(format!("--mount-dir={}", directory.display()));
     cluster.nodes[node].spawn(&flags);
 }
 
-fn start(size: usize) -> Cluster {
+pub(super) fn start(size: usize) -> Cluster {
     let flags = ["--mode=page", "--databases", "--mount-reads=lease"];
     let mut cluster = Cluster::with_flags(size, &flags);
     (0..size).for_each(|node| spawn(&mut cluster, node));
@@ -43,7 +43,7 @@ fn start(size: usize) -> Cluster {
     cluster
 }
 
-fn wait_for_files(directory: &Path, expected: &[&str]) {
+pub(super) fn wait_for_files(directory: &Path, expected: &[&str]) {
     until("the directory has the expected files", || {
         let names = fs::read_dir(directory).unwrap();
         let mut names =
@@ -55,7 +55,7 @@ fn wait_for_files(directory: &Path, expected: &[&str]) {
 }
 
 /// Runs a shell command in `directory` with the library preloaded. Returns whether it succeeded.
-fn shell(directory: &Path, script: &str) -> bool {
+pub(super) fn shell(directory: &Path, script: &str) -> bool {
     let library = Library::new();
     let mut command = library.preloaded("sh");
     let output = command.args(["-c", script]).current_dir(directory).output();
@@ -144,11 +144,16 @@ fn a_program_can_neither_copy_nor_overwrite_a_placeholder() {
     let (cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
     let open = |name: &str| application.open(directory.join(name));
-    for name in ["a", "b"] {
-        open(name).run(&format!("CREATE TABLE t AS SELECT '{name}' v"));
-    }
-    let python = |code| format!("python3 -c 'import ctypes, shutil; {code}'");
+    open("b").run("CREATE TABLE t (v)");
+    let python = |code| format!("python3 -c 'import contextlib, ctypes, os, shutil; {code}'");
     let exchange = r#"exit(ctypes.CDLL(None).renameat2(-100, b"a", -100, b"b", 2))"#;
+    // Node's `copyFileSync` deletes its target after a failure.
+    let copy_file = python(
+        r#"file = os.open("a", os.O_WRONLY | os.O_CREAT)
+with contextlib.suppress(OSError): os.ftruncate(file, 0); exit()
+os.unlink("a")"#,
+    );
+    let mut harmful = Vec::new();
     for script in [
         "mv a ..",
         &python(r#"shutil.move("a", "../moved")"#),
@@ -165,11 +170,31 @@ fn a_program_can_neither_copy_nor_overwrite_a_placeholder() {
         "cp -f ../local a",
         "ln -s \"$PWD/a\" ../symbolic && gzip -c ../symbolic > ../a.gz",
         "cp ../local ../symbolic",
+        &copy_file,
+        "truncate -s 0 a",
+        &python(r#"os.truncate("a", 0)"#),
+        "dd if=../local of=a conv=notrunc",
+        "echo text >> a",
+        "echo text | tee -a ../symbolic",
+        "cat <> a",
+        "LD_PRELOAD= ln a ../link && rm a",
     ] {
-        assert!(!shell(&directory, script), "{script}");
-        assert_eq!(open("a").run(READ), "a", "{script}");
+        db(&cluster, 0, &["create", "a"]);
+        open("a").run("CREATE TABLE t AS SELECT 'a' v");
+        let has_succeeded = shell(&directory, script);
+        let rows = application.try_open(directory.join("a"));
+        if has_succeeded || rows.and_then(|it| it.try_run(READ)) != Ok("a".into()) {
+            harmful.push(script.to_owned());
+        }
+        // The script may have deleted the database already.
+        let deleted = cluster.nodes[0].request("DELETE", "/v1/namespaces/a", "");
+        assert!(matches!(deleted.unwrap().status, 200 | 404));
+        assert!(shell(&directory, "LD_PRELOAD= rm -f a ../link"));
     }
-    assert!(shell(&directory, "touch a && flock a true && rm -f ''"));
+    assert!(harmful.is_empty(), "{harmful:#?}");
+    open("a").run("CREATE TABLE t (v)");
+    let harmless = "touch a && flock a true && : <> a && : >> a && rm -f ''";
+    assert!(shell(&directory, harmless));
 
     // The node's own files stay, so that later databases are still replicated.
     assert!(!shell(&directory, "rm -r \"$PWD\""));
@@ -326,7 +351,8 @@ fn an_open_waits_for_the_node_and_selects_its_database() {
 fn an_empty_file_that_becomes_a_database_no_longer_reads_as_empty() {
     let (cluster, application) = (start(1), Application::python());
     let path = directory(&cluster, 0).join("a");
-    let file = fs::File::create_new(&path).unwrap();
+    fs::write(&path, "").unwrap();
+    let file = fs::File::open(&path).unwrap();
     application.open(&path).run("CREATE TABLE t (v)");
     let text = std::io::read_to_string(file).unwrap();
     assert!(text.contains("contains no data"), "{text}");
@@ -345,6 +371,11 @@ fn a_program_is_warned_of_a_file_that_is_not_what_it_seems() {
             Some("has this file open"),
         ),
         ("open('c', 'w').close(); connect('c')", None),
+        ("os.close(os.open('d', os.O_CREAT)); connect('d')", None),
+        (
+            r"os.open(b'\xff.lck', os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)",
+            None,
+        ),
         (
             "os.open('c.lock', os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)",
             None,
@@ -386,9 +417,8 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     fs::write(path("restored"), saved).unwrap();
     fs::remove_file(path("deleted")).unwrap();
     fs::write(path("emptied"), "").unwrap();
-    for name in ["overwritten", "new"] {
-        fs::copy(&local, path(name)).unwrap();
-    }
+    fs::copy(&local, path("overwritten")).unwrap();
+    fs::write(path("new"), "text").unwrap();
     for name in [
         "copy",
         "restored",
@@ -411,9 +441,10 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     for name in ["deleted", "emptied"] {
         assert_eq!(application.open(path(name)).run(READ), "kept");
     }
-    for name in ["overwritten", "new"] {
-        assert_eq!(fs::read(path(name)).unwrap(), fs::read(&local).unwrap());
-    }
+    assert_eq!(
+        fs::read(path("overwritten")).unwrap(),
+        fs::read(&local).unwrap()
+    );
     // The file is moved away only after its database has been created.
     db(&cluster, 0, &["create", "new"]);
     assert_eq!(
@@ -422,4 +453,29 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     );
     fs::remove_file(path("new")).unwrap();
     application.open(path("new")).run("CREATE TABLE t (v)");
+}
+
+#[test]
+fn a_descriptor_of_a_file_that_becomes_a_database_can_only_be_closed() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let local = application.open(directory.with_extension("local"));
+    local.run("CREATE TABLE t (v)");
+    for (name, contents) in [("a", "/dev/null"), ("b", "$PWD/../*.local")] {
+        let script = format!(
+            r#"python3 -c 'if True:
+                import errno, os, sqlite3, sys
+                file = os.open("held", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+                os.write(file, open(sys.argv[1], "rb").read())
+                sqlite3.connect("held").execute("CREATE TABLE u AS SELECT 7 v")
+                for use in lambda: os.pread(file, 16, 0), lambda: os.write(file, b"text"):
+                    try: use(); exit(1)
+                    except OSError as error: assert error.errno == errno.EBADF
+                os.close(file)
+                os.replace("held", "{name}")' {contents}"#
+        );
+        assert!(shell(&directory, &script), "{name}");
+        let database = application.open(directory.join(name));
+        assert_eq!(database.run("SELECT v FROM u"), "7");
+    }
 }

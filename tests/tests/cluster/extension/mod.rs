@@ -9,6 +9,7 @@ mod directory;
 mod failures;
 mod fuse;
 mod history;
+mod imports;
 mod leases;
 mod limits;
 mod markers;

@@ -57,6 +57,10 @@ impl Loads {
 }
 
 impl Prepared {
+    pub(crate) fn checksum(&self) -> u64 {
+        self.0.chunks.checksum()
+    }
+
     pub(crate) fn into_chunks(self) -> DatabaseChunks {
         self.0.chunks
     }

@@ -1,0 +1,239 @@
+//! Imports the SQLite files that programs put into a mounted directory, one at a time.
+//!
+//! A file is imported when an application opens it. If it has taken the place of a database, it is
+//! imported without that, because the other machines would otherwise create an empty database.
+//!
+//! Invariant: an import never replaces data, and its file stays until the cluster has the contents.
+
+use super::contents::{Contents, failure, rejected, unavailable};
+use super::files::MountFiles;
+use super::original::Original;
+use super::placeholders::{Placeholders, Verdict};
+use super::reads::Version;
+use sqlrep_core::{CatalogError, DatabaseId};
+use sqlrep_pages_wire::{Failure, FailureKind};
+use sqlrep_service::catalog::DatabaseError;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+/// Interval between two looks at the files that have changed.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time after which an open is told to ask again. The library waits 5 seconds for any response.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+const QUEUE_MAX: usize = 64;
+
+const NOT_SQLITE: &str = "the file isn't a SQLite database, or it is encrypted";
+
+type Request = (String, oneshot::Sender<Result<(), Failure>>);
+
+/// The handle with which an open asks for an import.
+pub(super) struct Imports(mpsc::Sender<Request>);
+
+impl Imports {
+    /// Returns the handle, and the task that runs the imports.
+    pub(super) fn start(
+        contents: Arc<Contents>,
+        files: MountFiles,
+    ) -> (Self, impl Future<Output = ()> + Send) {
+        let (sender, requests) = mpsc::channel(QUEUE_MAX);
+        let importer = Importer {
+            contents,
+            files,
+            refused: BTreeMap::new(),
+        };
+        (Self(sender), importer.run(requests))
+    }
+
+    /// Imports the file, unless it has been imported or removed by its turn.
+    pub(super) async fn request(&self, name: &str) -> Result<(), Failure> {
+        let (reply, result) = oneshot::channel();
+        let done = async {
+            self.0.send((name.to_owned(), reply)).await.ok()?;
+            result.await.ok()
+        };
+        let done = timeout(WAIT_MAX, done).await.ok().flatten();
+        done.unwrap_or_else(|| Err(unavailable("the import of the file hasn't finished yet")))
+    }
+}
+
+/// A failed import, which is remembered because each attempt reads the whole file.
+struct Refusal {
+    versions: Vec<Version>,
+    /// The database that had the name.
+    database: Option<DatabaseId>,
+    failure: Failure,
+}
+
+struct Importer {
+    contents: Arc<Contents>,
+    files: MountFiles,
+    refused: BTreeMap<String, Refusal>,
+}
+
+impl Importer {
+    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+        let mut turns = interval(INTERVAL);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some((name, reply)) = requests.recv() => {
+                    // The send fails only if the open has stopped waiting.
+                    reply.send(self.import_on_request(&name).await).ok();
+                }
+                _ = turns.tick() => {
+                    if let Err(error) = self.settle().await {
+                        tracing::warn!(%error, "failed to follow the files of a mounted directory");
+                    }
+                }
+            }
+        }
+    }
+
+    async fn import_on_request(&mut self, name: &str) -> Result<(), Failure> {
+        if self.contents.with_name(name, Placeholders::check).await? != Verdict::Import {
+            return Ok(());
+        }
+        match self.open(name).await? {
+            Some(original) => self.import(name, original).await,
+            None => Err(rejected(NOT_SQLITE)),
+        }
+    }
+
+    /// Imports the files that have taken the place of a database, and reports what an open of a
+    /// database would fail with.
+    async fn settle(&mut self) -> io::Result<()> {
+        let check = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
+            let names = files.take_arrivals()?.into_iter();
+            let verdicts = names.map(|name| {
+                let is_expected = files.is_expected(catalog, &name);
+                let verdict = is_expected.then(|| files.check(catalog, &name));
+                (catalog.find(&name).is_some(), name, verdict)
+            });
+            Ok(verdicts.collect::<Vec<_>>())
+        };
+        for (is_live, name, verdict) in self.contents.with_files(check).await? {
+            let problem = match verdict {
+                Some(Ok(Verdict::Import)) => self.import_unasked(&name, is_live).await.err(),
+                other => {
+                    self.refused.remove(&name);
+                    match other.filter(|_| is_live) {
+                        Some(Ok(Verdict::Refuse(why))) => Some(rejected(why)),
+                        Some(Err(error)) => Some(rejected(error)),
+                        _ => None,
+                    }
+                }
+            };
+            if problem.as_ref().is_some_and(is_temporary) {
+                let name = name.clone();
+                let again = self.contents.with_files(move |files, _| {
+                    files.arrivals.note(&name);
+                    Ok(())
+                });
+                again.await?;
+            }
+            self.contents.report(&name, problem.map(|it| it.message));
+        }
+        Ok(())
+    }
+
+    async fn import_unasked(&mut self, name: &str, is_live: bool) -> Result<(), Failure> {
+        let Some(original) = self.open(name).await? else {
+            return (!is_live).then_some(()).ok_or_else(|| rejected(NOT_SQLITE));
+        };
+        match self.refusal(name, &original) {
+            // The deletion of a database must not bring back an old file that was in its way.
+            Some(refusal) => Err(refusal.failure.clone()),
+            None => self.import(name, original).await,
+        }
+    }
+
+    async fn open(&self, name: &str) -> Result<Option<Original>, Failure> {
+        let open = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
+            Original::open(&files.path(name))
+        };
+        self.contents.with_name(name, open).await
+    }
+
+    fn refusal(&self, name: &str, original: &Original) -> Option<&Refusal> {
+        (self.refused.get(name)).filter(|refusal| refusal.versions == original.versions)
+    }
+
+    async fn import(&mut self, name: &str, original: Original) -> Result<(), Failure> {
+        let database = self.contents.catalog().describe_here(name).map(|it| it.id);
+        if let Some(refusal) = self.refusal(name, &original)
+            && refusal.database == database
+        {
+            return Err(refusal.failure.clone());
+        }
+        let versions = original.versions.clone();
+        let result = self.replicate(name, original, database.is_some()).await;
+        match &result {
+            Ok(()) => tracing::info!(name, "imported a file from the mounted directory"),
+            Err(failure) if is_temporary(failure) => {}
+            Err(failure) => {
+                let refusal = Refusal {
+                    versions,
+                    database,
+                    failure: failure.clone(),
+                };
+                self.refused.insert(name.to_owned(), refusal);
+            }
+        }
+        result
+    }
+
+    async fn replicate(
+        &self,
+        name: &str,
+        original: Original,
+        is_taken: bool,
+    ) -> Result<(), Failure> {
+        if original.is_in_use().map_err(rejected)? {
+            return Err(unavailable(
+                "the file can't be imported while a program uses it without libsqlrep",
+            ));
+        }
+        let files = self.files.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let (_directory, draft) = files.draft()?;
+            io::Result::Ok((original.committed(&draft)?, original))
+        });
+        let (file, original) =
+            read.await
+                .map_err(unavailable)?
+                .map_err(|error| match error.kind() {
+                    io::ErrorKind::InvalidData => rejected(error),
+                    _ => unavailable(error),
+                })?;
+        match self.contents.catalog().import(name, Box::new(file)).await {
+            Err(DatabaseError::Change(CatalogError::Exists)) if is_taken => {
+                let expect = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
+                    files.expect_removal(name);
+                    Ok(())
+                };
+                self.contents.with_name(name, expect).await?;
+                return Err(rejected(
+                    "the cluster has another database of this name; move the file out of the \
+                     mounted directory, and use `sqlrep load --database` if it is to replace that",
+                ));
+            }
+            imported => imported.map_err(failure)?,
+        }
+        let adopt = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
+            let is_unchanged = original.is_unchanged()?;
+            (is_unchanged.then(|| files.adopt(catalog, name, original))).transpose()
+        };
+        let adopted = self.contents.with_name(name, adopt).await?;
+        adopted.ok_or_else(|| unavailable("the file has changed during its import"))
+    }
+}
+
+fn is_temporary(failure: &Failure) -> bool {
+    failure.kind != FailureKind::Rejected
+}

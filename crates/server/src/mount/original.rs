@@ -1,0 +1,171 @@
+//! A SQLite file that a program has put into a mounted directory.
+//!
+//! Invariant: the file and its log are only read and renamed. The node may lack permission to write
+//! to them, and a failed import must leave them as they were.
+
+use super::inspect::at;
+use super::move_in::sync_parent;
+use super::reads::{Version, version};
+use rusqlite::{Connection, ErrorCode};
+use rustix::fs::OFlags;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+use sqlrep_file_format::header::MAGIC;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+/// The suffixes of the files that SQLite keeps next to a database.
+pub(super) const SIDE_FILES: [&str; 3] = ["-journal", "-wal", "-shm"];
+
+/// The side files that can have part of the data, and how they begin if they do.
+const LOGS: [(&str, &[u8]); 2] = [
+    ("-journal", b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"),
+    ("-wal", b"\x37\x7f\x06"),
+];
+
+/// The offset of the header's byte that is 2 in WAL mode.
+const READ_VERSION: u64 = 19;
+
+/// Returns the name of the database that a file belongs to.
+pub(super) fn database_of(file: &str) -> &str {
+    let name = SIDE_FILES.iter().find_map(|it| file.strip_suffix(it));
+    name.unwrap_or(file)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+/// Returns `None` if there is no such file. The name of a side file can be too long to exist.
+fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result.as_ref().map_err(io::Error::kind) {
+        Err(ErrorKind::NotFound | ErrorKind::InvalidFilename) => Ok(None),
+        _ => result.map(Some).map_err(at(path)),
+    }
+}
+
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    if_exists(path, fs::remove_file(path)).map(drop)
+}
+
+/// Opens `path` if it is a regular file that begins with `magic`. A symbolic link would let an
+/// application import any database that the node can read.
+fn open_if(path: &Path, magic: &[u8]) -> io::Result<Option<File>> {
+    let found = if_exists(path, fs::symlink_metadata(path))?;
+    if !found.is_some_and(|file| file.is_file() && file.len() >= magic.len() as u64) {
+        return Ok(None);
+    }
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    let file = File::options().read(true).custom_flags(flags).open(path);
+    let (file, mut start) = (file.map_err(at(path))?, vec![0; magic.len()]);
+    file.read_exact_at(&mut start, 0).map_err(at(path))?;
+    Ok((start == magic).then_some(file))
+}
+
+/// Opens the side files of `path` that have part of a database's data.
+pub(super) fn logs(path: &Path) -> io::Result<Vec<(&'static str, File)>> {
+    let mut logs = Vec::new();
+    for (suffix, magic) in LOGS {
+        logs.extend(open_if(&with_suffix(path, suffix), magic)?.map(|file| (suffix, file)));
+    }
+    Ok(logs)
+}
+
+/// Returns the path under which the file at `path` is kept after its import.
+fn kept_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.sqlrep-original"))
+}
+
+/// Deletes the file that the database at `path` was imported from.
+pub(super) fn remove_kept(path: &Path) -> io::Result<()> {
+    let kept = kept_path(path);
+    (SIDE_FILES.iter()).try_for_each(|suffix| remove_if_exists(&with_suffix(&kept, suffix)))?;
+    remove_if_exists(&kept)
+}
+
+pub(super) struct Original {
+    path: PathBuf,
+    file: File,
+    logs: Vec<(&'static str, File)>,
+    /// The versions of the file and its logs when they were opened.
+    pub(super) versions: Vec<Version>,
+}
+
+impl Original {
+    /// Returns `None` unless the file is a SQLite database.
+    pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
+        let Some(file) = open_if(path, MAGIC)? else {
+            return Ok(None);
+        };
+        let longest = with_suffix(&kept_path(path), SIDE_FILES[0]);
+        if fs::symlink_metadata(longest).is_err_and(|it| it.kind() == ErrorKind::InvalidFilename) {
+            return Err(io::Error::other("the name is too long for an import"));
+        }
+        let logs = logs(path)?;
+        let files = [&file].into_iter().chain(logs.iter().map(|(_, log)| log));
+        let versions = files.map(|file| file.metadata().map(version));
+        Ok(Some(Self {
+            path: path.to_owned(),
+            versions: versions.collect::<io::Result<_>>()?,
+            file,
+            logs,
+        }))
+    }
+
+    /// Returns whether a SQLite that bypasses the library has a lock on the file. In WAL mode, an
+    /// idle connection has one too. In the other modes, SQLite refuses to write to a renamed file.
+    pub(super) fn is_in_use(&self) -> io::Result<bool> {
+        Ok(fcntl_getlk(&self.file, &Flock::from(FlockType::WriteLock))?.is_some())
+    }
+
+    pub(super) fn is_wal(&self) -> io::Result<bool> {
+        let mut byte = [0];
+        Ok(self.file.read_at(&mut byte, READ_VERSION)? == 1 && byte == [2])
+    }
+
+    /// Returns a file with exactly the committed transactions. It may be created at `draft`.
+    pub(super) fn committed(&self, draft: &Path) -> io::Result<File> {
+        if self.logs.is_empty() {
+            return self.file.try_clone();
+        }
+        io::copy(&mut &self.file, &mut File::create_new(draft)?)?;
+        for (suffix, log) in &self.logs {
+            io::copy(
+                &mut &*log,
+                &mut File::create_new(with_suffix(draft, suffix))?,
+            )?;
+        }
+        let recovered = Connection::open(draft).and_then(|sqlite| {
+            sqlite.execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = DELETE")
+        });
+        recovered.map_err(|error| match error.sqlite_error_code() {
+            Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => io::Error::new(
+                ErrorKind::InvalidData,
+                format!("invalid SQLite file: {error}"),
+            ),
+            _ => io::Error::other(error),
+        })?;
+        File::open(draft)
+    }
+
+    /// Returns whether the files are as they were opened, and nobody is about to change them.
+    pub(super) fn is_unchanged(&self) -> io::Result<bool> {
+        let now = Self::open(&self.path)?;
+        Ok(now.is_some_and(|now| now.versions == self.versions) && !self.is_in_use()?)
+    }
+
+    /// Frees the name for a placeholder.
+    pub(super) fn set_aside(self) -> io::Result<()> {
+        let kept = kept_path(&self.path);
+        remove_kept(&self.path)?;
+        for suffix in [""].into_iter().chain(SIDE_FILES) {
+            let from = with_suffix(&self.path, suffix);
+            if_exists(&from, fs::rename(&from, with_suffix(&kept, suffix)))?;
+        }
+        sync_parent(&kept)
+    }
+}

@@ -1,0 +1,209 @@
+//! `--mount-dir`: the SQLite files that programs put into the directory.
+
+use super::application::Application;
+use super::directory::{READ, directory, shell, spawn, start, wait_for_files};
+use super::named::db;
+use crate::cluster::Cluster;
+use crate::waiting::until;
+use rusqlite::Connection;
+use rusqlite::ffi::SQLITE_CANTOPEN;
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Creates a database without the library.
+fn create(path: &Path, setup: &str, value: &str) -> Connection {
+    let sqlite = Connection::open(path).unwrap();
+    let sql = format!("{setup}; CREATE TABLE t AS SELECT '{value}' v");
+    sqlite.execute_batch(&sql).unwrap();
+    sqlite
+}
+
+/// Makes an open fail soon if the node asks for another attempt.
+fn shorten_wait(cluster: &mut Cluster) {
+    let path = directory(cluster, 0).join(".sqlrep-directory");
+    cluster.nodes[0].kill();
+    let mut marker = sqlrep_pages_wire::Marker::parse(&fs::read(&path).unwrap()).unwrap();
+    marker.wait = std::time::Duration::from_millis(500);
+    fs::write(path, marker.to_text().unwrap()).unwrap();
+    spawn(cluster, 0);
+    cluster.wait_until_ready();
+}
+
+fn wait_for_problem(cluster: &Cluster, text: Option<&str>) {
+    until("the node has the expected problem", || {
+        let problems = cluster.nodes[0].get("/v1/problems")?.1;
+        let is_expected = text.map_or(!problems.contains("mount_lost"), |it| problems.contains(it));
+        is_expected.then_some(())
+    });
+}
+
+#[test]
+fn the_first_open_imports_a_file_for_every_node() {
+    let (mut cluster, application) = (start(3), Application::python());
+    let leader = cluster.leader();
+    let [own, other] = [1, 2].map(|offset| directory(&cluster, (leader + offset) % 3));
+    let files = [
+        ("large", "CREATE TABLE u AS SELECT randomblob(3000000)"),
+        (
+            "other-format",
+            "PRAGMA page_size = 512; PRAGMA encoding = 'UTF-16'",
+        ),
+        ("read-only", ""),
+        ("wal", "PRAGMA journal_mode = WAL"),
+    ];
+    for (name, setup) in files {
+        drop(create(&own.join(name), setup, name));
+    }
+    fs::set_permissions(own.join("read-only"), Permissions::from_mode(0o444)).unwrap();
+    let original = fs::read(own.join("large")).unwrap();
+    for (name, _) in files {
+        let database = application.open(own.join(name));
+        assert_eq!(
+            database.run("UPDATE t SET v = v || '!' RETURNING v"),
+            format!("{name}!")
+        );
+    }
+    assert_eq!(
+        application.open(own.join("wal")).run("PRAGMA journal_mode"),
+        "wal"
+    );
+    cluster.nodes[leader].kill();
+    for (name, _) in files {
+        assert_eq!(
+            application.open(other.join(name)).run(READ),
+            format!("{name}!")
+        );
+    }
+    let kept = own.join(".large.sqlrep-original");
+    assert!(fs::read(&kept).unwrap() == original);
+    assert!(shell(&other, "rm large"));
+    wait_for_files(&own, &["other-format", "read-only", "wal"]);
+    until("the original is deleted", || (!kept.exists()).then_some(()));
+}
+
+#[test]
+fn an_import_has_the_committed_transactions_of_a_crashed_program() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let source = |name: &str| directory.with_extension(name);
+    let _wal = create(&source("a"), "PRAGMA journal_mode = WAL", "committed");
+    let journal = create(&source("b"), "PRAGMA cache_size = 1", "committed");
+    let spill = "BEGIN; UPDATE t SET v = 'open'; CREATE TABLE u AS SELECT randomblob(999999)";
+    journal.execute_batch(spill).unwrap();
+    for name in ["a", "a-wal", "a-shm", "b", "b-journal"] {
+        fs::copy(source(name), directory.join(name)).unwrap();
+    }
+    for name in ["a", "b"] {
+        assert_eq!(
+            application.open(directory.join(name)).run(READ),
+            "committed"
+        );
+    }
+    wait_for_files(&directory, &["a", "b"]);
+
+    // A log that comes after the import would otherwise be ignored.
+    fs::copy(source("a-wal"), directory.join("a-wal")).unwrap();
+    let opened = application.try_open(directory.join("a"));
+    assert_eq!(opened.err(), Some(SQLITE_CANTOPEN));
+    wait_for_problem(&cluster, Some("-wal"));
+    fs::remove_file(directory.join("a-wal")).unwrap();
+    wait_for_problem(&cluster, None);
+}
+
+#[test]
+fn a_file_that_takes_the_place_of_a_database_reaches_the_other_nodes_unopened() {
+    let (cluster, application) = (start(3), Application::python());
+    let [own, other] = [0, 1].map(|node| directory(&cluster, node));
+    let source = own.with_extension("source");
+    fs::create_dir(&source).unwrap();
+    let _wal = create(&source.join("a"), "PRAGMA journal_mode = WAL", "in the log");
+    drop(create(&source.join("b"), "", "restored"));
+    for (script, expected) in [
+        ("install $S/b a", "restored"),
+        ("tar cf - -C $S a a-wal | tar xf -", "in the log"),
+        ("gzip < $S/b > a.gz && gunzip -f a.gz", "restored"),
+        ("mv a old && cp $S/b a", "restored"),
+    ] {
+        let old = "DROP TABLE IF EXISTS t; CREATE TABLE t AS SELECT 'old' v";
+        application.open(own.join("a")).run(old);
+        assert!(shell(&own, &format!("S='{}'; {script}", source.display())));
+        // This open may create the database, and must then be overtaken by the import.
+        drop(application.try_open(other.join("a")));
+        until(script, || {
+            let database = application.try_open(other.join("a")).ok()?;
+            (database.try_run(READ).ok()? == expected).then_some(())
+        });
+    }
+}
+
+#[test]
+fn another_node_waits_before_it_creates_a_name_that_has_just_become_free() {
+    let (cluster, application) = (start(3), Application::python());
+    let [own, other] = [0, 1].map(|node| directory(&cluster, node));
+    drop(create(&own.with_extension("new"), "", "restored"));
+    application.open(other.join("a")).run("CREATE TABLE t (v)");
+    wait_for_files(&own, &["a"]);
+    assert!(shell(&own, "install ../*.new a"));
+    assert_eq!(application.open(other.join("a")).run(READ), "restored");
+    assert!(shell(&own, "rm a"));
+    application.open(other.join("a")).run("CREATE TABLE t (v)");
+}
+
+#[test]
+fn a_file_fills_an_empty_database_and_never_replaces_other_data() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let (path, local) = (directory.join("a"), directory.with_extension("local"));
+    drop(create(&local, "", "copied"));
+    fs::copy(&local, &path).unwrap();
+    db(&cluster, 0, &["create", "a"]);
+    assert_eq!(application.open(&path).run(READ), "copied");
+
+    // The same file again, as after an import with an unknown outcome.
+    fs::copy(&local, &path).unwrap();
+    application.open(&path).run("UPDATE t SET v = 'newer'");
+
+    fs::copy(&local, &path).unwrap();
+    wait_for_problem(&cluster, Some("another database of this name"));
+    assert_eq!(application.try_open(&path).err(), Some(SQLITE_CANTOPEN));
+    assert!(fs::read(&path).unwrap() == fs::read(&local).unwrap());
+    fs::remove_file(&path).unwrap();
+    wait_for_problem(&cluster, None);
+    assert_eq!(application.open(&path).run(READ), "newer");
+}
+
+#[test]
+fn a_file_stays_while_it_is_incomplete_or_in_use() {
+    let (mut cluster, application) = (start(1), Application::python());
+    shorten_wait(&mut cluster);
+    let directory = directory(&cluster, 0);
+    let is_refused = |name| application.try_open(directory.join(name)).is_err();
+    let local = directory.with_extension("local");
+    drop(create(&local, "", "complete"));
+    let contents = fs::read(local).unwrap();
+    let mut download = File::create_new(directory.join("a")).unwrap();
+    for part in [&contents[..4096], &contents[4096..8191], &contents[8191..]] {
+        assert!(is_refused("a"), "{}", part.len());
+        download.write_all(part).unwrap();
+    }
+    drop(download);
+
+    let running = create(&directory.join("b"), "PRAGMA journal_mode = WAL", "early");
+    assert!(is_refused("b"));
+    running
+        .execute_batch("UPDATE t SET v = 'complete'")
+        .unwrap();
+    drop(running);
+    assert_eq!(
+        db(&cluster, 0, &["list", "--json"])
+            .matches("\"name\"")
+            .count(),
+        1
+    );
+    for name in ["a", "b"] {
+        until("the file is imported", || (!is_refused(name)).then_some(()));
+        assert_eq!(application.open(directory.join(name)).run(READ), "complete");
+    }
+}
