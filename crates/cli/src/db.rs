@@ -93,7 +93,7 @@ enum Action {
         /// Name under which it returns. Default: its former name
         new_name: Option<String>,
 
-        /// ID of the database, if several had the name. Default: the one that was deleted last
+        /// ID of the database, if several had the name. Default: the last one with contents
         #[arg(long)]
         id: Option<String>,
     },

@@ -55,12 +55,17 @@ impl Backoff {
     /// Pauses if `error` is temporary and time remains, and otherwise returns the error.
     pub(crate) fn pause_after(&mut self, error: Error) -> Result<()> {
         let is_temporary = matches!(error, Error::Unavailable(_) | Error::Unknown(_));
-        if !is_temporary || Instant::now() >= self.deadline {
-            return Err(error);
+        (is_temporary && self.pause()).then_some(()).ok_or(error)
+    }
+
+    /// Pauses, or returns false if no time remains.
+    pub(crate) fn pause(&mut self) -> bool {
+        if Instant::now() >= self.deadline {
+            return false;
         }
         std::thread::sleep(self.pause);
         self.pause = (self.pause * 2).clamp(Duration::from_millis(1), PAUSE_MAX);
-        Ok(())
+        true
     }
 }
 

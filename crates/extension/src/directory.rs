@@ -41,9 +41,12 @@ pub(crate) fn marker_of(path: &Path) -> Result<Option<Marker>> {
     }
     let own = directory.join(MARKER);
     let contents = markers::read(&own).map_err(|error| {
+        let advice = match error.kind() {
+            std::io::ErrorKind::PermissionDenied => "see the node's --mount-mode",
+            _ => "start the node with --mount-dir",
+        };
         Error::Rejected(format!(
-            "the directory is mounted, but {} can't be read: {error}; start the node with \
-             --mount-dir",
+            "the directory is mounted, but {} can't be read: {error}; {advice}",
             own.display()
         ))
     })?;

@@ -77,7 +77,7 @@ pub(crate) fn require_overwritable(path: &Path) -> Result<()> {
 /// Keeps a program from using its new descriptor for `path` if that is a database. The open itself
 /// succeeds, because many programs only ensure with it that their database exists.
 pub(crate) fn disable_if_database(path: &Path, descriptor: RawFd) -> Result<()> {
-    match database_at(path)?.map(|_| descriptors::disable(descriptor)) {
+    match database_at(path)?.map(|_| descriptors::disable(descriptor, || true)) {
         Some(Err(_)) => require_overwritable(path),
         _ => Ok(()),
     }

@@ -15,6 +15,9 @@ use std::sync::Arc;
 /// The name of the database that every cluster has.
 pub const DEFAULT_DATABASE: &str = "default";
 
+/// The size limit of an empty database that reserves its name for an import. Nothing fits into it.
+pub const RESERVED: u64 = 1;
+
 /// Maximum length of a name in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -201,8 +204,8 @@ pub trait Catalog: Send + Sync {
         self.create_with(name, new).await
     }
 
-    /// Gives a SQLite file's contents to a new or empty database. It succeeds without a change if
-    /// the database has them already, so it can be repeated.
+    /// Gives a SQLite file's contents to a new, empty or [reserved](RESERVED) database. It also
+    /// succeeds if the database has them already, so it can be repeated.
     async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError>;
 
     /// Sets the size limit of a database, or removes it with 0.

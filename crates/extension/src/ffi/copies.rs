@@ -22,14 +22,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 
-use super::descriptors::O_ACCMODE;
+use super::descriptors::{O_ACCMODE, O_WRONLY};
 use super::types::{Pointer, Text};
 use super::unlinks::{AT_FDCWD, EPERM, Place, forbids_open};
 use super::{IS_IN_EXTENSION, catching, os, preload};
 use crate::{removal, scratch, warnings};
 
 const STANDARD_ERROR: c_int = 2;
-const O_WRONLY: c_int = 0o1;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
 const O_EXCL: c_int = 0o200;
@@ -220,8 +219,8 @@ fn is_forbidden_in_advance<'a>(place: impl Fn() -> Place<'a>, flags: c_int) -> b
 /// call must fail instead. A SQLite that bypasses the library rejects the file by itself.
 fn cannot_be_disabled<'a>(descriptor: c_int, place: impl Fn() -> Place<'a>, flags: c_int) -> bool {
     descriptor >= 0
-        && flags & (O_CREAT | O_EXCL | O_TRUNC) == O_CREAT
-        && flags & O_ACCMODE != 0
+        && flags & (O_EXCL | O_TRUNC) == 0
+        && (flags & O_ACCMODE == O_WRONLY || (flags & O_CREAT != 0 && flags & O_ACCMODE != 0))
         && flags & (SQLITE_FLAGS | O_APPEND) != SQLITE_FLAGS
         && has_marker_size(&borrow(descriptor))
         && forbids_open(place(), |path| {

@@ -137,7 +137,8 @@ fn on_truncate(place: Place<'_>) -> Option<c_int> {
 
 /// The call would fail anyway, but the program must be kept from deleting the database next.
 fn on_ftruncate(descriptor: c_int) -> Option<c_int> {
-    let path = descriptors::is_disabled(descriptor).then(|| format!("/proc/self/fd/{descriptor}"));
+    let path =
+        descriptors::forbids_writes(descriptor).then(|| format!("/proc/self/fd/{descriptor}"));
     on_truncate(Place(AT_FDCWD, CString::new(path?).ok()?.as_bytes()))
 }
 

@@ -348,7 +348,7 @@ impl Opening<'_> {
             true => {
                 let open = || Session::open_in_directory((marker, mode), version, is_read_only);
                 #[cfg(target_os = "linux")]
-                let open = || crate::held::disabling(self.path, open);
+                let open = || crate::held::guarding(self.path, open);
                 open()?
             }
             false => Session::open(marker, version, is_read_only),

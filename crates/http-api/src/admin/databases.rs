@@ -171,15 +171,14 @@ impl Manager<'_> {
     }
 
     /// Returns the deleted databases that had `name`, oldest first, or the one with the given ID.
-    async fn deleted(&self, name: &str, mut fields: Fields) -> Result<Vec<DatabaseId>, ApiError> {
+    async fn deleted(&self, name: &str, mut fields: Fields) -> Result<Vec<DatabaseInfo>, ApiError> {
         let id = fields.0.remove("id");
         fields.end()?;
         let is_meant = |info: &DatabaseInfo| {
             let has_id = id.as_ref().is_none_or(|id| *id == info.id.to_string());
             info.deleted_ms.is_some() && info.name == name && has_id
         };
-        let found = self.0.list().await?.into_iter().filter(is_meant);
-        let found = Vec::from_iter(found.map(|info| info.id));
+        let found = Vec::from_iter(self.0.list().await?.into_iter().filter(is_meant));
         match found.is_empty() {
             true => Err(ApiError::NoDeletedDatabase(name.to_owned())),
             false => Ok(found),
@@ -187,13 +186,16 @@ impl Manager<'_> {
     }
 
     async fn undelete(&self, name: &str, to: &str, fields: Fields) -> Result<Value, ApiError> {
-        let id = self.deleted(name, fields).await?.pop().unwrap_or_default();
+        // An application or an unfinished copy may have had the name for an empty database since.
+        let found = self.deleted(name, fields).await?;
+        let last = found.iter().max_by_key(|info| info.bytes > 0);
+        let id = last.map(|info| info.id).unwrap_or_default();
         self.0.undelete(id, to).await.map_err(from_to(name, to))?;
         Ok(changed(id, to))
     }
 
     async fn purge(&self, name: &str, fields: Fields) -> Result<Value, ApiError> {
-        let ids = self.deleted(name, fields).await?;
+        let ids = Vec::from_iter(self.deleted(name, fields).await?.iter().map(|info| info.id));
         for id in &ids {
             self.0.purge(*id).await.map_err(named(name))?;
         }

@@ -204,7 +204,7 @@ impl Loads {
     }
 
     /// Applies the database's size limit to its replacement.
-    fn check_size(&self, chunks: &DatabaseChunks) -> Result<(), FileError> {
+    pub(crate) fn check_size(&self, chunks: &DatabaseChunks) -> Result<(), FileError> {
         let (store, after) = (self.storage.store(), PageCount(chunks.progress().0));
         match store.exceeded_limit(store.committed().pages, after) {
             Some(bytes_max) => Err(FileError::Input(format!(

@@ -4,7 +4,7 @@ use super::tenants::Tenants;
 use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
 use sqlrep_replica::DatabaseChunks;
-use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::catalog::{DatabaseError, RESERVED};
 use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
 use std::io::Read;
@@ -109,22 +109,36 @@ impl Tenants {
     ) -> Result<(), DatabaseError> {
         let file = self.default.loads.validate(file).await;
         let file = file.map_err(DatabaseError::Copy)?;
-        let database = match self.look_up(name).await {
+        let row = match self.look_up(name).await {
             Err(DatabaseError::NotFound) => {
                 let created = self.create_from_file(NewRow::named(name, 0), file).await;
                 return created.map(drop);
             }
-            found => found?.binding,
+            found => found?,
         };
+        let (database, is_reserved) = (row.binding, row.bytes_max == RESERVED);
         let target = self.service(database).await?;
         match self.checksum(database.id.0) {
-            found if found == file.checksum() => return Ok(()),
-            EMPTY => {}
+            found if found == file.checksum() => {}
+            EMPTY => {
+                let chunks = file.into_chunks();
+                if !is_reserved {
+                    (target.loads.check_size(&chunks)).map_err(DatabaseError::Copy)?;
+                }
+                let loaded = target.loads.replicator.replicate(chunks, Some(EMPTY)).await;
+                loaded.map_err(DatabaseError::Copy)?;
+            }
             _ => return Err(CatalogError::Exists.into()),
         }
-        let replacer = target.loads.start_replacement().await;
-        let replaced = async { replacer?.replace(file, Some(EMPTY)).await };
-        replaced.await.map(drop).map_err(DatabaseError::Copy)
+        if is_reserved {
+            let bytes_max = 0;
+            let change = CatalogChange::Limit {
+                database,
+                bytes_max,
+            };
+            self.change(change).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn create_from_file(

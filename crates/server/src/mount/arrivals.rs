@@ -4,7 +4,7 @@
 //! when it starts, or when an application opens the file.
 
 use super::original::SIDE_FILES;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
@@ -13,12 +13,19 @@ use tokio::time::Instant;
 /// Time without a change after which no write-ahead log is expected to follow its database.
 const QUIET: Duration = Duration::from_millis(500);
 
+/// Maximum time for which a name waits for later files, such as the rest of an archive.
+const DELAY_MAX: Duration = Duration::from_secs(60);
+
 pub(super) struct Arrivals {
     directory: PathBuf,
     /// When the files of each database name last changed.
     changed: BTreeMap<String, Instant>,
-    /// The new files that haven't been closed yet, and whether they were opened. A link isn't.
+    /// The same names, until their reservations have been looked at.
+    pub(super) unseen: BTreeSet<String>,
+    /// The new files that no writer has closed yet, and whether they were opened. A link isn't.
     new: BTreeMap<String, bool>,
+    /// The file that was created last, and when it was created or finished.
+    newest: Option<(String, Instant)>,
     #[cfg(target_os = "linux")]
     inotify: Option<std::os::fd::OwnedFd>,
 }
@@ -34,7 +41,9 @@ impl Arrivals {
             .ok(),
             directory,
             changed: BTreeMap::new(),
+            unseen: BTreeSet::new(),
             new: BTreeMap::new(),
+            newest: None,
         }
     }
 
@@ -50,6 +59,7 @@ impl Arrivals {
     /// Records that the files of a name must be looked at again.
     pub(super) fn note(&mut self, name: &str) {
         (self.changed.entry(name.to_owned())).or_insert_with(Instant::now);
+        self.unseen.insert(name.to_owned());
     }
 
     /// Returns whether the program that has created a file still has it open.
@@ -64,7 +74,16 @@ impl Arrivals {
     /// Returns the names whose files have changed, and are no longer changing.
     pub(super) fn take_settled(&mut self) -> io::Result<Vec<String>> {
         self.update()?;
-        let settled = self.changed.extract_if(.., |_, at| at.elapsed() >= QUIET);
+        let is_busy =
+            |(file, at): &&(String, Instant)| at.elapsed() < QUIET || self.is_unfinished(file);
+        let busy = self.newest.as_ref().filter(is_busy).map(|(_, at)| *at);
+        let delay = |at: Instant| match busy {
+            Some(newest) if at <= newest => DELAY_MAX,
+            _ => QUIET,
+        };
+        let settled = self
+            .changed
+            .extract_if(.., |_, at| at.elapsed() >= delay(*at));
         let mut names: Vec<String> = settled.map(|(name, _)| name).collect();
         // Closing the file brings its name back.
         names.retain(|name| !self.is_unfinished(name) && !self.has_unfinished_side_file(name));
@@ -84,6 +103,7 @@ impl Arrivals {
         };
         let (mut buffer, mut count) = ([std::mem::MaybeUninit::uninit(); 4096], 0);
         let (mut reader, mut changed) = (Reader::new(inotify, &mut buffer), Vec::new());
+        let now = Instant::now();
         // Programs can cause events faster than they are taken in.
         while count < EVENTS_MAX || !reader.is_buffer_empty() {
             count += 1;
@@ -103,15 +123,25 @@ impl Arrivals {
                 if let Some(is_open) = self.new.get_mut(name) {
                     *is_open = true;
                 }
-            } else if kind.contains(ReadFlags::CREATE) {
-                self.new.insert(name.to_owned(), false);
-                changed.push(name.to_owned());
-            } else if self.new.remove(name).is_some() || !kind.contains(ReadFlags::CLOSE_NOWRITE) {
-                changed.push(name.to_owned());
+                continue;
+            }
+            changed.push(name.to_owned());
+            let is_newest = match kind {
+                ReadFlags::CREATE => self.new.insert(name.to_owned(), false).is_none(),
+                ReadFlags::ATTRIB => false,
+                _ => {
+                    self.new.remove(name).is_some()
+                        && self.newest.as_ref().is_some_and(|it| it.0 == name)
+                }
+            };
+            if is_newest {
+                self.newest = Some((name.to_owned(), now));
             }
         }
-        let names = changed.iter().map(|file| database_of(file).to_owned());
-        (self.changed).extend(names.map(|name| (name, Instant::now())));
+        for name in changed.iter().map(|file| database_of(file)) {
+            self.changed.insert(name.to_owned(), now);
+            self.unseen.insert(name.to_owned());
+        }
         Ok(())
     }
 
@@ -127,7 +157,45 @@ fn watch(directory: &std::path::Path) -> io::Result<std::os::fd::OwnedFd> {
 
     let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
     let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-    let uses = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::EXCL_UNLINK;
-    add_watch(&inotify, directory, names | uses)?;
+    let uses = WatchFlags::OPEN | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
+    add_watch(&inotify, directory, names | uses | WatchFlags::EXCL_UNLINK)?;
     Ok(inotify)
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    async fn settled_after(arrivals: &mut Arrivals, time: Duration) -> Vec<String> {
+        arrivals.update().unwrap();
+        advance(time).await;
+        arrivals.take_settled().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_waits_for_the_rest_of_an_archive() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut arrivals = Arrivals::new(directory.path().to_owned());
+        let create = |name| fs::File::create_new(directory.path().join(name)).unwrap();
+        for name in ["a", "b", "c"] {
+            drop(create(name));
+            assert_eq!(settled_after(&mut arrivals, QUIET / 2).await, [""; 0]);
+        }
+        let large = create("d");
+        assert_eq!(settled_after(&mut arrivals, QUIET * 9).await, [""; 0]);
+        drop(large);
+        let log = create("a-wal");
+        assert_eq!(
+            settled_after(&mut arrivals, DELAY_MAX).await,
+            ["b", "c", "d"]
+        );
+
+        // A file that stays open doesn't delay later changes.
+        fs::remove_file(directory.path().join("b")).unwrap();
+        assert_eq!(settled_after(&mut arrivals, QUIET).await, ["b"]);
+        drop(log);
+        assert_eq!(settled_after(&mut arrivals, QUIET).await, ["a"]);
+    }
 }

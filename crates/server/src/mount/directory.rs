@@ -12,7 +12,7 @@ use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_node::{MountedDatabase, NamedMounts, PageService, PageServiceOptions};
 use sqlrep_pages_wire::directory::{OpenMode, Request};
 use sqlrep_pages_wire::{Failure, FailureKind, Message, Response};
-use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, check_name};
+use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, RESERVED, check_name};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -147,7 +147,10 @@ impl Directory {
                 "the node already has {max} connections on this socket"
             ))),
             (_, Err(error)) => Err(Failure::new(FailureKind::Incompatible, error.to_string())),
-            (_, Ok(request)) => self.handle(request).await,
+            (_, Ok(request)) => match stream.peer_cred() {
+                Ok(peer) => self.handle(request, peer.uid()).await,
+                Err(error) => Err(unavailable(error)),
+            },
         };
         let (response, service) = match handled {
             Ok(Some((id, service))) => (Response::Status(id.to_string()), Some(service)),
@@ -162,9 +165,15 @@ impl Directory {
         }
     }
 
-    async fn handle(&self, request: Request) -> Result<Option<(DatabaseId, PageService)>, Failure> {
+    async fn handle(
+        &self,
+        request: Request,
+        uid: u32,
+    ) -> Result<Option<(DatabaseId, PageService)>, Failure> {
         let database = match request {
-            Request::Open { name, mode, id } if id.is_empty() => self.open(&name, mode).await?,
+            Request::Open { name, mode, id } if id.is_empty() => {
+                self.open(&name, mode, uid).await?
+            }
             Request::Open { name, id, .. } => self.reopen(&name, &id).await?,
             Request::Delete { name } => return self.delete(&name).await.map(|()| None),
             Request::Rename { from, to, replaces } => {
@@ -176,31 +185,57 @@ impl Directory {
         Ok(Some((id, service)))
     }
 
-    async fn open(&self, name: &str, mode: OpenMode) -> Result<MountedDatabase, Failure> {
+    /// Opens a database for a program of the user `uid`.
+    async fn open(&self, name: &str, mode: OpenMode, uid: u32) -> Result<MountedDatabase, Failure> {
         check_file_name(name)?;
-        let found = self.source.find(name).await;
+        let mut found = self.source.find(name).await;
         if !matches!(found, Ok(_) | Err(DatabaseError::NotFound)) {
             return found.map_err(failure);
         }
-        match self.contents.with_name(name, Placeholders::check).await? {
+        let check = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
+            Ok((
+                files.check(catalog, name)?,
+                files.is_written_by_other(name, uid),
+            ))
+        };
+        let (verdict, is_written) = self.contents.with_name(name, check).await?;
+        let creates = match verdict {
             Verdict::Wait(why) => return Err(unavailable(why)),
             Verdict::Refuse(why) => return Err(rejected(why)),
+            Verdict::Import | Verdict::Create if is_written => {
+                return Err(unavailable(
+                    "another user's program is still writing the file",
+                ));
+            }
             Verdict::Import => {
                 self.imports.request(name).await?;
-                return Box::pin(self.open(name, mode)).await;
+                return Box::pin(self.open(name, mode, uid)).await;
             }
-            _ if found.is_ok() => {}
-            // An import has finished meanwhile.
-            _ if self.catalog().describe_here(name).is_some() => {
-                return self.source.find(name).await.map_err(failure);
+            Verdict::Create => true,
+            Verdict::Open => mode == OpenMode::Create,
+        };
+        // An import may have finished since the lookup.
+        let exists = self.catalog().describe_here(name).is_some();
+        let is_new = found.is_err() && (exists || creates);
+        if is_new {
+            if !exists {
+                self.create(name).await?;
             }
-            Verdict::Open if mode == OpenMode::Existing => {}
-            Verdict::Open | Verdict::Create => return self.create(name).await,
+            found = self.source.find(name).await;
+        }
+        if (self.catalog().describe_here(name)).is_some_and(|it| it.bytes_max == RESERVED) {
+            return Err(unavailable(
+                "the name is reserved for a file that a node has yet to import; see that node's \
+                 problems, or give the import up with `sqlrep db delete`",
+            ));
+        }
+        if is_new || verdict == Verdict::Create {
+            self.contents.with_name(name, Placeholders::claim).await?;
         }
         found.map_err(failure)
     }
 
-    async fn create(&self, name: &str) -> Result<MountedDatabase, Failure> {
+    async fn create(&self, name: &str) -> Result<(), Failure> {
         let must_wait = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
             Ok(files.may_be_imported_elsewhere(name))
         };
@@ -210,12 +245,9 @@ impl Directory {
             ));
         }
         match self.catalog().create(name).await {
-            Ok(_) | Err(DatabaseError::Change(CatalogError::Exists)) => {}
-            Err(error) => return Err(failure(error)),
+            Ok(_) | Err(DatabaseError::Change(CatalogError::Exists)) => Ok(()),
+            Err(error) => Err(failure(error)),
         }
-        let found = self.source.find(name).await;
-        (self.contents.with_name(name, Placeholders::follow_name)).await?;
-        found.map_err(failure)
     }
 
     async fn reopen(&self, name: &str, id: &str) -> Result<MountedDatabase, Failure> {
@@ -273,11 +305,16 @@ impl Directory {
             true => self.catalog().replace(&from, &to).await,
             false => self.catalog().rename(&from, &to).await,
         };
-        let keeps_wal = is_wal && renamed.is_ok();
+        let is_renamed = renamed.is_ok();
         let follow = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
             files.free(catalog, &from)?;
-            files.follow_name(catalog, &to)?;
-            keeps_wal.then(|| files.set_wal_mode(&to)).transpose()
+            match is_renamed {
+                true => files.claim(catalog, &to)?,
+                false => files.follow_name(catalog, &to)?,
+            }
+            (is_wal && is_renamed)
+                .then(|| files.set_wal_mode(&to))
+                .transpose()
         };
         self.contents.with_files(follow).await.map_err(rejected)?;
         renamed.map_err(|error| match error {

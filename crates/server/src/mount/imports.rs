@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Interval between two looks at the files that have changed.
-const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time after which an open is told to ask again. The library waits 5 seconds for any response.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -109,7 +109,10 @@ impl Importer {
     /// database would fail with.
     async fn settle(&mut self) -> io::Result<()> {
         let check = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
-            let names = files.take_arrivals()?.into_iter();
+            if !files.has_scanned() {
+                return Ok(Vec::new());
+            }
+            let names = files.arrivals.take_settled()?.into_iter();
             let verdicts = names.map(|name| {
                 let is_expected = files.is_expected(catalog, &name);
                 let verdict = is_expected.then(|| files.check(catalog, &name));

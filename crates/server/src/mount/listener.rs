@@ -9,7 +9,7 @@ use super::placeholders::Placeholders;
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
-use super::{Mount, first_request};
+use super::{Mount, first_request, reservations};
 use crate::{ServerError, ServerOptions};
 use futures_util::future::OptionFuture;
 use sqlrep_node::{CacheMemory, Node, PageService, PageServiceOptions};
@@ -162,12 +162,13 @@ impl Mounts {
                 let contents =
                     Contents::new(node.admin(), Placeholders::new(files.clone()), problem);
                 let (imports, importer) = Imports::start(contents.clone(), files.clone());
+                let reserver = reservations::run(contents.clone());
                 let directory = Directory::new(contents, imports, source()?, options);
                 self.tasks.spawn(async move {
                     reject_until_admitted(&listener, obstacle).await;
                     let serve = |stream| directory.clone().serve(stream);
                     let (names, times) = (directory.follow_catalog(), directory.follow_changes());
-                    tokio::join!(names, times, importer, accept(listener, serve));
+                    tokio::join!(names, times, importer, reserver, accept(listener, serve));
                 });
                 tracing::info!(path = %mount.path.display(), "mounted the directory");
                 continue;

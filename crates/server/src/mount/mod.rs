@@ -36,6 +36,8 @@ mod original;
 mod placeholders;
 #[cfg(unix)]
 mod reads;
+#[cfg(unix)]
+mod reservations;
 #[cfg(target_os = "linux")]
 mod shared_memory;
 #[cfg(unix)]

@@ -60,9 +60,15 @@ fn open_if(path: &Path, magic: &[u8]) -> io::Result<Option<File>> {
     }
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = File::options().read(true).custom_flags(flags).open(path);
-    let (file, mut start) = (file.map_err(at(path))?, vec![0; magic.len()]);
+    let unreadable = |error| io::Error::other(format!("the node can't read {}", at(path)(error)));
+    let (file, mut start) = (file.map_err(unreadable)?, vec![0; magic.len()]);
     file.read_exact_at(&mut start, 0).map_err(at(path))?;
     Ok((start == magic).then_some(file))
+}
+
+/// Returns whether the file begins like a SQLite database, or the node can't tell.
+pub(super) fn may_be_database(path: &Path) -> bool {
+    !matches!(open_if(path, MAGIC), Ok(None))
 }
 
 /// Opens the side files of `path` that have part of a database's data.

@@ -14,6 +14,7 @@ use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,8 +30,6 @@ const IMPORT_GRACE: Duration = Duration::from_secs(3);
 pub(super) enum Found {
     Nothing,
     Empty,
-    /// An empty file that its creator may be about to fill.
-    Unfinished,
     Placeholder,
     /// The placeholder of another name.
     Copy,
@@ -84,15 +83,8 @@ impl Placeholders {
     }
 
     pub(super) fn find(&mut self, name: &str) -> io::Result<Found> {
-        let found = self.read(name)?;
+        // The events of thousands of placeholders would overflow the queue.
         self.arrivals.update()?;
-        Ok(match found {
-            Found::Empty if self.arrivals.is_unfinished(name) => Found::Unfinished,
-            _ => found,
-        })
-    }
-
-    fn read(&self, name: &str) -> io::Result<Found> {
         let path = self.path(name);
         let Some(kind) = file_type(&path)? else {
             return Ok(Found::Nothing);
@@ -129,17 +121,17 @@ impl Placeholders {
         }
         self.follow_name(catalog, name)?;
         Ok(match found {
-            _ if found == Found::Unfinished || self.arrivals.has_unfinished_side_file(name) => {
-                Verdict::Wait("another program has created the file, and hasn't closed it yet")
-            }
+            _ if self.arrivals.has_unfinished_side_file(name) => Verdict::Wait(
+                "a program has the file's -wal, -shm or -journal open without libsqlrep",
+            ),
             Found::Other => Verdict::Import,
             Found::Nothing | Found::Empty if was_there => Verdict::Refuse(
                 "the file was deleted or emptied, but its database still has its data; restart the \
                  node to get the file back, or run `sqlrep db delete` to discard the data",
             ),
             _ if !original::logs(&self.path(name))?.is_empty() => Verdict::Refuse(
-                "a -wal or -journal file has come without its database, or after its import; \
-                 delete that file, or delete the database and copy it again",
+                "a -wal or -journal file has come without its database, or after its import, so \
+                 the cluster lacks its changes; delete the database and copy it again",
             ),
             Found::Empty => Verdict::Create,
             _ => Verdict::Open,
@@ -202,16 +194,14 @@ impl Placeholders {
             self.forget(name)?;
         }
         match self.find(name)? {
-            Found::Unfinished | Found::Copy | Found::Other => return Ok(()),
+            Found::Copy | Found::Other => return Ok(()),
             Found::Placeholder => {}
-            found @ (Found::Nothing | Found::Empty) => {
-                if found == Found::Empty {
-                    // A program that has the file open must not take it for an empty database.
-                    if let Err(error) = self.write_in_place(name) {
-                        tracing::debug!(%error, "failed to write to an application's empty file");
-                    }
-                    fs::remove_file(&path).map_err(at(&path))?;
-                }
+            // Locks on the file stay valid, and what a program still writes to it is noticed.
+            Found::Empty => match self.write_in_place(name) {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
+                written => written?,
+            },
+            Found::Nothing => {
                 let mut file = File::create_new(&path).map_err(at(&path))?;
                 file.write_all(placeholder(name).as_bytes())?;
                 self.files.grant_access(&path)?;
@@ -219,6 +209,26 @@ impl Placeholders {
         }
         self.known.insert(name.to_owned(), id);
         Ok(())
+    }
+
+    /// Like [`follow_name`](Self::follow_name), but also replaces an empty file that the node can't
+    /// write to. Only the library can make sure that no program has that file open.
+    pub(super) fn claim(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
+        self.follow_name(catalog, name)?;
+        if catalog.find(name).is_some()
+            && self.find(name)? == Found::Empty
+            && self.known(name).is_none()
+        {
+            remove_if_exists(&self.path(name))?;
+        }
+        self.follow_name(catalog, name)
+    }
+
+    /// Returns whether a user other than `uid` is still writing a new file. The library sees only
+    /// the processes of its own user.
+    pub(super) fn is_written_by_other(&self, name: &str, uid: u32) -> bool {
+        self.arrivals.is_unfinished(name)
+            && fs::symlink_metadata(self.path(name)).is_ok_and(|file| file.uid() != uid)
     }
 
     /// Renews the modification time of a placeholder, by writing the same contents again.
@@ -281,13 +291,9 @@ impl Placeholders {
         }
     }
 
-    /// Returns the names whose files other programs may have changed.
-    pub(super) fn take_arrivals(&mut self) -> io::Result<Vec<String>> {
-        match self.has_scanned {
-            true => self.arrivals.take_settled(),
-            // The catalog may be outdated.
-            false => Ok(Vec::new()),
-        }
+    /// Returns whether the files have been compared with a current catalog.
+    pub(super) const fn has_scanned(&self) -> bool {
+        self.has_scanned
     }
 
     /// Brings all files up to date, and returns the first failure.

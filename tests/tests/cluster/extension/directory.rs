@@ -132,6 +132,8 @@ fn a_program_deletes_and_renames_databases_as_files() {
     assert_eq!(emptied.run("SELECT count(*) FROM sqlite_schema"), "0");
     assert_eq!(open("c").run(READ), "b");
 
+    // The empty database has nothing to bring back.
+    assert!(shell(&directory, "rm a"));
     db(&cluster, 0, &["undelete", "a", "back"]);
     assert_eq!(open("back").run(READ), "a");
     open("c").run("PRAGMA journal_mode = WAL");
@@ -174,6 +176,9 @@ os.unlink("a")"#,
         "truncate -s 0 a",
         &python(r#"os.truncate("a", 0)"#),
         "dd if=../local of=a conv=notrunc",
+        "dd if=../local of=a conv=nocreat,notrunc",
+        "truncate -c -s 0 a",
+        "shred -u a",
         "echo text >> a",
         "echo text | tee -a ../symbolic",
         "cat <> a",
@@ -348,17 +353,6 @@ fn an_open_waits_for_the_node_and_selects_its_database() {
 }
 
 #[test]
-fn an_empty_file_that_becomes_a_database_no_longer_reads_as_empty() {
-    let (cluster, application) = (start(1), Application::python());
-    let path = directory(&cluster, 0).join("a");
-    fs::write(&path, "").unwrap();
-    let file = fs::File::open(&path).unwrap();
-    application.open(&path).run("CREATE TABLE t (v)");
-    let text = std::io::read_to_string(file).unwrap();
-    assert!(text.contains("contains no data"), "{text}");
-}
-
-#[test]
 fn a_program_is_warned_of_a_file_that_is_not_what_it_seems() {
     let (cluster, library) = (start(1), Library::new());
     for (code, warning) in [
@@ -453,29 +447,4 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
     );
     fs::remove_file(path("new")).unwrap();
     application.open(path("new")).run("CREATE TABLE t (v)");
-}
-
-#[test]
-fn a_descriptor_of_a_file_that_becomes_a_database_can_only_be_closed() {
-    let (cluster, application) = (start(1), Application::python());
-    let directory = directory(&cluster, 0);
-    let local = application.open(directory.with_extension("local"));
-    local.run("CREATE TABLE t (v)");
-    for (name, contents) in [("a", "/dev/null"), ("b", "$PWD/../*.local")] {
-        let script = format!(
-            r#"python3 -c 'if True:
-                import errno, os, sqlite3, sys
-                file = os.open("held", os.O_RDWR | os.O_CREAT | os.O_EXCL)
-                os.write(file, open(sys.argv[1], "rb").read())
-                sqlite3.connect("held").execute("CREATE TABLE u AS SELECT 7 v")
-                for use in lambda: os.pread(file, 16, 0), lambda: os.write(file, b"text"):
-                    try: use(); exit(1)
-                    except OSError as error: assert error.errno == errno.EBADF
-                os.close(file)
-                os.replace("held", "{name}")' {contents}"#
-        );
-        assert!(shell(&directory, &script), "{name}");
-        let database = application.open(directory.join(name));
-        assert_eq!(database.run("SELECT v FROM u"), "7");
-    }
 }

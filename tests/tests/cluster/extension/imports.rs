@@ -5,8 +5,8 @@ use super::directory::{READ, directory, shell, spawn, start, wait_for_files};
 use super::named::db;
 use crate::cluster::Cluster;
 use crate::waiting::until;
-use rusqlite::Connection;
 use rusqlite::ffi::SQLITE_CANTOPEN;
+use rusqlite::{Connection, OpenFlags};
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use std::path::Path;
 
 /// Creates a database without the library.
 fn create(path: &Path, setup: &str, value: &str) -> Connection {
-    let sqlite = Connection::open(path).unwrap();
+    let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix").unwrap();
     let sql = format!("{setup}; CREATE TABLE t AS SELECT '{value}' v");
     sqlite.execute_batch(&sql).unwrap();
     sqlite
@@ -206,4 +206,47 @@ fn a_file_stays_while_it_is_incomplete_or_in_use() {
         until("the file is imported", || (!is_refused(name)).then_some(()));
         assert_eq!(application.open(directory.join(name)).run(READ), "complete");
     }
+}
+
+#[test]
+fn a_name_is_reserved_until_its_file_is_imported_or_removed() {
+    let (mut cluster, application) = (start(3), Application::python());
+    shorten_wait(&mut cluster);
+    let [other, own] = [0, 1].map(|node| directory(&cluster, node));
+    drop(create(&own.with_extension("new"), "", "restored"));
+    let contents = fs::read(own.with_extension("new")).unwrap();
+    let mut downloads = ["complete", "damaged"].map(|name| {
+        (application.open(own.join(name))).run("CREATE TABLE t AS SELECT 'old' v");
+        assert!(shell(&own, &format!("rm {name}")));
+        let mut download = File::create_new(own.join(name)).unwrap();
+        download.write_all(&contents[..4096]).unwrap();
+        download
+    });
+    let is_reserved = |name: &str| {
+        let response = cluster.nodes[0].get(&format!("/v1/namespaces/{name}"));
+        response.is_some_and(|(status, _)| status == 200)
+    };
+    let write = r#"["CREATE TABLE t (v)"]"#;
+    for name in ["complete", "damaged"] {
+        until("the name is reserved", || is_reserved(name).then_some(()));
+        assert!(application.try_open(other.join(name)).is_err());
+        let written = cluster.nodes[0].send(&format!("/dbs/{name}/db/execute"), write);
+        assert!(written.unwrap().text.contains("full"));
+    }
+    downloads[0].write_all(&contents[4096..]).unwrap();
+    drop(downloads);
+    let database = until("the file is imported", || {
+        application.try_open(other.join("complete")).ok()
+    });
+    assert_eq!(
+        database.run("CREATE TABLE u (v); SELECT v FROM t"),
+        "restored"
+    );
+
+    fs::remove_file(own.join("damaged")).unwrap();
+    until("the name is free", || {
+        (!is_reserved("damaged")).then_some(())
+    });
+    db(&cluster, 0, &["undelete", "damaged"]);
+    assert_eq!(application.open(other.join("damaged")).run(READ), "old");
 }

@@ -8,6 +8,7 @@ mod copies;
 mod directory;
 mod failures;
 mod fuse;
+mod held;
 mod history;
 mod imports;
 mod leases;
