@@ -2,7 +2,8 @@
 //!
 //! They don't lead to the database, so an export or a write through them would be lost. Those of
 //! another process make the open fail. The program's own are disabled instead, because most are
-//! only left over from `mkstemp`. A descriptor with a lock is taken to be there for that lock.
+//! only left over from `mkstemp`. The read-only descriptors of a locked file stay as they are,
+//! because they belong to `flock FILE COMMAND`.
 
 use std::fs;
 use std::os::fd::RawFd;
@@ -24,32 +25,41 @@ const PROCESS_WAIT: Duration = Duration::from_secs(2);
 /// Time that another thread gets to close the file.
 const THREAD_WAIT: Duration = Duration::from_millis(50);
 
-const OWN: &str = "/proc/self";
-
-/// A descriptor without a lock.
+/// A descriptor of some process.
 #[derive(PartialEq, Eq)]
 struct Holder {
+    process: i32,
     descriptor: RawFd,
     /// The flags of its `open`.
     flags: u32,
+    has_lock: bool,
 }
 
 impl Holder {
-    fn of(process: &Path, descriptor: RawFd) -> Option<Self> {
-        let info = fs::read_to_string(process.join(format!("fdinfo/{descriptor}"))).ok()?;
+    fn of(process: i32, descriptor: RawFd) -> Option<Self> {
+        let info = fs::read_to_string(format!("/proc/{process}/fdinfo/{descriptor}")).ok()?;
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-        let flags = u32::from_str_radix(field("flags:")?.trim(), 8).ok()?;
-        (field("lock:").is_none()).then_some(Self { descriptor, flags })
+        Some(Self {
+            process,
+            descriptor,
+            flags: u32::from_str_radix(field("flags:")?.trim(), 8).ok()?,
+            has_lock: field("lock:").is_some(),
+        })
+    }
+
+    /// /proc may belong to another namespace, in which this process has another ID.
+    fn is_own(&self) -> bool {
+        fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*self.process.to_string())
     }
 
     const fn can_write(&self) -> bool {
         matches!(self.flags & 0o3, 1 | 2)
     }
 
-    /// Returns whether this process still has the descriptor, for `file`.
+    /// Returns whether the descriptor is still open, for `file`.
     fn has(&self, file: &fs::Metadata) -> bool {
-        Self::of(Path::new(OWN), self.descriptor).as_ref() == Some(self)
-            && is_at(format!("{OWN}/fd/{}", self.descriptor).as_ref(), file)
+        let link = format!("/proc/{}/fd/{}", self.process, self.descriptor);
+        Self::of(self.process, self.descriptor).as_ref() == Some(self) && is_at(link.as_ref(), file)
     }
 }
 
@@ -63,64 +73,80 @@ fn numbered(directory: &Path) -> impl Iterator<Item = (i32, PathBuf)> + use<> {
     entries.filter_map(|it| Some((it.file_name().to_str()?.parse().ok()?, it.path())))
 }
 
-fn holders(process: &Path, path: &Path) -> Vec<Holder> {
-    let links = numbered(&process.join("fd"));
-    let found = links.filter(|(_, link)| fs::read_link(link).is_ok_and(|it| it == path));
-    found
-        .filter_map(|(descriptor, _)| Holder::of(process, descriptor))
-        .collect()
+fn holders(path: &Path) -> Vec<Holder> {
+    let of_process = |(process, directory): (i32, PathBuf)| {
+        numbered(&directory.join("fd"))
+            .filter(|(_, link)| fs::read_link(link).is_ok_and(|it| it == path))
+            .filter_map(move |(descriptor, _)| Holder::of(process, descriptor))
+    };
+    numbered(Path::new("/proc")).flat_map(of_process).collect()
 }
 
-/// Fails if another process can write to the file, or can read it while it is empty.
-fn require_no_other(path: &Path) -> Result<()> {
+/// Returns the program's descriptors that must be disabled, and whether the file is locked. Fails
+/// if a descriptor is in the way that can't be disabled, or not without ending its lock.
+fn inspect(path: &Path) -> Result<(Vec<Holder>, bool)> {
     let is_empty = fs::metadata(path).is_ok_and(|file| file.len() == 0);
-    let own = fs::read_link(OWN).unwrap_or_default();
-    let holds =
-        |process: &Path| (holders(process, path).iter()).any(|it| is_empty || it.can_write());
-    match numbered(Path::new("/proc")).find(|(_, it)| !it.ends_with(&own) && holds(it)) {
-        Some((id, _)) => Err(Error::Unavailable(format!(
-            "the file can't become a replicated database until process {id} has closed it"
+    let mut all = holders(path);
+    let is_locked = all.iter().any(|holder| holder.has_lock);
+    // Another process that reads a file with contents may be the node, which is importing it.
+    all.retain(|it| it.can_write() || (!is_locked && (is_empty || it.is_own())));
+    match all.iter().find(|it| it.has_lock || !it.is_own()) {
+        Some(Holder { process, .. }) => Err(Error::Unavailable(format!(
+            "the file can't become a replicated database until process {process} has closed it"
         ))),
-        None => Ok(()),
+        None => Ok((all, is_locked)),
     }
+}
+
+fn disable(path: &Path, file: &fs::Metadata, mut own: Vec<Holder>) -> Result<()> {
+    // A descriptor that outlasts this wait isn't one that another thread is about to close.
+    let mut backoff = Backoff::new(THREAD_WAIT);
+    while !own.is_empty() && backoff.pause() {
+        own.retain(|holder| holder.has(file));
+    }
+    for holder in own {
+        if let Err(error) = descriptors::disable(holder.descriptor, || holder.has(file))
+            && holder.has(file)
+        {
+            let why = format!("the program has the file open, and must close it: {error}");
+            return Err(Error::Rejected(why));
+        }
+        warnings::print_once(&format!(
+            "{}: the program has this file open, but can now use it only through SQLite",
+            path.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Calls `open`, which may make a placeholder of the file at `path`.
 pub(crate) fn guarding<T>(path: &Path, open: impl FnOnce() -> Result<T>) -> Result<T> {
     let may_be_replaced = |file: &fs::Metadata| file.len().is_multiple_of(PAGE_BYTES_MIN);
-    let is_replaced = |file: &fs::Metadata| file.len() == 0 || !is_at(path, file);
     let Some(before) = fs::metadata(path).ok().filter(may_be_replaced) else {
         return open();
     };
     // Another user may be about to fill it, and SQLite wouldn't write to it either.
     if before.len() == 0 && descriptors::is_write_protected(path) {
-        return Err(Error::Rejected(
-            "the file is empty, and the program can't write to it".into(),
-        ));
+        let why = "the file is empty, and the program can't write to it";
+        return Err(Error::Rejected(why.into()));
     }
     let mut backoff = Backoff::new(PROCESS_WAIT);
-    while let Err(error) = require_no_other(path) {
-        backoff.pause_after(error)?;
-    }
-    let mut own = holders(Path::new(OWN), path);
+    let (own, is_locked) = loop {
+        match inspect(path) {
+            Ok(found) => break found,
+            Err(error) => backoff.pause_after(error)?,
+        }
+    };
     let opened = open()?;
-    own.retain(|_| is_replaced(&before));
-    // A descriptor that outlasts this wait isn't one that another thread is about to close.
-    let mut backoff = Backoff::new(THREAD_WAIT);
-    while !own.is_empty() && backoff.pause() {
-        own.retain(|holder| holder.has(&before));
+    let is_replaced = !is_at(path, &before);
+    if is_replaced && is_locked {
+        warnings::print_once(&format!(
+            "{}: a placeholder has replaced this file, so its lock no longer excludes others",
+            path.display()
+        ));
     }
-    for holder in own {
-        match descriptors::disable(holder.descriptor, || holder.has(&before)) {
-            Err(error) if holder.has(&before) => {
-                let why = format!("the program has the file open, and must close it: {error}");
-                return Err(Error::Rejected(why));
-            }
-            _ => warnings::print_once(&format!(
-                "{}: the program has this file open, but can now use it only through SQLite",
-                path.display()
-            )),
-        };
+    if is_replaced || before.len() == 0 {
+        disable(path, &before, own)?;
     }
     Ok(opened)
 }

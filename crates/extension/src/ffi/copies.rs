@@ -29,6 +29,7 @@ use super::{IS_IN_EXTENSION, catching, os, preload};
 use crate::{removal, scratch, warnings};
 
 const STANDARD_ERROR: c_int = 2;
+const O_RDWR: c_int = 0o2;
 const O_APPEND: c_int = 0o2000;
 const O_CREAT: c_int = 0o100;
 const O_EXCL: c_int = 0o200;
@@ -43,7 +44,7 @@ const O_NOFOLLOW: c_int = match cfg!(any(
 };
 
 /// The flags with which SQLite opens a database by default. A copy has no use for them.
-const SQLITE_FLAGS: c_int = 0o2 | O_CREAT | O_NOFOLLOW;
+const SQLITE_FLAGS: c_int = O_RDWR | O_CREAT | O_NOFOLLOW;
 
 const WARNING: &str = ": the program opened this marker as an ordinary file, but a copy of a \
                        marker contains no data; use `sqlrep backup` or SQLite's backup API to \
@@ -184,7 +185,9 @@ impl Opened for Pointer {
 unsafe fn flags_of(mode: Text) -> c_int {
     // SAFETY: Guaranteed by the caller.
     match unsafe { mode.cast::<u8>().read() } {
-        b'w' => O_WRONLY | O_CREAT | O_TRUNC,
+        b'w' => O_CREAT | O_TRUNC,
+        // SAFETY: As above.
+        b'a' if unsafe { CStr::from_ptr(mode) }.to_bytes().contains(&b'+') => O_RDWR | O_CREAT,
         b'a' => O_WRONLY | O_CREAT,
         _ => 0,
     }
@@ -252,10 +255,11 @@ macro_rules! wrappers {
             let descriptor = result.descriptor();
             let is_forbidden =
                 || flags & O_CREAT == 0 && forbids_open(place(), removal::require_ordinary);
-            if !cannot_be_disabled(descriptor, place, flags)
-                // SAFETY: The real function has accepted the path if there is a descriptor.
-                && !unsafe { check(($warning)(descriptor), $path, is_forbidden) }
-            {
+            let must_fail = cannot_be_disabled(descriptor, place, flags)
+                || flags & O_ACCMODE != O_WRONLY
+                    // SAFETY: The real function has accepted the path if there is a descriptor.
+                    && unsafe { check(($warning)(descriptor), $path, is_forbidden) };
+            if !must_fail {
                 return result;
             }
             // SAFETY: The program has yet to receive the file.

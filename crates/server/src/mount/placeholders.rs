@@ -115,7 +115,7 @@ impl Placeholders {
         let is_foreign = id.is_none() && self.has_scanned && self.known(name).is_none();
         if found == Found::Copy || (found == Found::Placeholder && is_foreign) {
             return Ok(Verdict::Refuse(
-                "the file is a copy of a placeholder, and contains no data; delete it, and use \
+                "the file is a copied or changed placeholder, and no database; remove it, and use \
                  `sqlrep db fork`, `sqlrep db undelete`, VACUUM INTO or SQLite's backup API",
             ));
         }

@@ -198,7 +198,7 @@ os.unlink("a")"#,
     }
     assert!(harmful.is_empty(), "{harmful:#?}");
     open("a").run("CREATE TABLE t (v)");
-    let harmless = "touch a && flock a true && : <> a && : >> a && rm -f ''";
+    let harmless = "touch a && flock a true && : <> a && : >> a && sync a && rm -f ''";
     assert!(shell(&directory, harmless));
 
     // The node's own files stay, so that later databases are still replicated.
@@ -363,6 +363,12 @@ fn a_program_is_warned_of_a_file_that_is_not_what_it_seems() {
         (
             "held = open('b', 'w+'); connect('b')",
             Some("has this file open"),
+        ),
+        (
+            "import fcntl; source = connect('../e'); source.execute('CREATE TABLE t (v)'); \
+             source.close(); os.rename('../e', 'e'); lock = open('e'); fcntl.flock(lock, 2); \
+             connect('e')",
+            Some("no longer excludes"),
         ),
         ("open('c', 'w').close(); connect('c')", None),
         ("os.close(os.open('d', os.O_CREAT)); connect('d')", None),

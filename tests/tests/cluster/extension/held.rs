@@ -109,3 +109,18 @@ fn threads_can_touch_and_open_a_new_file_at_once() {
         list(ThreadPoolExecutor(6).map(create, [str(n // 6) for n in range(6 * 40)]))'"#;
     assert!(shell(&directory(&cluster, 0), script));
 }
+
+#[test]
+fn only_a_reader_can_lock_a_file_while_it_becomes_a_database() {
+    let cluster = start(1);
+    let directory = directory(&cluster, 0);
+    let open = |name| format!(r#"python3 -c 'import sqlite3; sqlite3.connect("{name}")'"#);
+    let queue = format!("flock a {0} & flock a {0} && wait $!", open("a"));
+    let writer = format!("(flock 9 && {}) 9>> b", open("b"));
+    let own = r#"python3 -c 'import fcntl, sqlite3
+file = open("c", "w+"); fcntl.flock(file, fcntl.LOCK_EX); sqlite3.connect("c")'"#;
+    let succeeded = [&*queue, &*writer, own].map(|script| shell(&directory, script));
+    assert_eq!(succeeded, [true, false, false]);
+    let sizes = ["a", "b", "c"].map(|name| fs::metadata(directory.join(name)).unwrap().len());
+    assert_eq!(sizes.map(|bytes| bytes > 0), succeeded);
+}
