@@ -16,7 +16,7 @@
 //! | `validate` | validating and converting uploaded files with SQLite |
 //! | `scratch` | temporary files |
 //! | `replicate` | sending a file through the leader's log |
-//! | `turns` | ordering the loads of different databases |
+//! | `turns` | ordering concurrent loads |
 //!
 //! # Invariants
 //!

@@ -153,8 +153,9 @@ impl Replicator {
     /// Performs a step on this node, which must be the leader.
     pub(crate) async fn load_locally(&self, step: LoadStep) -> StepResult {
         let member = &self.peers.member;
-        let _turn = self.turns.step(member.binding().id, step.is_last())?;
-        match step {
+        let (LoadStep::Part { load, .. } | LoadStep::End { load, .. }) = step;
+        let turn = self.turns.step(member.binding().id, load, step.is_last())?;
+        let result = match step {
             LoadStep::Part {
                 load,
                 part,
@@ -165,7 +166,8 @@ impl Replicator {
                 .await
                 .map(|()| None),
             LoadStep::End { load, parts } => member.load_end(load, parts).await.map(Some),
-        }
+        };
+        result.inspect_err(|error| turn.fail(error))
     }
 
     async fn load_at(&self, leader: NodeId, step: LoadStep) -> StepResult {
