@@ -114,7 +114,7 @@ async fn run_on_further(node: &Node, job: Job, visited: &mut Visited) -> Result<
                     visited.insert(row.id, after.checksum);
                     continue;
                 }
-                Err(DatabaseError::NotFound) => continue,
+                Err(DatabaseError::NotFound | DatabaseError::Reserved) => continue,
                 Err(error) => error.to_string(),
                 Ok((Err(error), _)) => error,
             };

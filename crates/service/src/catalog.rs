@@ -15,8 +15,9 @@ use std::sync::Arc;
 /// The name of the database that every cluster has.
 pub const DEFAULT_DATABASE: &str = "default";
 
-/// The size limit of an empty database that reserves its name for an import. Nothing fits into it.
-pub const RESERVED: u64 = 1;
+/// The size limit that makes a database the reservation of its name for an import. Nothing fits
+/// into it, and users have no reason to choose it.
+pub const RESERVED: u64 = 7;
 
 /// Maximum length of a name in bytes.
 const NAME_BYTES_MAX: usize = 255;
@@ -38,6 +39,12 @@ pub enum DatabaseError {
     /// No database has the name.
     #[error("no such database")]
     NotFound,
+    /// The name is [reserved](RESERVED).
+    #[error(
+        "the name is reserved until a file in a mounted directory is imported or removed; if no \
+         machine has that file, run `sqlrep db delete`"
+    )]
+    Reserved,
     /// The operation isn't possible for the default database.
     #[error("the default database can't be renamed, deleted or limited")]
     Default,
@@ -63,7 +70,7 @@ impl DatabaseError {
             Self::Change(error) => error.retry(),
             Self::Read(error) => error.retry(),
             Self::Copy(FileError::Input(_)) => Retry::Useless,
-            Self::Copy(_) => Retry::Safe,
+            Self::Reserved | Self::Copy(_) => Retry::Safe,
         }
     }
 }
@@ -205,7 +212,8 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Gives a SQLite file's contents to a new, empty or [reserved](RESERVED) database. It also
-    /// succeeds if the database has them already, so it can be repeated.
+    /// succeeds if the database has them already, so it can be repeated. A reservation lasts until
+    /// its limit is removed.
     async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError>;
 
     /// Sets the size limit of a database, or removes it with 0.
@@ -219,6 +227,10 @@ pub trait Catalog: Send + Sync {
 
     /// Deletes a database, whose contents are kept for 24 hours.
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError>;
+
+    /// Like [`delete`](Self::delete), but only if the name belongs to `id` on this node and in the
+    /// log.
+    async fn delete_if(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError>;
 
     /// Brings back a deleted database under `name`.
     async fn undelete(&self, id: DatabaseId, name: &str) -> Result<(), DatabaseError>;

@@ -45,7 +45,7 @@ impl NamedMounts {
                 .service
                 .upgrade()
                 .ok_or(sqlrep_core::ReadError::Stopped)?;
-            let binding = node.tenants.look_up(name).await?.binding;
+            let binding = node.tenants.look_up_usable(name).await?.binding;
             let database = node.tenants.service(binding).await?;
             Ok(MountedDatabase {
                 id: binding.id,

@@ -31,6 +31,9 @@ impl NodeService {
     async fn give_name(&self, from: &str, to: &str, replaces: bool) -> Result<(), DatabaseError> {
         check_name(to)?;
         let database = self.tenants.look_up_further(from).await?;
+        if self.tenants.is_reserved_here(from) {
+            return Err(DatabaseError::Reserved);
+        }
         self.check_aliases(to)?;
         let change = match self.tenants.find(to).filter(|_| replaces) {
             Some(replaced) if replaced == database => return Ok(()),
@@ -103,8 +106,8 @@ impl Catalog for NodeService {
 
     async fn open(&self, name: &str) -> Result<Arc<dyn NamedDatabase>, DatabaseError> {
         let binding = match self.tenants.find(name) {
-            Some(binding) => binding,
-            None => self.tenants.look_up(name).await?.binding,
+            Some(binding) if !self.tenants.is_reserved_here(name) => binding,
+            _ => self.tenants.look_up_usable(name).await?.binding,
         };
         Ok(Arc::new(Named::new(self.tenants.clone(), name, binding)))
     }
@@ -156,6 +159,12 @@ impl Catalog for NodeService {
     async fn delete(&self, name: &str) -> Result<DatabaseId, DatabaseError> {
         let database = self.tenants.look_up_further(name).await?;
         Ok(self.tenants.delete(database).await?.id)
+    }
+
+    async fn delete_if(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError> {
+        let database = self.tenants.find(name).filter(|found| found.id == id);
+        let database = database.ok_or(DatabaseError::NotFound)?;
+        self.tenants.delete(database).await.map(drop)
     }
 
     async fn undelete(&self, id: DatabaseId, name: &str) -> Result<(), DatabaseError> {

@@ -87,7 +87,7 @@ impl Tenants {
         name: &str,
         bytes_max: Option<u64>,
     ) -> Result<Binding, DatabaseError> {
-        let source = self.look_up(source).await?;
+        let source = self.look_up_usable(source).await?;
         let row = NewRow::named(name, bytes_max.unwrap_or(source.bytes_max));
         match self.create(row, Contents::CopyOf(source.binding)).await {
             Err(DatabaseError::Change(CatalogError::SourceTooLarge)) => {
@@ -116,29 +116,17 @@ impl Tenants {
             }
             found => found?,
         };
-        let (database, is_reserved) = (row.binding, row.bytes_max == RESERVED);
-        let target = self.service(database).await?;
-        match self.checksum(database.id.0) {
-            found if found == file.checksum() => {}
-            EMPTY => {
-                let chunks = file.into_chunks();
-                if !is_reserved {
-                    (target.loads.check_size(&chunks)).map_err(DatabaseError::Copy)?;
-                }
-                let loaded = target.loads.replicator.replicate(chunks, Some(EMPTY)).await;
-                loaded.map_err(DatabaseError::Copy)?;
-            }
+        let target = self.service(row.binding).await?;
+        let (found, chunks) = (self.checksum(row.binding.id.0), file.into_chunks());
+        match found {
+            _ if found == chunks.checksum() => return Ok(()),
+            // No client has seen what an earlier attempt has put there.
+            _ if row.bytes_max == RESERVED && self.is_reserved_here(name) => {}
+            EMPTY => (target.loads.check_size(&chunks)).map_err(DatabaseError::Copy)?,
             _ => return Err(CatalogError::Exists.into()),
         }
-        if is_reserved {
-            let bytes_max = 0;
-            let change = CatalogChange::Limit {
-                database,
-                bytes_max,
-            };
-            self.change(change).await?;
-        }
-        Ok(())
+        let loaded = target.loads.replicator.replicate(chunks, Some(found)).await;
+        loaded.map(drop).map_err(DatabaseError::Copy)
     }
 
     pub(super) async fn create_from_file(

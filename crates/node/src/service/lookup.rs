@@ -6,7 +6,7 @@ use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, ReadError, WriteError,
 };
-use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +51,10 @@ impl Tenants {
     pub(crate) async fn mirrored(self: Arc<Self>, name: String) -> Result<Mirrored, DatabaseError> {
         let database = match name == DEFAULT_DATABASE {
             true => self.default.clone(),
-            false => self.service(self.look_up(&name).await?.binding).await?,
+            false => {
+                self.service(self.look_up_usable(&name).await?.binding)
+                    .await?
+            }
         };
         Ok((database.member.clone(), database.storage.store().clone()))
     }
@@ -66,6 +69,19 @@ impl Tenants {
             None if self.default.storage.settings.get().databases => Err(DatabaseError::NotFound),
             None => Err(DatabaseError::Disabled),
         }
+    }
+
+    /// Like [`look_up`](Self::look_up), for a database whose contents are about to be used.
+    pub(crate) async fn look_up_usable(&self, name: &str) -> Result<DatabaseRow, DatabaseError> {
+        let row = self.look_up(name).await?;
+        (row.bytes_max != RESERVED)
+            .then_some(row)
+            .ok_or(DatabaseError::Reserved)
+    }
+
+    pub(super) fn is_reserved_here(&self, name: &str) -> bool {
+        let catalog = self.peers.member.catalog();
+        (catalog.borrow().find(name)).is_some_and(|row| row.bytes_max == RESERVED)
     }
 
     /// Like [`look_up`](Self::look_up), for a change that the default database doesn't allow.

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use sqlrep_backup::databases::{Listed, Manifest, find_database};
 use sqlrep_backup::{Goal, Plan, Store, restore_goal};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Retry};
-use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED};
 use sqlrep_service::{FileError, NO_BACKUP};
 use std::sync::Arc;
 
@@ -76,6 +76,10 @@ impl Tenants {
             }
         };
         let (file, inherited) = fetched.await.map_err(DatabaseError::Copy)?;
+        if inherited == RESERVED {
+            let why = "at that time, the name was only reserved for an import".to_owned();
+            return Err(DatabaseError::Copy(FileError::Input(why)));
+        }
         let row = NewRow::named(name, bytes_max.unwrap_or(inherited));
         match file {
             Some(file) => self.create_from_file(row, file).await,

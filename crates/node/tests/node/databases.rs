@@ -3,7 +3,9 @@
 use crate::files::Upload;
 use crate::maintenance::{builder, start};
 use crate::simulated::databases::enable;
+use sqlrep_core::CatalogError;
 use sqlrep_node::{Mode, Node};
+use sqlrep_service::catalog::{DatabaseError, NewDatabase, RESERVED};
 use sqlrep_service::{BackupFormat, BackupOptions, LoadOptions, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Request, Value};
 use std::path::Path;
@@ -95,4 +97,35 @@ async fn a_large_vacuum_compacts_only_its_own_database() {
         assert_number(&nodes, "a", "SELECT count(*) FROM t", 3).await;
         assert_number(&nodes, "default", FREE, 1).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_replaces_an_earlier_one_only_while_the_name_is_reserved() {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = start_two(directory.path(), Mode::Page).await;
+    create(&nodes[0], &[]).await;
+    let file = |x: i64| {
+        let path = directory.path().join(format!("file {x}"));
+        let sql = format!("CREATE TABLE IF NOT EXISTS t AS SELECT {x} x");
+        let sqlite = sqlrep_vfs::rusqlite::Connection::open(&path).unwrap();
+        sqlite.execute_batch(&sql).unwrap();
+        Box::new(std::fs::File::open(path).unwrap())
+    };
+    let catalog = nodes[1].catalog();
+    let reserved = NewDatabase {
+        bytes_max: Some(RESERVED),
+        ..NewDatabase::default()
+    };
+    catalog.create_with("a", reserved).await.unwrap();
+    for x in [1, 2] {
+        catalog.import("a", file(x)).await.unwrap();
+        assert_eq!(catalog.open("a").await.err(), Some(DatabaseError::Reserved));
+    }
+    catalog.limit("a", 0).await.unwrap();
+    assert_eq!(catalog.import("a", file(2)).await, Ok(()));
+    assert_eq!(
+        catalog.import("a", file(1)).await,
+        Err(CatalogError::Exists.into())
+    );
+    assert_number(&nodes, "a", "SELECT x FROM t", 2).await;
 }

@@ -10,6 +10,9 @@ use std::time::Duration;
 use std::{fs, io};
 use tokio::time::Instant;
 
+/// Interval between two looks at the files that have changed.
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
+
 /// Time without a change after which no write-ahead log is expected to follow its database.
 const QUIET: Duration = Duration::from_millis(500);
 

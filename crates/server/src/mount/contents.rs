@@ -10,6 +10,9 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
+/// Maximum number of files that the node's problem names.
+const LISTED_MAX: usize = 10;
+
 pub(super) fn rejected(why: impl ToString) -> Failure {
     Failure::new(FailureKind::Rejected, why.to_string())
 }
@@ -37,20 +40,20 @@ pub(super) struct Contents {
     placeholders: Mutex<Placeholders>,
     /// What is wrong with each file. The empty name stands for the whole directory.
     problems: Mutex<BTreeMap<String, String>>,
-    first_problem: watch::Sender<Option<String>>,
+    summary: watch::Sender<Option<String>>,
 }
 
 impl Contents {
     pub(super) fn new(
         admin: Arc<dyn Admin>,
         placeholders: Placeholders,
-        first_problem: watch::Sender<Option<String>>,
+        summary: watch::Sender<Option<String>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             admin,
             placeholders: Mutex::new(placeholders),
             problems: Mutex::default(),
-            first_problem,
+            summary,
         })
     }
 
@@ -93,10 +96,14 @@ impl Contents {
             Some(problem) => problems.insert(name.to_owned(), problem),
             None => problems.remove(name),
         };
-        let first = problems.first_key_value().map(|(name, why)| match &**name {
+        let listed = problems.iter().take(LISTED_MAX);
+        let mut parts = Vec::from_iter(listed.map(|(name, why)| match &**name {
             "" => why.clone(),
             _ => format!("{name:?} in the mounted directory: {why}"),
-        });
-        self.first_problem.send_replace(first);
+        }));
+        let others = problems.len() - parts.len();
+        parts.extend((others > 0).then(|| format!("{others} more files have problems")));
+        self.summary
+            .send_replace((!parts.is_empty()).then(|| parts.join(". ")));
     }
 }

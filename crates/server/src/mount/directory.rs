@@ -12,7 +12,7 @@ use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_node::{MountedDatabase, NamedMounts, PageService, PageServiceOptions};
 use sqlrep_pages_wire::directory::{OpenMode, Request};
 use sqlrep_pages_wire::{Failure, FailureKind, Message, Response};
-use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, RESERVED, check_name};
+use sqlrep_service::catalog::{Catalog, DEFAULT_DATABASE, DatabaseError, check_name};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -189,7 +189,10 @@ impl Directory {
     async fn open(&self, name: &str, mode: OpenMode, uid: u32) -> Result<MountedDatabase, Failure> {
         check_file_name(name)?;
         let mut found = self.source.find(name).await;
-        if !matches!(found, Ok(_) | Err(DatabaseError::NotFound)) {
+        if !matches!(
+            found,
+            Ok(_) | Err(DatabaseError::NotFound | DatabaseError::Reserved)
+        ) {
             return found.map_err(failure);
         }
         let check = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
@@ -216,23 +219,18 @@ impl Directory {
         };
         // An import may have finished since the lookup.
         let exists = self.catalog().describe_here(name).is_some();
-        let is_new = found.is_err() && (exists || creates);
+        let is_new = matches!(found, Err(DatabaseError::NotFound)) && (exists || creates);
         if is_new {
             if !exists {
                 self.create(name).await?;
             }
             found = self.source.find(name).await;
         }
-        if (self.catalog().describe_here(name)).is_some_and(|it| it.bytes_max == RESERVED) {
-            return Err(unavailable(
-                "the name is reserved for a file that a node has yet to import; see that node's \
-                 problems, or give the import up with `sqlrep db delete`",
-            ));
-        }
+        let found = found.map_err(failure)?;
         if is_new || verdict == Verdict::Create {
             self.contents.with_name(name, Placeholders::claim).await?;
         }
-        found.map_err(failure)
+        Ok(found)
     }
 
     async fn create(&self, name: &str) -> Result<(), Failure> {
@@ -254,7 +252,7 @@ impl Directory {
         check_file_name(name)?;
         match self.source.find(name).await {
             Ok(database) if database.id().to_string() == id => Ok(database),
-            Ok(_) | Err(DatabaseError::NotFound) => Err(rejected(
+            Ok(_) | Err(DatabaseError::NotFound | DatabaseError::Reserved) => Err(rejected(
                 "the database was deleted or renamed after this connection opened it",
             )),
             Err(error) => Err(failure(error)),
@@ -275,10 +273,7 @@ impl Directory {
                     "the file was out of date on this machine; check that it is still to be deleted",
                 ));
             }
-            Ok(now) => {
-                let deleted = async { self.catalog().open(name).await?.delete().await };
-                deleted.await.map(|()| now.id)
-            }
+            Ok(now) => (self.catalog().delete_if(name, now.id).await).map(|()| now.id),
             Err(error) => Err(error),
         };
         match deleted {

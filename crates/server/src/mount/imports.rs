@@ -5,13 +5,16 @@
 //!
 //! Invariant: an import never replaces data, and its file stays until the cluster has the contents.
 
+use super::arrivals::INTERVAL;
 use super::contents::{Contents, failure, rejected, unavailable};
 use super::files::MountFiles;
 use super::original::Original;
 use super::placeholders::{Placeholders, Verdict};
 use super::reads::Version;
+use super::reservations::reservation;
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
+use sqlrep_service::FileError;
 use sqlrep_service::catalog::DatabaseError;
 use std::collections::BTreeMap;
 use std::io;
@@ -19,9 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
-
-/// Interval between two looks at the files that have changed.
-pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time after which an open is told to ask again. The library waits 5 seconds for any response.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -226,14 +226,31 @@ impl Importer {
                      mounted directory, and use `sqlrep load --database` if it is to replace that",
                 ));
             }
+            Err(DatabaseError::Copy(FileError::Conflict)) => {
+                return Err(unavailable("the database was filled during the import"));
+            }
             imported => imported.map_err(failure)?,
+        }
+        let changed = || unavailable("the file has changed during its import");
+        let catalog = self.contents.catalog();
+        let check = move |_: &mut Placeholders, _: &sqlrep_core::Catalog, _: &str| {
+            Ok(original.is_unchanged()?.then_some(original))
+        };
+        // Until the reservation ends, a later file can still take this one's place.
+        let original = self
+            .contents
+            .with_name(name, check)
+            .await?
+            .ok_or_else(changed)?;
+        if reservation(catalog, name).is_some() {
+            catalog.limit(name, 0).await.map_err(unavailable)?;
         }
         let adopt = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
             let is_unchanged = original.is_unchanged()?;
             (is_unchanged.then(|| files.adopt(catalog, name, original))).transpose()
         };
         let adopted = self.contents.with_name(name, adopt).await?;
-        adopted.ok_or_else(|| unavailable("the file has changed during its import"))
+        adopted.ok_or_else(changed)
     }
 }
 

@@ -66,11 +66,6 @@ fn open_if(path: &Path, magic: &[u8]) -> io::Result<Option<File>> {
     Ok((start == magic).then_some(file))
 }
 
-/// Returns whether the file begins like a SQLite database, or the node can't tell.
-pub(super) fn may_be_database(path: &Path) -> bool {
-    !matches!(open_if(path, MAGIC), Ok(None))
-}
-
 /// Opens the side files of `path` that have part of a database's data.
 pub(super) fn logs(path: &Path) -> io::Result<Vec<(&'static str, File)>> {
     let mut logs = Vec::new();

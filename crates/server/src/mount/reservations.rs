@@ -4,10 +4,9 @@
 //! database. A reservation is a database with the limit [`RESERVED`], which the import fills. It
 //! stays while the file does, even if that is damaged or the node has stopped.
 
+use super::arrivals::INTERVAL;
 use super::contents::Contents;
-use super::imports::INTERVAL;
-use super::original::may_be_database;
-use super::placeholders::Placeholders;
+use super::placeholders::{Found, Placeholders};
 use futures_util::{StreamExt, stream};
 use sqlrep_core::{CatalogError, DatabaseId, Retry};
 use sqlrep_service::catalog::{Catalog, DatabaseError, NewDatabase, RESERVED};
@@ -61,11 +60,15 @@ fn take_wanted(
     if files.has_scanned() {
         names.append(&mut files.arrivals.unseen);
     }
+    let is_unreadable = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     let mut wanted = Vec::new();
     for name in names {
         let is_free = (catalog.find(&name)).is_none_or(|row| row.bytes_max == RESERVED);
         let is_candidate = is_free && files.is_expected(catalog, &name);
-        let is_wanted = is_candidate && may_be_database(&files.path(&name));
+        let is_wanted = is_candidate
+            && files
+                .find(&name)
+                .map_or_else(is_unreadable, |it| it == Found::Other);
         match is_candidate && !is_wanted && files.arrivals.is_unfinished(&name) {
             // No event announces the first bytes.
             true => drop(files.arrivals.unseen.insert(name)),
@@ -75,10 +78,10 @@ fn take_wanted(
     Ok(wanted)
 }
 
-/// Returns the reservation that has the name, unless an import has begun to fill it.
-fn reservation(catalog: &dyn Catalog, name: &str) -> Option<DatabaseId> {
+/// Returns the reservation that has the name.
+pub(super) fn reservation(catalog: &dyn Catalog, name: &str) -> Option<DatabaseId> {
     let found = catalog.describe_here(name)?;
-    (found.bytes_max == RESERVED && found.bytes == 0).then_some(found.id)
+    (found.bytes_max == RESERVED).then_some(found.id)
 }
 
 async fn reserve(catalog: &dyn Catalog, name: &str) -> Result<Option<DatabaseId>, DatabaseError> {
@@ -100,8 +103,8 @@ async fn release(
     name: &str,
     held: Option<DatabaseId>,
 ) -> Result<(), DatabaseError> {
-    match held.is_some() && reservation(catalog, name) == held {
-        true => catalog.open(name).await?.delete().await,
-        false => Ok(()),
+    match held.filter(|_| reservation(catalog, name) == held) {
+        Some(id) => catalog.delete_if(name, id).await,
+        None => Ok(()),
     }
 }

@@ -215,23 +215,30 @@ fn a_name_is_reserved_until_its_file_is_imported_or_removed() {
     let [other, own] = [0, 1].map(|node| directory(&cluster, node));
     drop(create(&own.with_extension("new"), "", "restored"));
     let contents = fs::read(own.with_extension("new")).unwrap();
-    let mut downloads = ["complete", "damaged"].map(|name| {
+    let starts = [("complete", &contents[..4096]), ("damaged", b"404")];
+    let mut downloads = starts.map(|(name, start)| {
         (application.open(own.join(name))).run("CREATE TABLE t AS SELECT 'old' v");
         assert!(shell(&own, &format!("rm {name}")));
         let mut download = File::create_new(own.join(name)).unwrap();
-        download.write_all(&contents[..4096]).unwrap();
+        download.write_all(start).unwrap();
         download
     });
     let is_reserved = |name: &str| {
         let response = cluster.nodes[0].get(&format!("/v1/namespaces/{name}"));
         response.is_some_and(|(status, _)| status == 200)
     };
-    let write = r#"["CREATE TABLE t (v)"]"#;
-    for name in ["complete", "damaged"] {
+    for (name, _) in starts {
         until("the name is reserved", || is_reserved(name).then_some(()));
         assert!(application.try_open(other.join(name)).is_err());
-        let written = cluster.nodes[0].send(&format!("/dbs/{name}/db/execute"), write);
-        assert!(written.unwrap().text.contains("full"));
+        for (method, path, body) in [
+            ("POST", "/dbs/NAME/db/execute", r#"["CREATE TABLE t (v)"]"#),
+            ("GET", "/dbs/NAME/db/backup", ""),
+            ("POST", "/v1/namespaces/NAME/fork/copy", ""),
+            ("POST", "/v1/namespaces/NAME/rename/moved", ""),
+        ] {
+            let response = cluster.nodes[0].request(method, &path.replace("NAME", name), body);
+            assert!(response.unwrap().text.contains("reserved"), "{path}");
+        }
     }
     downloads[0].write_all(&contents[4096..]).unwrap();
     drop(downloads);
@@ -249,4 +256,21 @@ fn a_name_is_reserved_until_its_file_is_imported_or_removed() {
     });
     db(&cluster, 0, &["undelete", "damaged"]);
     assert_eq!(application.open(other.join("damaged")).run(READ), "old");
+}
+
+#[test]
+fn each_file_that_does_not_lead_to_its_database_is_reported() {
+    let cluster = start(1);
+    let directory = directory(&cluster, 0);
+    for name in ["first", "second"] {
+        db(&cluster, 0, &["create", name]);
+        until("the placeholder exists", || {
+            fs::remove_file(directory.join(name)).ok()
+        });
+    }
+    wait_for_problem(&cluster, Some("first"));
+    wait_for_problem(&cluster, Some("second"));
+    let limit = r#"{"max_db_size": 7}"#;
+    let reserved = cluster.nodes[0].send("/v1/namespaces/first/config", limit);
+    assert_eq!(reserved.unwrap().status, 400);
 }

@@ -57,10 +57,6 @@ impl Loads {
 }
 
 impl Prepared {
-    pub(crate) fn checksum(&self) -> u64 {
-        self.0.chunks.checksum()
-    }
-
     pub(crate) fn into_chunks(self) -> DatabaseChunks {
         self.0.chunks
     }
