@@ -8,6 +8,7 @@ use super::arrivals::Arrivals;
 use super::files::MountFiles;
 use super::inspect::{at, file_type};
 use super::original::{self, Original, database_of, remove_if_exists};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
@@ -231,19 +232,31 @@ impl Placeholders {
             && fs::symlink_metadata(self.path(name)).is_ok_and(|file| file.uid() != uid)
     }
 
-    /// Renews the modification time of a placeholder, by writing the same contents again.
+    /// Renews the modification time of a placeholder. A write would damage a file that a program
+    /// has just begun to copy over it.
     pub(super) fn touch(&mut self, name: &str) -> io::Result<()> {
         if self.find(name)? != Found::Placeholder {
             return Ok(());
         }
-        self.write_in_place(name)
+        // Unlike any other time, this one needs no ownership of the file.
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_NOW,
+        };
+        let times = Timestamps {
+            last_access: now,
+            last_modification: now,
+        };
+        let path = self.path(name);
+        let touched = utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW);
+        touched.map_err(io::Error::from).map_err(at(&path))
     }
 
     fn write_in_place(&self, name: &str) -> io::Result<()> {
         let path = self.path(name);
         let file = File::options().write(true).open(&path);
-        let touched = file.and_then(|mut file| file.write_all(placeholder(name).as_bytes()));
-        touched.map_err(at(&path))
+        let written = file.and_then(|mut file| file.write_all(placeholder(name).as_bytes()));
+        written.map_err(at(&path))
     }
 
     /// Returns the time since a file was modified, or zero if there is none.
