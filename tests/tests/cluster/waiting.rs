@@ -10,7 +10,7 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 /// Interval between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-fn now() -> Moment {
+pub(crate) fn now() -> Moment {
     static CLOCK: OnceLock<SystemClock> = OnceLock::new();
     CLOCK.get_or_init(SystemClock::start).now()
 }

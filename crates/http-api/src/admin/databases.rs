@@ -155,6 +155,10 @@ impl Manager<'_> {
         }
         fields.end()?;
         if let Some(bytes_max) = bytes_max {
+            // Another limit would end the reservation.
+            if self.0.describe(name).await.map_err(named(name))?.bytes_max == RESERVED {
+                return Err(DatabaseError::Reserved.into());
+            }
             self.0.limit(name, bytes_max).await.map_err(named(name))?;
         }
         self.describe(name).await

@@ -4,13 +4,14 @@ use super::application::Application;
 use super::directory::{READ, directory, shell, spawn, start, wait_for_files};
 use super::named::db;
 use crate::cluster::Cluster;
-use crate::waiting::until;
+use crate::waiting::{now, until};
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use rusqlite::{Connection, OpenFlags};
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 /// Creates a database without the library.
 fn create(path: &Path, setup: &str, value: &str) -> Connection {
@@ -25,7 +26,7 @@ fn shorten_wait(cluster: &mut Cluster) {
     let path = directory(cluster, 0).join(".sqlrep-directory");
     cluster.nodes[0].kill();
     let mut marker = sqlrep_pages_wire::Marker::parse(&fs::read(&path).unwrap()).unwrap();
-    marker.wait = std::time::Duration::from_millis(500);
+    marker.wait = Duration::from_millis(500);
     fs::write(path, marker.to_text().unwrap()).unwrap();
     spawn(cluster, 0);
     cluster.wait_until_ready();
@@ -142,13 +143,12 @@ fn a_file_that_takes_the_place_of_a_database_reaches_the_other_nodes_unopened() 
 fn another_node_waits_before_it_creates_a_name_that_has_just_become_free() {
     let (cluster, application) = (start(3), Application::python());
     let [own, other] = [0, 1].map(|node| directory(&cluster, node));
-    drop(create(&own.with_extension("new"), "", "restored"));
     application.open(other.join("a")).run("CREATE TABLE t (v)");
     wait_for_files(&own, &["a"]);
-    assert!(shell(&own, "install ../*.new a"));
-    assert_eq!(application.open(other.join("a")).run(READ), "restored");
+    let earliest = now().after(Duration::from_secs(3));
     assert!(shell(&own, "rm a"));
     application.open(other.join("a")).run("CREATE TABLE t (v)");
+    assert!(now() >= earliest);
 }
 
 #[test]
@@ -235,6 +235,11 @@ fn a_name_is_reserved_until_its_file_is_imported_or_removed() {
             ("GET", "/dbs/NAME/db/backup", ""),
             ("POST", "/v1/namespaces/NAME/fork/copy", ""),
             ("POST", "/v1/namespaces/NAME/rename/moved", ""),
+            (
+                "POST",
+                "/v1/namespaces/NAME/config",
+                r#"{"max_db_size": 0}"#,
+            ),
         ] {
             let response = cluster.nodes[0].request(method, &path.replace("NAME", name), body);
             assert!(response.unwrap().text.contains("reserved"), "{path}");
