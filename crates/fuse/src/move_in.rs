@@ -53,6 +53,9 @@ pub(crate) fn move_in(
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());
     }
+    if sqlrep_vfs::has_known_writer(&file)? {
+        return Err("it is open for writing; stop the programs that use it".into());
+    }
     let sqlite = lock(path)?;
     copy(&sqlite, &file, pages, welcome)?;
     fs::rename(path, &kept)?;

@@ -72,8 +72,8 @@
 //! VFS method, every later call on the connection fails with an I/O error. A panic in an SQL
 //! function fails only that call.
 //!
-//! The signal handlers in `fatal`, and the loading of shared libraries in `loadable`, are here
-//! because no other crate may contain unsafe code.
+//! The signal handlers in `fatal`, the loading of shared libraries in `loadable`, and the file
+//! lease in `file_lease` are here because no other crate may contain unsafe code.
 //!
 //! This crate does not decide which SQL is allowed, is independent of Raft, and never waits for a
 //! lock held by another connection.
@@ -89,6 +89,7 @@ mod engine;
 mod error;
 mod fatal;
 mod file;
+mod file_lease;
 mod images;
 #[cfg(target_os = "linux")]
 mod jemalloc;
@@ -129,6 +130,8 @@ pub use counters::{COUNTERS_TABLE, ConnectionCounters};
 pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};
+#[doc(hidden)]
+pub use file_lease::has_known_writer;
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use jemalloc::release_freed_pages;

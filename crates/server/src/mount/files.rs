@@ -5,7 +5,8 @@
 
 use super::Mount;
 use super::admission::named_cluster;
-use super::inspect::{at, file_type, read_start};
+use super::inspect::{at, file_type, read_start, with_suffix};
+use super::move_in;
 use sqlrep_core::ClusterId;
 use sqlrep_file_format::header;
 use sqlrep_node::BoardFile;
@@ -16,6 +17,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use tempfile::TempDir;
 
 /// The contents of the guard, for someone who finds the file.
@@ -31,6 +33,8 @@ pub(super) struct MountFiles {
     /// The cluster that the marker names.
     cluster: Option<ClusterId>,
     permissions: u32,
+    /// The modification time that the original of a moved-in database had at the start.
+    original: Option<SystemTime>,
 }
 
 pub(super) struct Board(File);
@@ -52,6 +56,10 @@ fn in_the_way(path: &Path, kind: &str) -> io::Error {
 
 fn lost(file: &Path, what: &str) -> io::Result<()> {
     Err(io::Error::other(format!("{} {what}", file.display())))
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|file| file.modified()).ok()
 }
 
 /// Returns the contents of the marker at `path`, if there is one. Fails for any other file.
@@ -93,9 +101,7 @@ impl MountFiles {
         };
         let directory = directory.canonicalize().map_err(at(directory))?;
         let path = directory.join(name);
-        let mut socket = path.clone().into_os_string();
-        socket.push("-socket");
-        let mut marker = Marker::new(&path, socket);
+        let mut marker = Marker::new(&path, with_suffix(&path, "-socket"));
         marker.database = mount.database.clone().unwrap_or_default();
         if mount.database.is_some()
             && read_start(&path)?.is_some_and(|it| it.starts_with(header::MAGIC))
@@ -126,6 +132,7 @@ impl MountFiles {
             marker,
             cluster,
             permissions: mount.permissions,
+            original: modified(&with_suffix(&path, move_in::SUFFIX)),
         })
     }
 
@@ -167,6 +174,19 @@ impl MountFiles {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a program that the move didn't notice has gone on using the old database.
+    pub(super) fn check_original(&self) -> io::Result<()> {
+        let path = with_suffix(&self.marker.path, move_in::SUFFIX);
+        match self.original.zip(modified(&path)) {
+            Some((before, now)) if before != now => lost(
+                &path,
+                "has been written to, but isn't replicated; stop the program that still has it \
+                 open, and move the file away",
+            ),
+            _ => Ok(()),
+        }
     }
 
     /// Creates the guard, unless it exists. The library doesn't read its contents.

@@ -6,7 +6,7 @@
 
 use super::Mount;
 use super::admission::named_cluster;
-use super::inspect::read_start;
+use super::inspect::{read_start, with_suffix};
 use crate::local_file::is_database;
 use crate::rqlite_data::is_initialized;
 use crate::server::LEAVE_TIMEOUT;
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The suffix of the name under which the original file is kept.
-const SUFFIX: &str = ".before-sqlrep";
+pub(super) const SUFFIX: &str = ".before-sqlrep";
 
 /// The file in the data directory that exists from the start of a move until the node serves
 /// applications. It allows another attempt, although the node belongs to a cluster by then.
@@ -65,9 +65,7 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
             mount.error("--init-from fills the default database; use sqlrep load --database")
         );
     }
-    let mut kept = file.clone().into_os_string();
-    kept.push(SUFFIX);
-    let kept = PathBuf::from(kept);
+    let kept = with_suffix(file, SUFFIX);
     let begun = moving.begin(mount, &kept, &options.node.directory);
     begun.map_err(|error| mount.error(error))?;
     options.seed = Some(Seed::File(kept));
@@ -163,9 +161,7 @@ impl Pending {
         if self.record.metadata()?.len() == 0 {
             return Ok(());
         }
-        let mut path = self.mount.path.clone().into_os_string();
-        path.push("-socket.wal-mode");
-        match File::create_new(path) {
+        match File::create_new(with_suffix(&self.mount.path, "-socket.wal-mode")) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
             _ => sync_parent(&self.mount.path),
         }
@@ -212,6 +208,9 @@ fn locate(path: &Path) -> Option<PathBuf> {
 }
 
 fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<dyn Error>> {
+    if sqlrep_vfs::has_known_writer(&File::open(from)?)? {
+        return Err("the database is open for writing; stop the programs that use it".into());
+    }
     let sqlite = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
     let failed =
@@ -221,8 +220,7 @@ fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<
     if mode.map_err(failed)? == "wal" {
         record.write_all(WAL)?;
     }
-    // Leaving WAL mode checkpoints the log, and fails while any other connection is open. In
-    // rollback mode, SQLite rejects the later writes of an idle connection to a renamed file.
+    // Leaving WAL mode checkpoints the log, and fails while any other connection is open.
     let locked = sqlite.execute_batch("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
     locked.map_err(failed)?;
     Ok(fs::rename(from, to)?)

@@ -107,14 +107,15 @@ impl WatchedMarker {
         let (files, mut reads) = (self.files.clone(), std::mem::take(&mut self.reads));
         let check = move || {
             let was_read = reads.poll(files.marker_path(), || files.check_contents());
-            (reads, was_read, files.check_existence())
+            let others = (files.check_existence()).and_then(|()| files.check_original());
+            (reads, was_read, others)
         };
-        let (reads, was_read, existence) = tokio::task::spawn_blocking(check).await?;
+        let (reads, was_read, others) = tokio::task::spawn_blocking(check).await?;
         self.reads = reads;
         if was_read? {
             self.log_copy();
         }
-        existence
+        others
     }
 
     fn log_copy(&mut self) {

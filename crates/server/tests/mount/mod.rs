@@ -112,6 +112,22 @@ fn moving_in(directory: &Path) -> ServerOptions {
     options
 }
 
+/// In this journal mode, SQLite doesn't notice that its file has been renamed.
+#[test]
+fn database_is_not_moved_in_while_an_idle_program_can_write_to_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let application = rusqlite::Connection::open(directory.path().join("app.db")).unwrap();
+    let sql = "PRAGMA journal_mode=MEMORY; CREATE TABLE t (v)";
+    application.execute_batch(sql).unwrap();
+    let error = startup_error(moving_in(directory.path())).to_string();
+    assert!(error.contains("stop the programs that use it"), "{error}");
+    application.execute("INSERT INTO t VALUES (7)", []).unwrap();
+    drop(application);
+    with_server(moving_in(directory.path()), async |server| {
+        assert_value(server, 7).await;
+    });
+}
+
 #[test]
 fn database_is_moved_in_with_its_wal_once_it_is_no_longer_open() {
     let (running, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

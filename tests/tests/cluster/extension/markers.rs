@@ -322,6 +322,18 @@ fn moved_in_database_keeps_its_journal_mode() {
 }
 
 #[test]
+fn write_to_the_original_of_a_moved_in_database_is_reported() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let path = path(node);
+    Bundled.open(&path).run(CREATE);
+    start(node, &[flag("init-from", &path)]);
+    let original = path.with_added_extension("before-sqlrep");
+    Bundled.open(&original).run("CREATE TABLE late (v)");
+    wait_for_report(node, "has been written to");
+}
+
+#[test]
 fn recovered_cluster_takes_the_markers() {
     let mut cluster = Mounted::start(&[]);
     cluster.nodes.iter_mut().for_each(wait_until_mounted);
