@@ -81,6 +81,8 @@ pub(crate) struct Client {
     pub application: Option<(u32, String)>,
     /// What the first connection to a mounted directory may do.
     pub open_mode: OpenMode,
+    /// Whether the program had the file in that directory open for writing at the time.
+    pub is_file_writer: bool,
     /// The database that this connection has reached, or empty. A later one may have its name.
     opened: String,
     sqlite_version: u32,
@@ -94,6 +96,7 @@ impl Client {
             database: DatabaseId::of(&marker),
             marker,
             open_mode: OpenMode::Existing,
+            is_file_writer: false,
             opened: String::new(),
             welcome: None,
             follows_marker: true,
@@ -137,10 +140,13 @@ impl Client {
     fn greet(&mut self, wants_slot: bool, limit: Instant) -> Result<bool> {
         self.open_link()?;
         if crate::directory::is_file(&self.marker) {
-            let (name, mode) = (self.marker.database.clone(), self.open_mode);
-            let id = self.opened.clone();
-            self.opened =
-                self.call_directory(&directory::Request::Open { name, mode, id }, limit)?;
+            let open = directory::Request::Open {
+                name: self.marker.database.clone(),
+                mode: self.open_mode,
+                id: self.opened.clone(),
+                is_writer: self.is_file_writer,
+            };
+            self.opened = self.call_directory(&open, limit)?;
         }
         let own = || (std::process::id(), PROGRAM.clone());
         let (process, program) = self.application.clone().unwrap_or_else(own);

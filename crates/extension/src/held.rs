@@ -119,11 +119,12 @@ fn disable(path: &Path, file: &fs::Metadata, mut own: Vec<Holder>) -> Result<()>
     Ok(())
 }
 
-/// Calls `open`, which may make a placeholder of the file at `path`.
-pub(crate) fn guarding<T>(path: &Path, open: impl FnOnce() -> Result<T>) -> Result<T> {
+/// Calls `open`, which may make a placeholder of the file at `path`. Its argument is whether this
+/// process can write to the file.
+pub(crate) fn guarding<T>(path: &Path, open: impl FnOnce(bool) -> Result<T>) -> Result<T> {
     let may_be_replaced = |file: &fs::Metadata| file.len().is_multiple_of(PAGE_BYTES_MIN);
     let Some(before) = fs::metadata(path).ok().filter(may_be_replaced) else {
-        return open();
+        return open(false);
     };
     // Another user may be about to fill it, and SQLite wouldn't write to it either.
     if before.len() == 0 && descriptors::is_write_protected(path) {
@@ -137,7 +138,7 @@ pub(crate) fn guarding<T>(path: &Path, open: impl FnOnce() -> Result<T>) -> Resu
             Err(error) => backoff.pause_after(error)?,
         }
     };
-    let opened = open()?;
+    let opened = open(own.iter().any(Holder::can_write))?;
     let is_replaced = !is_at(path, &before);
     if is_replaced && is_locked {
         warnings::print_once(&format!(

@@ -53,12 +53,12 @@ impl Session {
     /// Like [`open`](Self::open), for a file in a mounted directory. It waits for the node, because
     /// the name may have another database, or none, by the time of the first statement.
     pub(crate) fn open_in_directory(
-        (marker, mode): (Marker, OpenMode),
+        (marker, mode, is_file_writer): (Marker, OpenMode, bool),
         sqlite_version: u32,
         is_read_only: bool,
     ) -> Result<Self> {
         let mut client = Client::new(marker, sqlite_version);
-        client.open_mode = mode;
+        (client.open_mode, client.is_file_writer) = (mode, is_file_writer);
         let mut backoff = client.backoff();
         while let Err(error) = client.connect(backoff.limit()) {
             backoff.pause_after(error)?;

@@ -265,7 +265,12 @@ macro_rules! frame {
 impl Message for directory::Request {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Open { name, mode, id } => frame!(out, 128, name, mode, id),
+            Self::Open {
+                name,
+                mode,
+                id,
+                is_writer,
+            } => frame!(out, 128, name, mode, id, is_writer),
             Self::Delete { name } => frame!(out, 129, name),
             Self::Rename { from, to, replaces } => frame!(out, 130, from, to, replaces),
         }
@@ -282,6 +287,7 @@ impl Message for directory::Request {
                 name,
                 mode: Field::take(input)?,
                 id: Field::take(input)?,
+                is_writer: Field::take(input)?,
             },
             129 => Self::Delete { name },
             _ => Self::Rename {

@@ -57,6 +57,9 @@ pub enum Request {
         /// Unless empty, the ID of the database that the client has had open. The name must still
         /// belong to that one, and the file doesn't matter.
         id: String,
+        /// Whether the client has the file open for writing, and disables that descriptor after an
+        /// import. The node can't tell it from another program's.
+        is_writer: bool,
     },
     /// Deletes a database, if it exists, and its placeholder.
     Delete {
@@ -87,10 +90,11 @@ mod tests {
             name: name(),
             mode,
             id: String::new(),
+            is_writer: true,
         };
         let (from, to, replaces) = (name(), String::new(), true);
         for (request, body) in [
-            (open, &b"\x80\x01\0\0\0a\x01\0\0\0\0"[..]),
+            (open, &b"\x80\x01\0\0\0a\x01\0\0\0\0\x01"[..]),
             (Request::Delete { name: name() }, b"\x81\x01\0\0\0a"),
             (
                 Request::Rename { from, to, replaces },

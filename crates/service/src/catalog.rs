@@ -19,6 +19,13 @@ pub const DEFAULT_DATABASE: &str = "default";
 /// into it, and users have no reason to choose it.
 pub const RESERVED: u64 = 7;
 
+/// Returns the reservation that has the name.
+#[must_use]
+pub fn reservation(catalog: &sqlrep_core::Catalog, name: &str) -> Option<DatabaseId> {
+    let row = catalog.find(name)?;
+    (row.bytes_max == RESERVED).then_some(row.binding.id)
+}
+
 /// Maximum length of a name in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -45,6 +52,9 @@ pub enum DatabaseError {
          machine has that file, run `sqlrep db delete`"
     )]
     Reserved,
+    /// The size limit is [`RESERVED`].
+    #[error("invalid size limit: {RESERVED} marks a name that is reserved for an import")]
+    InvalidLimit,
     /// The operation isn't possible for the default database.
     #[error("the default database can't be renamed, deleted or limited")]
     Default,
@@ -64,9 +74,11 @@ impl DatabaseError {
     #[must_use]
     pub const fn retry(&self) -> Retry {
         match self {
-            Self::Disabled | Self::InvalidName(_) | Self::NotFound | Self::Default => {
-                Retry::Useless
-            }
+            Self::Disabled
+            | Self::InvalidName(_)
+            | Self::InvalidLimit
+            | Self::NotFound
+            | Self::Default => Retry::Useless,
             Self::Change(error) => error.retry(),
             Self::Read(error) => error.retry(),
             Self::Copy(FileError::Input(_)) => Retry::Useless,
@@ -211,10 +223,20 @@ pub trait Catalog: Send + Sync {
         self.create_with(name, new).await
     }
 
-    /// Gives a SQLite file's contents to a new, empty or [reserved](RESERVED) database. It also
-    /// succeeds if the database has them already, so it can be repeated. A reservation lasts until
-    /// its limit is removed.
-    async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError>;
+    /// Creates a database that nothing but an [import](Self::import) can use. Returns the
+    /// reservation that has the name afterwards, or `None` if an ordinary database has it.
+    async fn reserve(&self, name: &str) -> Result<Option<DatabaseId>, DatabaseError>;
+
+    /// Gives a SQLite file's contents to a new, empty or reserved database, and returns that. It
+    /// also succeeds if the database has them already, so it can be repeated.
+    async fn import(
+        &self,
+        name: &str,
+        file: Box<dyn Read + Send>,
+    ) -> Result<DatabaseId, DatabaseError>;
+
+    /// Makes an ordinary database of `id`, if it is the reservation of the name.
+    async fn end_reservation(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError>;
 
     /// Sets the size limit of a database, or removes it with 0.
     async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError>;

@@ -346,10 +346,14 @@ impl Opening<'_> {
         };
         let mut session = match directory::is_file(&marker) {
             true => {
-                let open = || Session::open_in_directory((marker, mode), version, is_read_only);
+                let open = |is_writer: bool| {
+                    Session::open_in_directory((marker, mode, is_writer), version, is_read_only)
+                };
                 #[cfg(target_os = "linux")]
-                let open = || crate::held::guarding(self.path, open);
-                open()?
+                let opened = crate::held::guarding(self.path, open);
+                #[cfg(not(target_os = "linux"))]
+                let opened = open(false);
+                opened?
             }
             false => Session::open(marker, version, is_read_only),
         };

@@ -12,7 +12,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value, json};
 use sqlrep_core::DatabaseId;
-use sqlrep_service::catalog::{Catalog, DatabaseError, DatabaseInfo, NewDatabase, RESERVED};
+use sqlrep_service::catalog::{Catalog, DatabaseError, DatabaseInfo, NewDatabase};
 
 pub(crate) const PATH: &str = "/v1/namespaces";
 
@@ -155,10 +155,6 @@ impl Manager<'_> {
         }
         fields.end()?;
         if let Some(bytes_max) = bytes_max {
-            // Another limit would end the reservation.
-            if self.0.describe(name).await.map_err(named(name))?.bytes_max == RESERVED {
-                return Err(DatabaseError::Reserved.into());
-            }
             self.0.limit(name, bytes_max).await.map_err(named(name))?;
         }
         self.describe(name).await
@@ -237,20 +233,14 @@ impl Fields {
     }
 
     fn size(&mut self) -> Result<Option<u64>, ApiError> {
-        let size = self.take(
+        self.take(
             "max_db_size",
             "a number of bytes, or a size such as \"100MiB\"",
             |value| {
                 let text = || sqlrep_env::parse_size(&value.as_str()?.replace(' ', "")).ok();
                 value.as_u64().or_else(text)
             },
-        )?;
-        match size {
-            Some(RESERVED) => Err(ApiError::BadRequest(format!(
-                "invalid max_db_size: {RESERVED} marks a name that is reserved for an import"
-            ))),
-            size => Ok(size),
-        }
+        )
     }
 
     /// libSQL's server expects a time in UTC without a zone.

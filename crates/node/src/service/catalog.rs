@@ -5,12 +5,22 @@ use super::creation::NewRow;
 use super::lookup::default_row;
 use super::named::Named;
 use async_trait::async_trait;
-use sqlrep_core::{CatalogChange, Contents, DatabaseId, DatabaseRow, Databases};
+use sqlrep_core::{
+    Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Databases,
+};
 use sqlrep_service::catalog::{
-    Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, check_name,
+    Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, RESERVED,
+    check_name, reservation,
 };
 use std::io::Read;
 use std::sync::Arc;
+
+fn check_limit(bytes_max: Option<u64>) -> Result<(), DatabaseError> {
+    match bytes_max {
+        Some(RESERVED) => Err(DatabaseError::InvalidLimit),
+        _ => Ok(()),
+    }
+}
 
 impl NodeService {
     async fn check_new_name(&self, name: &str) -> Result<(), DatabaseError> {
@@ -46,6 +56,14 @@ impl NodeService {
                 database,
                 name: to.to_owned(),
             },
+        };
+        self.tenants.change(change).await.map(drop)
+    }
+
+    async fn set_limit(&self, database: Binding, bytes_max: u64) -> Result<(), DatabaseError> {
+        let change = CatalogChange::Limit {
+            database,
+            bytes_max,
         };
         self.tenants.change(change).await.map(drop)
     }
@@ -117,6 +135,7 @@ impl Catalog for NodeService {
         name: &str,
         new: NewDatabase<'_>,
     ) -> Result<DatabaseId, DatabaseError> {
+        check_limit(new.bytes_max)?;
         self.check_new_name(name).await?;
         self.tenants.prepare_for_database().await?;
         let created = match (new.source, new.before_ms) {
@@ -133,19 +152,44 @@ impl Catalog for NodeService {
         Ok(created?.id)
     }
 
-    async fn import(&self, name: &str, file: Box<dyn Read + Send>) -> Result<(), DatabaseError> {
+    async fn reserve(&self, name: &str) -> Result<Option<DatabaseId>, DatabaseError> {
+        if self.tenants.find(name).is_none() {
+            self.check_new_name(name).await?;
+            self.tenants.prepare_for_database().await?;
+            let row = NewRow::named(name, RESERVED);
+            match self.tenants.create(row, Contents::Empty).await {
+                Ok(_) | Err(DatabaseError::Change(CatalogError::Exists)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(reservation(&self.watch().borrow(), name))
+    }
+
+    async fn import(
+        &self,
+        name: &str,
+        file: Box<dyn Read + Send>,
+    ) -> Result<DatabaseId, DatabaseError> {
         self.check_new_name(name).await?;
         self.tenants.prepare_for_database().await?;
-        Box::pin(self.tenants.import(name, file)).await
+        Ok(Box::pin(self.tenants.import(name, file)).await?.id)
+    }
+
+    async fn end_reservation(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError> {
+        let is_reserved = |it: &Binding| it.id == id && self.tenants.is_reserved_here(name);
+        match self.tenants.find(name).filter(is_reserved) {
+            Some(database) => self.set_limit(database, 0).await,
+            None => Ok(()),
+        }
     }
 
     async fn limit(&self, name: &str, bytes_max: u64) -> Result<(), DatabaseError> {
+        check_limit(Some(bytes_max))?;
         let database = self.tenants.look_up_further(name).await?;
-        let change = CatalogChange::Limit {
-            database,
-            bytes_max,
-        };
-        self.tenants.change(change).await.map(drop)
+        if self.tenants.is_reserved_here(name) {
+            return Err(DatabaseError::Reserved);
+        }
+        self.set_limit(database, bytes_max).await
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), DatabaseError> {

@@ -106,27 +106,26 @@ impl Tenants {
         &self,
         name: &str,
         file: Box<dyn Read + Send>,
-    ) -> Result<(), DatabaseError> {
+    ) -> Result<Binding, DatabaseError> {
         let file = self.default.loads.validate(file).await;
         let file = file.map_err(DatabaseError::Copy)?;
         let row = match self.look_up(name).await {
             Err(DatabaseError::NotFound) => {
-                let created = self.create_from_file(NewRow::named(name, 0), file).await;
-                return created.map(drop);
+                return self.create_from_file(NewRow::named(name, 0), file).await;
             }
             found => found?,
         };
         let target = self.service(row.binding).await?;
         let (found, chunks) = (self.checksum(row.binding.id.0), file.into_chunks());
         match found {
-            _ if found == chunks.checksum() => return Ok(()),
+            _ if found == chunks.checksum() => return Ok(row.binding),
             // No client has seen what an earlier attempt has put there.
             _ if row.bytes_max == RESERVED && self.is_reserved_here(name) => {}
             EMPTY => (target.loads.check_size(&chunks)).map_err(DatabaseError::Copy)?,
             _ => return Err(CatalogError::Exists.into()),
         }
         let loaded = target.loads.replicator.replicate(chunks, Some(found)).await;
-        loaded.map(drop).map_err(DatabaseError::Copy)
+        loaded.map(|_| row.binding).map_err(DatabaseError::Copy)
     }
 
     pub(super) async fn create_from_file(

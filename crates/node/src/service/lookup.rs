@@ -6,7 +6,7 @@ use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, ReadError, WriteError,
 };
-use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED, reservation};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,8 +80,7 @@ impl Tenants {
     }
 
     pub(super) fn is_reserved_here(&self, name: &str) -> bool {
-        let catalog = self.peers.member.catalog();
-        (catalog.borrow().find(name)).is_some_and(|row| row.bytes_max == RESERVED)
+        reservation(&self.peers.member.catalog().borrow(), name).is_some()
     }
 
     /// Like [`look_up`](Self::look_up), for a change that the default database doesn't allow.

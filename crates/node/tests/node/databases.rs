@@ -5,7 +5,7 @@ use crate::maintenance::{builder, start};
 use crate::simulated::databases::enable;
 use sqlrep_core::CatalogError;
 use sqlrep_node::{Mode, Node};
-use sqlrep_service::catalog::{DatabaseError, NewDatabase, RESERVED};
+use sqlrep_service::catalog::DatabaseError;
 use sqlrep_service::{BackupFormat, BackupOptions, LoadOptions, QueryOptions, WriteOptions};
 use sqlrep_sql::{Outcome, Request, Value};
 use std::path::Path;
@@ -112,17 +112,15 @@ async fn an_import_replaces_an_earlier_one_only_while_the_name_is_reserved() {
         Box::new(std::fs::File::open(path).unwrap())
     };
     let catalog = nodes[1].catalog();
-    let reserved = NewDatabase {
-        bytes_max: Some(RESERVED),
-        ..NewDatabase::default()
-    };
-    catalog.create_with("a", reserved).await.unwrap();
+    let id = catalog.reserve("a").await.unwrap().unwrap();
     for x in [1, 2] {
         catalog.import("a", file(x)).await.unwrap();
         assert_eq!(catalog.open("a").await.err(), Some(DatabaseError::Reserved));
     }
-    catalog.limit("a", 0).await.unwrap();
-    assert_eq!(catalog.import("a", file(2)).await, Ok(()));
+    assert_eq!(catalog.limit("a", 0).await, Err(DatabaseError::Reserved));
+    catalog.end_reservation("a", id).await.unwrap();
+    assert_eq!(catalog.reserve("a").await, Ok(None));
+    assert_eq!(catalog.import("a", file(2)).await, Ok(id));
     assert_eq!(
         catalog.import("a", file(1)).await,
         Err(CatalogError::Exists.into())

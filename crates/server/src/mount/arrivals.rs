@@ -61,7 +61,12 @@ impl Arrivals {
 
     /// Records that the files of a name must be looked at again.
     pub(super) fn note(&mut self, name: &str) {
-        (self.changed.entry(name.to_owned())).or_insert_with(Instant::now);
+        self.postpone(name, Duration::ZERO);
+    }
+
+    /// Like [`note`](Self::note), but the name settles only after `pause`, unless its files change.
+    pub(super) fn postpone(&mut self, name: &str, pause: Duration) {
+        (self.changed.entry(name.to_owned())).or_insert_with(|| Instant::now() + pause);
         self.unseen.insert(name.to_owned());
     }
 
@@ -200,5 +205,18 @@ mod tests {
         assert_eq!(settled_after(&mut arrivals, QUIET).await, ["b"]);
         drop(log);
         assert_eq!(settled_after(&mut arrivals, QUIET).await, ["a"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_postponed_name_returns_early_if_its_file_changes() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut arrivals = Arrivals::new(directory.path().to_owned());
+        for name in ["a", "b"] {
+            arrivals.postpone(name, QUIET * 9);
+        }
+        assert_eq!(settled_after(&mut arrivals, QUIET * 2).await, [""; 0]);
+        fs::write(directory.path().join("b"), "").unwrap();
+        assert_eq!(settled_after(&mut arrivals, QUIET).await, ["b"]);
+        assert_eq!(settled_after(&mut arrivals, QUIET * 7).await, ["a"]);
     }
 }

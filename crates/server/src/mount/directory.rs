@@ -7,7 +7,8 @@
 use super::contents::{Contents, failure, rejected, unavailable};
 use super::first_request;
 use super::imports::Imports;
-use super::placeholders::{Found, Placeholders, Verdict, unsuitable};
+use super::placeholders::{Found, Placeholders, unsuitable};
+use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_node::{MountedDatabase, NamedMounts, PageService, PageServiceOptions};
 use sqlrep_pages_wire::directory::{OpenMode, Request};
@@ -42,6 +43,15 @@ fn check_file_name(name: &str) -> Result<(), Failure> {
     }
     check_name(name).map_err(rejected)?;
     unsuitable(name).map_or(Ok(()), |why| Err(rejected(why)))
+}
+
+/// The program that opens a database.
+#[derive(Clone, Copy)]
+struct Opener {
+    mode: OpenMode,
+    uid: u32,
+    /// See [`Request::Open`].
+    is_writer: bool,
 }
 
 pub(super) struct Directory {
@@ -171,8 +181,21 @@ impl Directory {
         uid: u32,
     ) -> Result<Option<(DatabaseId, PageService)>, Failure> {
         let database = match request {
-            Request::Open { name, mode, id } if id.is_empty() => {
-                self.open(&name, mode, uid).await?
+            Request::Open {
+                name,
+                mode,
+                id,
+                is_writer,
+            } if id.is_empty() => {
+                self.open(
+                    &name,
+                    Opener {
+                        mode,
+                        uid,
+                        is_writer,
+                    },
+                )
+                .await?
             }
             Request::Open { name, id, .. } => self.reopen(&name, &id).await?,
             Request::Delete { name } => return self.delete(&name).await.map(|()| None),
@@ -185,8 +208,7 @@ impl Directory {
         Ok(Some((id, service)))
     }
 
-    /// Opens a database for a program of the user `uid`.
-    async fn open(&self, name: &str, mode: OpenMode, uid: u32) -> Result<MountedDatabase, Failure> {
+    async fn open(&self, name: &str, opener: Opener) -> Result<MountedDatabase, Failure> {
         check_file_name(name)?;
         let mut found = self.source.find(name).await;
         if !matches!(
@@ -197,8 +219,8 @@ impl Directory {
         }
         let check = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
             Ok((
-                files.check(catalog, name)?,
-                files.is_written_by_other(name, uid),
+                verdict::check(files, catalog, name)?,
+                verdict::is_written_by_other(files, name, opener.uid),
             ))
         };
         let (verdict, is_written) = self.contents.with_name(name, check).await?;
@@ -211,11 +233,11 @@ impl Directory {
                 ));
             }
             Verdict::Import => {
-                self.imports.request(name).await?;
-                return Box::pin(self.open(name, mode, uid)).await;
+                self.imports.request(name, opener.is_writer).await?;
+                return Box::pin(self.open(name, opener)).await;
             }
             Verdict::Create => true,
-            Verdict::Open => mode == OpenMode::Create,
+            Verdict::Open => opener.mode == OpenMode::Create,
         };
         // An import may have finished since the lookup.
         let exists = self.catalog().describe_here(name).is_some();
@@ -235,7 +257,7 @@ impl Directory {
 
     async fn create(&self, name: &str) -> Result<(), Failure> {
         let must_wait = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
-            Ok(files.may_be_imported_elsewhere(name))
+            Ok(files.freed.may_be_imported_elsewhere(name))
         };
         if self.contents.with_name(name, must_wait).await? {
             return Err(unavailable(

@@ -200,7 +200,7 @@ impl MountFiles {
     }
 
     /// Returns a private directory, and the path for a new file in it.
-    pub(super) fn draft(&self) -> io::Result<(TempDir, PathBuf)> {
+    fn draft(&self) -> io::Result<(TempDir, PathBuf)> {
         let mut builder = tempfile::Builder::new();
         builder
             .prefix(".sqlrep")

@@ -7,17 +7,17 @@
 
 use super::arrivals::INTERVAL;
 use super::contents::{Contents, failure, rejected, unavailable};
-use super::files::MountFiles;
-use super::original::Original;
-use super::placeholders::{Placeholders, Verdict};
+use super::original::{Original, remove_draft};
+use super::placeholders::{Placeholders, unsuitable};
 use super::reads::Version;
-use super::reservations::reservation;
+use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use sqlrep_service::FileError;
 use sqlrep_service::catalog::DatabaseError;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -28,9 +28,17 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 const QUEUE_MAX: usize = 64;
 
+/// The first and the longest pause after a temporary failure. An attempt may copy the whole file.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
 const NOT_SQLITE: &str = "the file isn't a SQLite database, or it is encrypted";
 
-type Request = (String, oneshot::Sender<Result<(), Failure>>);
+struct Request {
+    name: String,
+    is_opener_writer: bool,
+    reply: oneshot::Sender<Result<(), Failure>>,
+}
 
 /// The handle with which an open asks for an import.
 pub(super) struct Imports(mpsc::Sender<Request>);
@@ -39,22 +47,28 @@ impl Imports {
     /// Returns the handle, and the task that runs the imports.
     pub(super) fn start(
         contents: Arc<Contents>,
-        files: MountFiles,
+        directory: PathBuf,
     ) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, requests) = mpsc::channel(QUEUE_MAX);
         let importer = Importer {
             contents,
-            files,
             refused: BTreeMap::new(),
+            pauses: BTreeMap::new(),
         };
-        (Self(sender), importer.run(requests))
+        (Self(sender), importer.run(requests, directory))
     }
 
-    /// Imports the file, unless it has been imported or removed by its turn.
-    pub(super) async fn request(&self, name: &str) -> Result<(), Failure> {
+    /// Imports the file, unless it has been imported or removed by its turn. The kernel isn't asked
+    /// for writers if the program that opens the file is one.
+    pub(super) async fn request(&self, name: &str, is_opener_writer: bool) -> Result<(), Failure> {
         let (reply, result) = oneshot::channel();
+        let request = Request {
+            name: name.to_owned(),
+            is_opener_writer,
+            reply,
+        };
         let done = async {
-            self.0.send((name.to_owned(), reply)).await.ok()?;
+            self.0.send(request).await.ok()?;
             result.await.ok()
         };
         let done = timeout(WAIT_MAX, done).await.ok().flatten();
@@ -72,19 +86,26 @@ struct Refusal {
 
 struct Importer {
     contents: Arc<Contents>,
-    files: MountFiles,
     refused: BTreeMap<String, Refusal>,
+    /// The last pause of each import that is being retried.
+    pauses: BTreeMap<String, Duration>,
 }
 
 impl Importer {
-    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+    async fn run(mut self, mut requests: mpsc::Receiver<Request>, directory: PathBuf) {
+        let removed = self
+            .contents
+            .with_files(move |_, _| remove_draft(&directory));
+        if let Err(error) = removed.await {
+            tracing::warn!(%error, "failed to delete the copy of an interrupted import");
+        }
         let mut turns = interval(INTERVAL);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                Some((name, reply)) = requests.recv() => {
+                Some(Request { name, is_opener_writer, reply }) = requests.recv() => {
                     // The send fails only if the open has stopped waiting.
-                    reply.send(self.import_on_request(&name).await).ok();
+                    reply.send(self.import_on_request(&name, is_opener_writer).await).ok();
                 }
                 _ = turns.tick() => {
                     if let Err(error) = self.settle().await {
@@ -95,12 +116,19 @@ impl Importer {
         }
     }
 
-    async fn import_on_request(&mut self, name: &str) -> Result<(), Failure> {
-        if self.contents.with_name(name, Placeholders::check).await? != Verdict::Import {
+    async fn import_on_request(
+        &mut self,
+        name: &str,
+        is_opener_writer: bool,
+    ) -> Result<(), Failure> {
+        if self.contents.with_name(name, verdict::check).await? != Verdict::Import {
             return Ok(());
         }
         match self.open(name).await? {
-            Some(original) => self.import(name, original).await,
+            Some(mut original) => {
+                original.allows_writers = is_opener_writer;
+                self.import(name, original).await
+            }
             None => Err(rejected(NOT_SQLITE)),
         }
     }
@@ -113,9 +141,10 @@ impl Importer {
                 return Ok(Vec::new());
             }
             let names = files.arrivals.take_settled()?.into_iter();
-            let verdicts = names.map(|name| {
-                let is_expected = files.is_expected(catalog, &name);
-                let verdict = is_expected.then(|| files.check(catalog, &name));
+            // The problems of the hidden files are reported elsewhere.
+            let verdicts = names.filter(|it| unsuitable(it).is_none()).map(|name| {
+                let is_expected = verdict::is_expected(files, catalog, &name);
+                let verdict = is_expected.then(|| verdict::check(files, catalog, &name));
                 (catalog.find(&name).is_some(), name, verdict)
             });
             Ok(verdicts.collect::<Vec<_>>())
@@ -132,10 +161,13 @@ impl Importer {
                     }
                 }
             };
+            let last = self.pauses.remove(&name);
             if problem.as_ref().is_some_and(is_temporary) {
+                let pause = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last * 2));
+                self.pauses.insert(name.clone(), pause);
                 let name = name.clone();
                 let again = self.contents.with_files(move |files, _| {
-                    files.arrivals.note(&name);
+                    files.arrivals.postpone(&name, pause);
                     Ok(())
                 });
                 again.await?;
@@ -199,14 +231,11 @@ impl Importer {
     ) -> Result<(), Failure> {
         if original.is_in_use().map_err(rejected)? {
             return Err(unavailable(
-                "the file can't be imported while a program uses it without libsqlrep",
+                "the file can't be imported while a program has it locked or open for writing",
             ));
         }
-        let files = self.files.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let (_directory, draft) = files.draft()?;
-            io::Result::Ok((original.committed(&draft)?, original))
-        });
+        let read =
+            tokio::task::spawn_blocking(move || io::Result::Ok((original.committed()?, original)));
         let (file, original) =
             read.await
                 .map_err(unavailable)?
@@ -214,7 +243,7 @@ impl Importer {
                     io::ErrorKind::InvalidData => rejected(error),
                     _ => unavailable(error),
                 })?;
-        match self.contents.catalog().import(name, Box::new(file)).await {
+        let id = match self.contents.catalog().import(name, Box::new(file)).await {
             Err(DatabaseError::Change(CatalogError::Exists)) if is_taken => {
                 let expect = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
                     files.expect_removal(name);
@@ -230,7 +259,7 @@ impl Importer {
                 return Err(unavailable("the database was filled during the import"));
             }
             imported => imported.map_err(failure)?,
-        }
+        };
         let changed = || unavailable("the file has changed during its import");
         let catalog = self.contents.catalog();
         let check = move |_: &mut Placeholders, _: &sqlrep_core::Catalog, _: &str| {
@@ -242,12 +271,10 @@ impl Importer {
             .with_name(name, check)
             .await?
             .ok_or_else(changed)?;
-        if reservation(catalog, name).is_some() {
-            catalog.limit(name, 0).await.map_err(unavailable)?;
-        }
-        let adopt = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
+        (catalog.end_reservation(name, id).await).map_err(unavailable)?;
+        let adopt = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
             let is_unchanged = original.is_unchanged()?;
-            (is_unchanged.then(|| files.adopt(catalog, name, original))).transpose()
+            (is_unchanged.then(|| files.adopt(catalog, (name, id), original))).transpose()
         };
         let adopted = self.contents.with_name(name, adopt).await?;
         adopted.ok_or_else(changed)

@@ -9,7 +9,7 @@ use super::placeholders::Placeholders;
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
 use super::watcher::{self, WatchedMarker};
-use super::{Mount, first_request, reservations};
+use super::{Mount, first_request, kept, reservations};
 use crate::{ServerError, ServerOptions};
 use futures_util::future::OptionFuture;
 use sqlrep_node::{CacheMemory, Node, PageService, PageServiceOptions};
@@ -159,16 +159,19 @@ impl Mounts {
             self.markers.push(marker);
             let source = || node.named_mounts().map_err(|error| mount.error(error));
             if mount.is_directory() {
+                let path = files.marker_path().with_file_name("");
                 let contents =
                     Contents::new(node.admin(), Placeholders::new(files.clone()), problem);
-                let (imports, importer) = Imports::start(contents.clone(), files.clone());
+                let (imports, importer) = Imports::start(contents.clone(), path.clone());
+                let originals = kept::run(contents.clone(), path);
                 let reserver = reservations::run(contents.clone());
                 let directory = Directory::new(contents, imports, source()?, options);
                 self.tasks.spawn(async move {
                     reject_until_admitted(&listener, obstacle).await;
                     let serve = |stream| directory.clone().serve(stream);
                     let (names, times) = (directory.follow_catalog(), directory.follow_changes());
-                    tokio::join!(names, times, importer, reserver, accept(listener, serve));
+                    let connections = accept(listener, serve);
+                    tokio::join!(names, times, importer, reserver, originals, connections);
                 });
                 tracing::info!(path = %mount.path.display(), "mounted the directory");
                 continue;

@@ -22,8 +22,12 @@ mod files;
 #[cfg(unix)]
 mod first_request;
 #[cfg(unix)]
+mod freed;
+#[cfg(unix)]
 mod imports;
 mod inspect;
+#[cfg(unix)]
+mod kept;
 #[cfg(unix)]
 mod listener;
 mod move_in;
@@ -40,6 +44,8 @@ mod reads;
 mod reservations;
 #[cfg(target_os = "linux")]
 mod shared_memory;
+#[cfg(unix)]
+mod verdict;
 #[cfg(unix)]
 mod watcher;
 

@@ -3,16 +3,18 @@
 //! Invariant: the file and its log are only read and renamed. The node may lack permission to write
 //! to them, and a failed import must leave them as they were.
 
-use super::inspect::at;
+use super::inspect::{at, with_suffix};
+use super::kept;
 use super::move_in::sync_parent;
 use super::reads::{Version, version};
 use rusqlite::{Connection, ErrorCode};
 use rustix::fs::OFlags;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
+use sqlrep_core::DatabaseId;
 use sqlrep_file_format::header::MAGIC;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The suffixes of the files that SQLite keeps next to a database.
@@ -24,6 +26,9 @@ const LOGS: [(&str, &[u8]); 2] = [
     ("-wal", b"\x37\x7f\x06"),
 ];
 
+/// The private directory in which a log is applied to a copy of its database.
+const DRAFT: &str = ".sqlrep-import";
+
 /// The offset of the header's byte that is 2 in WAL mode.
 const READ_VERSION: u64 = 19;
 
@@ -33,14 +38,8 @@ pub(super) fn database_of(file: &str) -> &str {
     name.unwrap_or(file)
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
-}
-
 /// Returns `None` if there is no such file. The name of a side file can be too long to exist.
-fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
     match result.as_ref().map_err(io::Error::kind) {
         Err(ErrorKind::NotFound | ErrorKind::InvalidFilename) => Ok(None),
         _ => result.map(Some).map_err(at(path)),
@@ -75,17 +74,10 @@ pub(super) fn logs(path: &Path) -> io::Result<Vec<(&'static str, File)>> {
     Ok(logs)
 }
 
-/// Returns the path under which the file at `path` is kept after its import.
-fn kept_path(path: &Path) -> PathBuf {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    path.with_file_name(format!(".{name}.sqlrep-original"))
-}
-
-/// Deletes the file that the database at `path` was imported from.
-pub(super) fn remove_kept(path: &Path) -> io::Result<()> {
-    let kept = kept_path(path);
-    (SIDE_FILES.iter()).try_for_each(|suffix| remove_if_exists(&with_suffix(&kept, suffix)))?;
-    remove_if_exists(&kept)
+/// Deletes the copy that an import has left in `directory` because the node was killed.
+pub(super) fn remove_draft(directory: &Path) -> io::Result<()> {
+    let path = directory.join(DRAFT);
+    if_exists(&path, fs::remove_dir_all(&path)).map(drop)
 }
 
 pub(super) struct Original {
@@ -94,6 +86,9 @@ pub(super) struct Original {
     logs: Vec<(&'static str, File)>,
     /// The versions of the file and its logs when they were opened.
     pub(super) versions: Vec<Version>,
+    modified: i128,
+    /// Whether the file may be open for writing, because the library will disable its descriptor.
+    pub(super) allows_writers: bool,
 }
 
 impl Original {
@@ -102,25 +97,23 @@ impl Original {
         let Some(file) = open_if(path, MAGIC)? else {
             return Ok(None);
         };
-        let longest = with_suffix(&kept_path(path), SIDE_FILES[0]);
-        if fs::symlink_metadata(longest).is_err_and(|it| it.kind() == ErrorKind::InvalidFilename) {
-            return Err(io::Error::other("the name is too long for an import"));
-        }
         let logs = logs(path)?;
         let files = [&file].into_iter().chain(logs.iter().map(|(_, log)| log));
-        let versions = files.map(|file| file.metadata().map(version));
+        let metadata = files.map(File::metadata).collect::<io::Result<Vec<_>>>()?;
         Ok(Some(Self {
             path: path.to_owned(),
-            versions: versions.collect::<io::Result<_>>()?,
+            modified: kept::modified(&metadata[0]),
+            versions: metadata.into_iter().map(version).collect(),
+            allows_writers: false,
             file,
             logs,
         }))
     }
 
-    /// Returns whether a SQLite that bypasses the library has a lock on the file. In WAL mode, an
-    /// idle connection has one too. In the other modes, SQLite refuses to write to a renamed file.
+    /// Returns whether a program has a lock on the file, or is known to have it open for writing.
     pub(super) fn is_in_use(&self) -> io::Result<bool> {
-        Ok(fcntl_getlk(&self.file, &Flock::from(FlockType::WriteLock))?.is_some())
+        let is_locked = fcntl_getlk(&self.file, &Flock::from(FlockType::WriteLock))?.is_some();
+        Ok(is_locked || (!self.allows_writers && sqlrep_vfs::has_known_writer(&self.file)?))
     }
 
     pub(super) fn is_wal(&self) -> io::Result<bool> {
@@ -128,11 +121,17 @@ impl Original {
         Ok(self.file.read_at(&mut byte, READ_VERSION)? == 1 && byte == [2])
     }
 
-    /// Returns a file with exactly the committed transactions. It may be created at `draft`.
-    pub(super) fn committed(&self, draft: &Path) -> io::Result<File> {
+    /// Returns a file with exactly the committed transactions.
+    pub(super) fn committed(&self) -> io::Result<File> {
         if self.logs.is_empty() {
             return self.file.try_clone();
         }
+        let parent = self.path.with_file_name("");
+        remove_draft(&parent)?;
+        let mut builder = tempfile::Builder::new();
+        let private = builder.permissions(Permissions::from_mode(0o700));
+        let directory = private.prefix(DRAFT).rand_bytes(0).tempdir_in(parent)?;
+        let draft = &directory.path().join("new");
         io::copy(&mut &self.file, &mut File::create_new(draft)?)?;
         for (suffix, log) in &self.logs {
             io::copy(
@@ -159,13 +158,19 @@ impl Original {
         Ok(now.is_some_and(|now| now.versions == self.versions) && !self.is_in_use()?)
     }
 
-    /// Frees the name for a placeholder.
-    pub(super) fn set_aside(self) -> io::Result<()> {
-        let kept = kept_path(&self.path);
-        remove_kept(&self.path)?;
+    /// Frees the name for a placeholder, and [keeps](kept) the file as the original of `id`.
+    pub(super) fn set_aside(self, name: &str, id: DatabaseId) -> io::Result<()> {
+        let kept = (self.path).with_file_name(kept::name(name, id, self.modified));
+        let earlier = if_exists(&kept, fs::symlink_metadata(&kept))?;
+        if earlier.is_some_and(|file| kept::modified(&file) != self.modified) {
+            let why = "a changed file from an earlier import is in the way; move it away";
+            return Err(at(&kept)(io::Error::other(why)));
+        }
         for suffix in [""].into_iter().chain(SIDE_FILES) {
-            let from = with_suffix(&self.path, suffix);
-            if_exists(&from, fs::rename(&from, with_suffix(&kept, suffix)))?;
+            let (from, to) = (with_suffix(&self.path, suffix), with_suffix(&kept, suffix));
+            // A renaming does nothing if both names are links to one file.
+            remove_if_exists(&to)?;
+            if_exists(&from, fs::rename(&from, &to))?;
         }
         sync_parent(&kept)
     }

@@ -6,8 +6,9 @@
 
 use super::arrivals::Arrivals;
 use super::files::MountFiles;
+use super::freed::{Cause, FreedNames};
 use super::inspect::{at, file_type};
-use super::original::{self, Original, database_of, remove_if_exists};
+use super::original::{Original, database_of, remove_if_exists};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
@@ -15,16 +16,8 @@ use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::Instant;
-
-/// Time for which a file that takes the name of a database is imported without being opened.
-const FREED_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Time that another machine gets to import a file in place of a database that it has removed.
-const IMPORT_GRACE: Duration = Duration::from_secs(3);
 
 /// What the directory has under a database's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,18 +28,6 @@ pub(super) enum Found {
     /// The placeholder of another name.
     Copy,
     Other,
-}
-
-/// What an open must do about the file of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// Open the database, or create it if the flags allow that.
-    Open,
-    /// Open the database or create it, because the file was empty.
-    Create,
-    Import,
-    Wait(&'static str),
-    Refuse(&'static str),
 }
 
 /// Returns why a file can't stand for a database, if it can't.
@@ -63,8 +44,7 @@ pub(super) struct Placeholders {
     known: BTreeMap<String, DatabaseId>,
     /// Whether the placeholders that an earlier process has left are gone or known.
     has_scanned: bool,
-    /// When names lost their databases, and whether a program on this machine has caused that.
-    freed: BTreeMap<String, (Instant, bool)>,
+    pub(super) freed: FreedNames,
     pub(super) arrivals: Arrivals,
 }
 
@@ -72,7 +52,7 @@ impl Placeholders {
     pub(super) fn new(files: MountFiles) -> Self {
         Self {
             arrivals: Arrivals::new(files.marker_path().with_file_name("")),
-            freed: BTreeMap::new(),
+            freed: FreedNames::default(),
             files,
             known: BTreeMap::new(),
             has_scanned: false,
@@ -97,7 +77,12 @@ impl Placeholders {
         if bytes == 0 {
             return Ok(Found::Empty);
         }
-        Ok(match fs::read(&path).map_err(at(&path))? {
+        let contents = match fs::read(&path) {
+            // The node can read the placeholders that it has written.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Found::Other),
+            read => read.map_err(at(&path))?,
+        };
+        Ok(match contents {
             contents if contents == placeholder(name).as_bytes() => Found::Placeholder,
             contents if contents.starts_with(PLACEHOLDER_PREFIX.as_bytes()) => Found::Copy,
             _ => Found::Other,
@@ -105,60 +90,14 @@ impl Placeholders {
     }
 
     /// Returns the database whose placeholder this process last saw under `name`.
-    fn known(&self, name: &str) -> Option<DatabaseId> {
+    pub(super) fn known(&self, name: &str) -> Option<DatabaseId> {
         self.known.get(name).copied()
-    }
-
-    /// Brings the files of one name up to date, and decides whether they lead to its database.
-    pub(super) fn check(&mut self, catalog: &Catalog, name: &str) -> io::Result<Verdict> {
-        let (found, id) = (self.find(name)?, catalog.find(name).map(|it| it.binding.id));
-        let was_there = id.is_some() && self.known(name) == id;
-        let is_foreign = id.is_none() && self.has_scanned && self.known(name).is_none();
-        if found == Found::Copy || (found == Found::Placeholder && is_foreign) {
-            return Ok(Verdict::Refuse(
-                "the file is a copied or changed placeholder, and no database; remove it, and use \
-                 `sqlrep db fork`, `sqlrep db undelete`, VACUUM INTO or SQLite's backup API",
-            ));
-        }
-        self.follow_name(catalog, name)?;
-        Ok(match found {
-            _ if self.arrivals.has_unfinished_side_file(name) => Verdict::Wait(
-                "a program has the file's -wal, -shm or -journal open without libsqlrep",
-            ),
-            Found::Other => Verdict::Import,
-            Found::Nothing | Found::Empty if was_there => Verdict::Refuse(
-                "the file was deleted or emptied, but its database still has its data; restart the \
-                 node to get the file back, or run `sqlrep db delete` to discard the data",
-            ),
-            _ if !original::logs(&self.path(name))?.is_empty() => Verdict::Refuse(
-                "a -wal or -journal file has come without its database, or after its import, so \
-                 the cluster lacks its changes; delete the database and copy it again",
-            ),
-            Found::Empty => Verdict::Create,
-            _ => Verdict::Open,
-        })
-    }
-
-    /// Returns whether `name` stands for a database or recently did. Any other SQLite file may be
-    /// one that a program is about to read, such as a backup, so only an open imports it.
-    pub(super) fn is_expected(&self, catalog: &Catalog, name: &str) -> bool {
-        unsuitable(name).is_none()
-            && (catalog.find(name).is_some()
-                || self.freed.contains_key(name)
-                || catalog.deleted().any(|row| row.name == name))
-            && !Marker::guard_path(&self.path(name)).exists()
-    }
-
-    /// Returns whether another machine may be about to import a file under `name`.
-    pub(super) fn may_be_imported_elsewhere(&self, name: &str) -> bool {
-        let freed = self.freed.get(name);
-        freed.is_some_and(|(at, is_own)| !is_own && at.elapsed() < IMPORT_GRACE)
     }
 
     /// Follows a deletion or renaming by a program on this machine.
     pub(super) fn free(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
         self.follow_name(catalog, name)?;
-        self.freed.insert(name.to_owned(), (Instant::now(), true));
+        self.freed.insert(name, Cause::ThisMachine);
         Ok(())
     }
 
@@ -171,12 +110,12 @@ impl Placeholders {
     pub(super) fn adopt(
         &mut self,
         catalog: &Catalog,
-        name: &str,
+        (name, id): (&str, DatabaseId),
         original: Original,
     ) -> io::Result<()> {
         let is_wal = original.is_wal()?;
         self.forget(name)?;
-        original.set_aside()?;
+        original.set_aside(name, id)?;
         self.follow_name(catalog, name)?;
         if is_wal {
             self.set_wal_mode(name)?;
@@ -217,19 +156,13 @@ impl Placeholders {
     pub(super) fn claim(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
         self.follow_name(catalog, name)?;
         if catalog.find(name).is_some()
-            && self.find(name)? == Found::Empty
             && self.known(name).is_none()
+            && self.find(name)? == Found::Empty
         {
             remove_if_exists(&self.path(name))?;
+            self.follow_name(catalog, name)?;
         }
-        self.follow_name(catalog, name)
-    }
-
-    /// Returns whether a user other than `uid` is still writing a new file. The library sees only
-    /// the processes of its own user.
-    pub(super) fn is_written_by_other(&self, name: &str, uid: u32) -> bool {
-        self.arrivals.is_unfinished(name)
-            && fs::symlink_metadata(self.path(name)).is_ok_and(|file| file.uid() != uid)
+        Ok(())
     }
 
     /// Renews the modification time of a placeholder. A write would damage a file that a program
@@ -289,9 +222,8 @@ impl Placeholders {
     /// Forgets the database that had `name`, so that the next one doesn't inherit its WAL mode.
     fn forget(&mut self, name: &str) -> io::Result<()> {
         if self.known.remove(name).is_some() {
-            self.freed.insert(name.to_owned(), (Instant::now(), false));
+            self.freed.insert(name, Cause::Unknown);
             self.arrivals.note(name);
-            original::remove_kept(&self.path(name))?;
         }
         remove_if_exists(&self.wal_mode_path(name))
     }
@@ -311,7 +243,7 @@ impl Placeholders {
 
     /// Brings all files up to date, and returns the first failure.
     pub(super) fn follow(&mut self, catalog: &Catalog) -> io::Result<()> {
-        self.freed.retain(|_, (at, _)| at.elapsed() < FREED_MAX);
+        self.freed.expire();
         let mut names = match self.has_scanned {
             true => Vec::new(),
             false => self.arrivals.list()?,
@@ -333,5 +265,33 @@ impl Placeholders {
         names.iter().for_each(|name| self.arrivals.note(name));
         self.has_scanned |= errors.is_empty();
         errors.into_iter().next().map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+    use crate::Mount;
+    use rustix::process::{Uid, geteuid};
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn an_unreadable_file_does_not_stop_the_scan() {
+        let unprivileged = || {
+            if geteuid().is_root() {
+                rustix::thread::set_thread_uid(Uid::from_raw(65534)).unwrap();
+            }
+            let directory = tempfile::tempdir_in("/tmp").unwrap();
+            let path = directory.path().join("secret");
+            fs::write(&path, "text").unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o200)).unwrap();
+            let files = MountFiles::of(&Mount::of_directory(directory.path())).unwrap();
+            let mut files = Placeholders::new(files);
+            files.follow(&Catalog::default()).unwrap();
+            (files.has_scanned(), files.find("secret").unwrap())
+        };
+        let scanned = std::thread::scope(|scope| scope.spawn(unprivileged).join());
+        assert_eq!(scanned.unwrap(), (true, Found::Other));
     }
 }

@@ -445,6 +445,7 @@ fn a_file_that_was_changed_without_the_library_is_never_opened() {
         fs::read(path("overwritten")).unwrap(),
         fs::read(&local).unwrap()
     );
+    assert_eq!(fs::read(path("new")).unwrap(), b"text");
     // The file is moved away only after its database has been created.
     db(&cluster, 0, &["create", "new"]);
     assert_eq!(

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OpenFlags};
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Creates a database without the library.
@@ -38,6 +38,14 @@ fn wait_for_problem(cluster: &Cluster, text: Option<&str>) {
         let is_expected = text.map_or(!problems.contains("mount_lost"), |it| problems.contains(it));
         is_expected.then_some(())
     });
+}
+
+/// Returns the files that the node keeps of the imports under `name`.
+fn originals(directory: &Path, name: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(directory).unwrap().map(|it| it.unwrap());
+    let is_original = |it: &str| it.starts_with(&format!(".{name}.")) && it.ends_with("-original");
+    let files = files.filter(|it| is_original(it.file_name().to_str().unwrap()));
+    files.map(|it| it.path()).collect()
 }
 
 #[test]
@@ -77,7 +85,7 @@ fn the_first_open_imports_a_file_for_every_node() {
             format!("{name}!")
         );
     }
-    let kept = own.join(".large.sqlrep-original");
+    let kept = originals(&own, "large").remove(0);
     assert!(fs::read(&kept).unwrap() == original);
     assert!(shell(&other, "rm large"));
     wait_for_files(&own, &["other-format", "read-only", "wal"]);
@@ -164,6 +172,9 @@ fn a_file_fills_an_empty_database_and_never_replaces_other_data() {
     // The same file again, as after an import with an unknown outcome.
     fs::copy(&local, &path).unwrap();
     application.open(&path).run("UPDATE t SET v = 'newer'");
+    until("one original is left", || {
+        (originals(&directory, "a").len() == 1).then_some(())
+    });
 
     fs::copy(&local, &path).unwrap();
     wait_for_problem(&cluster, Some("another database of this name"));
@@ -206,6 +217,69 @@ fn a_file_stays_while_it_is_incomplete_or_in_use() {
         until("the file is imported", || (!is_refused(name)).then_some(()));
         assert_eq!(application.open(directory.join(name)).run(READ), "complete");
     }
+}
+
+/// In this journal mode, SQLite doesn't notice that its file has been renamed.
+#[test]
+fn the_node_finds_a_writer_that_the_library_does_not() {
+    let (mut cluster, application) = (start(1), Application::python());
+    shorten_wait(&mut cluster);
+    let directory = directory(&cluster, 0);
+    let outside = |name| directory.with_extension(name);
+    let writers = ["linked", "moved"]
+        .map(|name| create(&outside(name), "PRAGMA journal_mode = MEMORY", "early"));
+    fs::hard_link(outside("linked"), directory.join("linked")).unwrap();
+    let is_linked_open = application.try_open(directory.join("linked")).is_ok();
+
+    drop(application.open(directory.join("moved")));
+    assert!(shell(&directory, "rm moved"));
+    fs::rename(outside("moved"), directory.join("moved")).unwrap();
+    let is_moved_imported = until("the node has looked at the file", || {
+        let is_imported = !originals(&directory, "moved").is_empty();
+        let problems = cluster.nodes[0].get("/v1/problems")?.1;
+        (is_imported || problems.contains("open for writing")).then_some(is_imported)
+    });
+    assert_eq!([is_linked_open, is_moved_imported], [false; 2]);
+
+    for writer in writers {
+        writer.execute_batch("UPDATE t SET v = 'late'").unwrap();
+    }
+    wait_for_problem(&cluster, None);
+    assert_eq!(originals(&directory, "moved").len(), 1);
+    for name in ["linked", "moved"] {
+        let database = until(name, || application.try_open(directory.join(name)).ok());
+        assert_eq!(database.run(READ), "late");
+    }
+}
+
+#[test]
+fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
+    let (mut cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let [early, late, unchanged] = ["early", "late", "unchanged"].map(|name| {
+        drop(create(&directory.join(name), "", "imported"));
+        drop(application.open(directory.join(name)));
+        originals(&directory, name).remove(0)
+    });
+    let change = |path: &Path| {
+        let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix");
+        sqlite.unwrap().execute("DELETE FROM t", []).unwrap()
+    };
+    change(&early);
+    assert!(shell(&directory, "rm early unchanged && mv late renamed"));
+    until("the unchanged original is deleted", || {
+        (!unchanged.exists()).then_some(())
+    });
+    assert_eq!([early.exists(), late.exists()], [true; 2]);
+    wait_for_problem(&cluster, Some(".early."));
+
+    cluster.nodes[0].kill();
+    change(&late);
+    fs::remove_file(early).unwrap();
+    spawn(&mut cluster, 0);
+    wait_for_problem(&cluster, Some("renamed"));
+    fs::remove_file(late).unwrap();
+    wait_for_problem(&cluster, None);
 }
 
 #[test]
@@ -275,7 +349,16 @@ fn each_file_that_does_not_lead_to_its_database_is_reported() {
     }
     wait_for_problem(&cluster, Some("first"));
     wait_for_problem(&cluster, Some("second"));
-    let limit = r#"{"max_db_size": 7}"#;
-    let reserved = cluster.nodes[0].send("/v1/namespaces/first/config", limit);
-    assert_eq!(reserved.unwrap().status, 400);
+}
+
+#[test]
+fn a_client_can_not_choose_the_limit_that_marks_a_reservation() {
+    let cluster = start(1);
+    db(&cluster, 0, &["create", "a"]);
+    let statuses = ["a/config", "b/create", "a/fork/c"].map(|route| {
+        let path = format!("/v1/namespaces/{route}");
+        let response = cluster.nodes[0].send(&path, r#"{"max_db_size": 7}"#);
+        response.unwrap().status
+    });
+    assert_eq!(statuses, [400; 3]);
 }
