@@ -36,11 +36,14 @@ pub(crate) fn move_in(
     if !found.is_file() {
         return Err("it isn't a regular file; for a link, specify the link's target".into());
     }
+    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
+    let (file, mut start) = (File::open(path)?, [0; MAGIC.len()]);
+    if sqlrep_vfs::has_known_writer(&file)? {
+        return Err("it is open for writing; stop the programs that use it".into());
+    }
     if found.len() == 0 {
         return Ok(fs::remove_file(path)?);
     }
-    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
-    let (file, mut start) = (File::open(path)?, [0; MAGIC.len()]);
     if file.read_at(&mut start, 0)? < start.len() || start != MAGIC {
         return Err("it isn't a SQLite database; specify another path for the application".into());
     }
@@ -52,9 +55,6 @@ pub(crate) fn move_in(
     if !is_empty(pages, &state)? {
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());
-    }
-    if sqlrep_vfs::has_known_writer(&file)? {
-        return Err("it is open for writing; stop the programs that use it".into());
     }
     let sqlite = lock(path)?;
     copy(&sqlite, &file, pages, welcome)?;

@@ -290,10 +290,12 @@ fn a_read_only_mount_rejects_writes() {
 fn a_database_does_not_move_in_while_an_idle_program_can_write_to_it() {
     let cluster = Mounted::start(&[]);
     let application = open(&path_on(&cluster, 0)).unwrap();
-    let schema = "PRAGMA journal_mode = MEMORY; CREATE TABLE t (x)";
-    application.execute_batch(schema).unwrap();
-    let in_use = run_under_mount(&cluster, 0, "true");
-    assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
+    // The file is still empty at first.
+    for sql in ["PRAGMA journal_mode = MEMORY", "CREATE TABLE t (x)"] {
+        application.execute_batch(sql).unwrap();
+        let in_use = run_under_mount(&cluster, 0, "true");
+        assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
+    }
 }
 
 #[test]
