@@ -27,6 +27,8 @@ const BANNED: [(&str, &[&str], &str); 5] = [
             // The dynamic linker loads an extension by path.
             "crates/node/src/extensions/stage.rs",
             "crates/vfs/src/loadable.rs",
+            // The file is an application's.
+            "crates/vfs/src/file_lease.rs",
             "crates/vfs/examples/",
             "xtask/",
         ],

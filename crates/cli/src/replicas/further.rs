@@ -10,7 +10,7 @@ use sqlrep_backup::databases::{
 };
 use sqlrep_backup::{BackupError, Destination, Goal, Plan, Store};
 use sqlrep_env::Env;
-use sqlrep_service::catalog::DEFAULT_DATABASE;
+use sqlrep_service::catalog::{DEFAULT_DATABASE, RESERVED};
 use std::sync::Arc;
 
 /// The backup of one database.
@@ -56,6 +56,11 @@ impl Selected {
     /// Plans a restore. Returns `None` if the database is empty.
     pub(super) async fn plan(&self, goal: Goal) -> Result<Option<Plan>, BackupError> {
         match &self.listed {
+            Some(listed) if listed.bytes_max == RESERVED && listed.upload.is_none() => {
+                let what = "at that time, the name was only reserved for an import; select the \
+                            deleted database with an earlier --timestamp";
+                Err(BackupError::Unknown { what: what.into() })
+            }
             Some(listed) => Ok(listed.plan(&*self.root, goal).await?.map(|(_, plan)| plan)),
             None => Plan::find(&self.store, goal).await.map(Some),
         }

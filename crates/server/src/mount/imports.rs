@@ -14,7 +14,7 @@ use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use sqlrep_service::FileError;
-use sqlrep_service::catalog::DatabaseError;
+use sqlrep_service::catalog::{DatabaseError, RESERVED};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -31,6 +31,9 @@ const QUEUE_MAX: usize = 64;
 /// The first and the longest pause after a temporary failure. An attempt may copy the whole file.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The difference that is allowed for between a file's times and another machine's clock.
+const CLOCK_ERROR_MS: i128 = 250;
 
 const NOT_SQLITE: &str = "the file isn't a SQLite database, or it is encrypted";
 
@@ -79,8 +82,8 @@ impl Imports {
 /// A failed import, which is remembered because each attempt reads the whole file.
 struct Refusal {
     versions: Vec<Version>,
-    /// The database that had the name.
-    database: Option<DatabaseId>,
+    /// The database that had the name, and its size limit.
+    database: Option<(DatabaseId, u64)>,
     failure: Failure,
 }
 
@@ -184,8 +187,19 @@ impl Importer {
         match self.refusal(name, &original) {
             // The deletion of a database must not bring back an old file that was in its way.
             Some(refusal) => Err(refusal.failure.clone()),
+            None if self.is_older_than_deletion(name, &original) => Err(rejected(
+                "the file is older than the deletion of its database; move it away, or open it to \
+                 import it",
+            )),
             None => self.import(name, original).await,
         }
+    }
+
+    fn is_older_than_deletion(&self, name: &str, original: &Original) -> bool {
+        let catalog = self.contents.catalog().watch().borrow().clone();
+        let rows = (catalog.deleted()).filter(|row| row.name == name && row.bytes_max != RESERVED);
+        let deleted_ms = rows.filter_map(|row| row.deleted_ms).max();
+        deleted_ms.is_some_and(|ms| original.changed_ms() + CLOCK_ERROR_MS < i128::from(ms))
     }
 
     async fn open(&self, name: &str) -> Result<Option<Original>, Failure> {
@@ -200,7 +214,8 @@ impl Importer {
     }
 
     async fn import(&mut self, name: &str, original: Original) -> Result<(), Failure> {
-        let database = self.contents.catalog().describe_here(name).map(|it| it.id);
+        let database = self.contents.catalog().describe_here(name);
+        let database = database.map(|it| (it.id, it.bytes_max));
         if let Some(refusal) = self.refusal(name, &original)
             && refusal.database == database
         {

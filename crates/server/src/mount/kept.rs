@@ -1,13 +1,14 @@
 //! The originals of imported files, which are kept until their databases are deleted.
 //!
-//! Invariant: an original that has changed since its import is reported, and never deleted. The
-//! node can't always tell that a program still has the file open, and the cluster lacks what that
-//! program writes. The name of the file has all that this check needs, so it survives a restart.
+//! Invariant: an original whose contents the cluster may never have had is reported, and never
+//! deleted. A program that the node didn't notice may have written to it, or the cluster may have
+//! been restored to an earlier time. The file's name has all that this check needs.
 
 use super::contents::Contents;
 use super::inspect::{at, with_suffix};
 use super::original::{SIDE_FILES, if_exists, remove_if_exists};
 use sqlrep_core::{Catalog, DatabaseId};
+use sqlrep_service::catalog::RESERVED;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -16,6 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 const SUFFIX: &str = ".sqlrep-original";
@@ -83,52 +85,90 @@ fn remove(path: &Path) -> io::Result<()> {
     remove_if_exists(path)
 }
 
-/// Deletes the originals that are no longer needed, and returns the problem of each other file.
-/// `known` has the databases that were in an earlier catalog. Any other unknown one may belong to a
-/// lost cluster, of which the original is all that is left.
-fn check(
-    directory: &Path,
-    catalog: &Catalog,
-    known: &mut BTreeSet<DatabaseId>,
-) -> io::Result<BTreeMap<String, String>> {
-    let (mut problems, mut live) = (BTreeMap::new(), BTreeSet::new());
-    for kept in list(directory)? {
-        let row = catalog.get(kept.id);
+enum Fate {
+    Keep,
+    Delete,
+    Report(String),
+}
+
+/// Decides the fate of each original, from the newest to the oldest.
+struct Judge {
+    catalog: Catalog,
+    /// The databases that the cluster has had. Those that the catalog lacks have been purged.
+    known: BTreeSet<DatabaseId>,
+    /// The databases whose newest original has been seen.
+    live: BTreeSet<DatabaseId>,
+}
+
+impl Judge {
+    fn fate(&mut self, kept: &Kept) -> Fate {
+        let row = self.catalog.get(kept.id);
         if kept.is_changed {
             let database = row.map_or("its database".into(), |row| format!("{:?}", row.name));
-            let problem = format!(
+            return Fate::Report(format!(
                 "the file has been written to after its import, and {database} lacks those \
                  changes; stop the program that has it open, and move the file away"
-            );
-            problems.insert(kept.name, problem);
-            continue;
+            ));
         }
-        let is_needed = match row {
-            Some(row) => row.deleted_ms.is_none() && live.insert(kept.id),
-            None => !known.contains(&kept.id),
-        };
-        if !is_needed && let Err(error) = remove(&directory.join(&kept.name)) {
-            problems.insert(kept.name, format!("failed to delete it: {error}"));
+        match row.filter(|row| row.bytes_max != RESERVED) {
+            Some(row) if row.deleted_ms.is_none() && self.live.insert(kept.id) => Fate::Keep,
+            Some(_) => Fate::Delete,
+            None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
+            None => Fate::Report(
+                "the file was imported, but the cluster has been restored to an earlier time, or \
+                 has purged the database; delete the file, or import it again by renaming it and \
+                 any -wal or -journal file"
+                    .into(),
+            ),
         }
     }
-    *known = live;
-    Ok(problems)
+}
+
+/// Deletes the originals that are no longer needed, and returns the problems of the others.
+async fn check(
+    contents: &Arc<Contents>,
+    directory: PathBuf,
+    known: &mut BTreeSet<DatabaseId>,
+) -> io::Result<BTreeMap<String, String>> {
+    let listed = directory.clone();
+    let all = spawn_blocking(move || list(&listed)).await??;
+    // This catalog is newer than the import of each listed file.
+    let current = contents.with_files(|files, catalog| {
+        let is_current = files.has_scanned();
+        Ok(is_current.then(|| (catalog.clone(), std::mem::take(&mut files.imported))))
+    });
+    let Some((catalog, imported)) = current.await? else {
+        return Ok(BTreeMap::new());
+    };
+    let mut judge = Judge {
+        catalog,
+        known: known.union(&imported).copied().collect(),
+        live: BTreeSet::new(),
+    };
+    let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
+    *known = judge.live.union(&imported).copied().collect();
+    let carry_out = move |(fate, name): (Fate, String)| match fate {
+        Fate::Keep => None,
+        Fate::Delete => {
+            let error = remove(&directory.join(&name)).err()?;
+            Some((name, format!("failed to delete it: {error}")))
+        }
+        Fate::Report(problem) => Some((name, problem)),
+    };
+    Ok(spawn_blocking(|| fates.into_iter().filter_map(carry_out).collect()).await?)
 }
 
 /// Checks the originals in `directory` regularly. Never returns.
 pub(super) async fn run(contents: Arc<Contents>, directory: PathBuf) {
     let (mut known, mut reported) = (BTreeSet::new(), BTreeMap::new());
     loop {
-        let (start, directory, mut ids) = (Instant::now(), directory.clone(), known.clone());
-        let catalog = contents.catalog().watch().borrow().clone();
-        let check = move || check(&directory, &catalog, &mut ids).map(|found| (found, ids));
-        let checked = async { tokio::task::spawn_blocking(check).await? };
-        match checked.await {
-            Ok((problems, ids)) => {
+        let start = Instant::now();
+        match check(&contents, directory.clone(), &mut known).await {
+            Ok(problems) => {
                 for name in reported.keys().chain(problems.keys()) {
                     contents.report(name, problems.get(name).cloned());
                 }
-                (reported, known) = (problems, ids);
+                reported = problems;
             }
             Err(error) => tracing::warn!(%error, "failed to check the originals of imported files"),
         }
@@ -154,21 +194,5 @@ mod tests {
             Some((id, before_1970))
         );
         assert_eq!(parse(".a.db.sqlrep-original"), None);
-    }
-
-    #[test]
-    fn the_original_of_an_unknown_database_stays_unless_that_has_been_purged() {
-        let directory = tempfile::tempdir().unwrap();
-        let paths = [1, 2].map(|id| {
-            let file = tempfile::NamedTempFile::new_in(directory.path()).unwrap();
-            let modified = modified(&file.as_file().metadata().unwrap());
-            let path = directory.path().join(name("a", DatabaseId(id), modified));
-            file.persist(&path).unwrap();
-            path
-        });
-        let mut known = BTreeSet::from([DatabaseId(2)]);
-        let problems = check(directory.path(), &Catalog::default(), &mut known).unwrap();
-        assert_eq!(problems, BTreeMap::new());
-        assert_eq!(paths.map(|path| path.exists()), [true, false]);
     }
 }

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
@@ -44,6 +44,8 @@ pub(super) struct Placeholders {
     known: BTreeMap<String, DatabaseId>,
     /// Whether the placeholders that an earlier process has left are gone or known.
     has_scanned: bool,
+    /// The databases that were imported since the [originals](super::kept) were last checked.
+    pub(super) imported: BTreeSet<DatabaseId>,
     pub(super) freed: FreedNames,
     pub(super) arrivals: Arrivals,
 }
@@ -52,6 +54,7 @@ impl Placeholders {
     pub(super) fn new(files: MountFiles) -> Self {
         Self {
             arrivals: Arrivals::new(files.marker_path().with_file_name("")),
+            imported: BTreeSet::new(),
             freed: FreedNames::default(),
             files,
             known: BTreeMap::new(),
@@ -115,6 +118,7 @@ impl Placeholders {
     ) -> io::Result<()> {
         let is_wal = original.is_wal()?;
         self.forget(name)?;
+        self.imported.insert(id);
         original.set_aside(name, id)?;
         self.follow_name(catalog, name)?;
         if is_wal {

@@ -4,6 +4,7 @@ use super::application::Application;
 use super::directory::{READ, directory, shell, spawn, start, wait_for_files};
 use super::named::db;
 use crate::cluster::Cluster;
+use crate::command::sqlrep;
 use crate::waiting::{now, until};
 use rusqlite::ffi::SQLITE_CANTOPEN;
 use rusqlite::{Connection, OpenFlags};
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Creates a database without the library.
-fn create(path: &Path, setup: &str, value: &str) -> Connection {
+pub(super) fn create(path: &Path, setup: &str, value: &str) -> Connection {
     let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix").unwrap();
     let sql = format!("{setup}; CREATE TABLE t AS SELECT '{value}' v");
     sqlite.execute_batch(&sql).unwrap();
@@ -22,7 +23,7 @@ fn create(path: &Path, setup: &str, value: &str) -> Connection {
 }
 
 /// Makes an open fail soon if the node asks for another attempt.
-fn shorten_wait(cluster: &mut Cluster) {
+pub(super) fn shorten_wait(cluster: &mut Cluster) {
     let path = directory(cluster, 0).join(".sqlrep-directory");
     cluster.nodes[0].kill();
     let mut marker = sqlrep_pages_wire::Marker::parse(&fs::read(&path).unwrap()).unwrap();
@@ -32,7 +33,7 @@ fn shorten_wait(cluster: &mut Cluster) {
     cluster.wait_until_ready();
 }
 
-fn wait_for_problem(cluster: &Cluster, text: Option<&str>) {
+pub(super) fn wait_for_problem(cluster: &Cluster, text: Option<&str>) {
     until("the node has the expected problem", || {
         let problems = cluster.nodes[0].get("/v1/problems")?.1;
         let is_expected = text.map_or(!problems.contains("mount_lost"), |it| problems.contains(it));
@@ -41,7 +42,7 @@ fn wait_for_problem(cluster: &Cluster, text: Option<&str>) {
 }
 
 /// Returns the files that the node keeps of the imports under `name`.
-fn originals(directory: &Path, name: &str) -> Vec<PathBuf> {
+pub(super) fn originals(directory: &Path, name: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(directory).unwrap().map(|it| it.unwrap());
     let is_original = |it: &str| it.starts_with(&format!(".{name}.")) && it.ends_with("-original");
     let files = files.filter(|it| is_original(it.file_name().to_str().unwrap()));
@@ -186,6 +187,48 @@ fn a_file_fills_an_empty_database_and_never_replaces_other_data() {
 }
 
 #[test]
+fn a_file_that_is_too_large_is_imported_once_the_limit_allows_that() {
+    let (cluster, application) = (start(1), Application::python());
+    let path = directory(&cluster, 0).join("a");
+    drop(create(
+        &path,
+        "CREATE TABLE u AS SELECT zeroblob(99999)",
+        "large",
+    ));
+    db(&cluster, 0, &["create", "a", "--max-size=20000"]);
+    assert_eq!(application.try_open(&path).err(), Some(SQLITE_CANTOPEN));
+    db(&cluster, 0, &["limit", "a", "0"]);
+    assert_eq!(application.open(&path).run(READ), "large");
+}
+
+#[test]
+fn the_backup_of_a_reservation_is_not_restored_as_an_empty_database() {
+    let destination = tempfile::tempdir().unwrap();
+    let place = destination.path().to_str().unwrap();
+    let backup = format!("--backup={place}");
+    let mut cluster = Cluster::with_flags(1, &["--mode=page", "--databases", &backup]);
+    spawn(&mut cluster, 0);
+    cluster.wait_until_ready();
+    let directory = directory(&cluster, 0);
+    db(&cluster, 0, &["create", "a"]);
+    wait_for_files(&directory, &["a"]);
+    assert!(shell(&directory, "rm a && echo text > a"));
+    until(
+        "the backup has the deleted database and the reservation",
+        || {
+            let listed = sqlrep(&["backups", "--list-databases", "--json", place], "");
+            (listed.out.matches("\"name\"").count() == 2).then_some(())
+        },
+    );
+    let to = directory.with_extension("restored");
+    let run = sqlrep(
+        &["restore", "--database=a", "-o", to.to_str().unwrap(), place],
+        "",
+    );
+    assert!(run.err.contains("reserved") && !to.exists(), "{run:?}");
+}
+
+#[test]
 fn a_file_stays_while_it_is_incomplete_or_in_use() {
     let (mut cluster, application) = (start(1), Application::python());
     shorten_wait(&mut cluster);
@@ -250,36 +293,6 @@ fn the_node_finds_a_writer_that_the_library_does_not() {
         let database = until(name, || application.try_open(directory.join(name)).ok());
         assert_eq!(database.run(READ), "late");
     }
-}
-
-#[test]
-fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
-    let (mut cluster, application) = (start(1), Application::python());
-    let directory = directory(&cluster, 0);
-    let [early, late, unchanged] = ["early", "late", "unchanged"].map(|name| {
-        drop(create(&directory.join(name), "", "imported"));
-        drop(application.open(directory.join(name)));
-        originals(&directory, name).remove(0)
-    });
-    let change = |path: &Path| {
-        let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix");
-        sqlite.unwrap().execute("DELETE FROM t", []).unwrap()
-    };
-    change(&early);
-    assert!(shell(&directory, "rm early unchanged && mv late renamed"));
-    until("the unchanged original is deleted", || {
-        (!unchanged.exists()).then_some(())
-    });
-    assert_eq!([early.exists(), late.exists()], [true; 2]);
-    wait_for_problem(&cluster, Some(".early."));
-
-    cluster.nodes[0].kill();
-    change(&late);
-    fs::remove_file(early).unwrap();
-    spawn(&mut cluster, 0);
-    wait_for_problem(&cluster, Some("renamed"));
-    fs::remove_file(late).unwrap();
-    wait_for_problem(&cluster, None);
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod limits;
 mod markers;
 mod mounted;
 mod named;
+mod originals;
 mod replacement;
 #[path = "../../../../crates/extension/tests/extension/semantics.rs"]
 mod semantics;

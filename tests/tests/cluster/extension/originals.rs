@@ -1,0 +1,119 @@
+//! `--mount-dir`: the files that stay behind after an import.
+
+use super::application::Application;
+use super::directory::{READ, directory, shell, spawn, start};
+use super::imports::{create, originals, wait_for_problem};
+use super::named::db;
+use crate::waiting::{now, until};
+use rusqlite::{Connection, OpenFlags};
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+#[test]
+fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
+    let (mut cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let [early, late, unchanged] = ["early", "late", "unchanged"].map(|name| {
+        drop(create(&directory.join(name), "", "imported"));
+        drop(application.open(directory.join(name)));
+        originals(&directory, name).remove(0)
+    });
+    let change = |path: &Path| {
+        let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix");
+        sqlite.unwrap().execute("DELETE FROM t", []).unwrap()
+    };
+    change(&early);
+    assert!(shell(&directory, "rm early unchanged && mv late renamed"));
+    until("the unchanged original is deleted", || {
+        (!unchanged.exists()).then_some(())
+    });
+    assert_eq!([early.exists(), late.exists()], [true; 2]);
+    wait_for_problem(&cluster, Some(".early."));
+
+    cluster.nodes[0].kill();
+    change(&late);
+    fs::remove_file(early).unwrap();
+    spawn(&mut cluster, 0);
+    wait_for_problem(&cluster, Some("renamed"));
+    fs::remove_file(late).unwrap();
+    wait_for_problem(&cluster, None);
+}
+
+#[test]
+fn an_original_is_deleted_after_an_immediate_purge() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    drop(create(&directory.join("a"), "", "imported"));
+    drop(application.open(directory.join("a")));
+    for command in ["delete", "purge"] {
+        db(&cluster, 0, &[command, "a"]);
+    }
+    until("the original is deleted", || {
+        originals(&directory, "a").is_empty().then_some(())
+    });
+}
+
+#[test]
+fn an_original_is_reported_and_kept_if_the_cluster_returns_to_a_time_before_its_import() {
+    let (mut cluster, application) = (start(1), Application::python());
+    let (directory, data) = (directory(&cluster, 0), cluster.nodes[0].directory.clone());
+    drop(application.open(directory.join("reserved")));
+    assert!(shell(&directory, "rm reserved && echo text > reserved"));
+    wait_for_problem(&cluster, Some("reserved"));
+    until("the name is reserved", || {
+        let (status, _) = cluster.nodes[0].get("/v1/namespaces/reserved")?;
+        (status == 200).then_some(())
+    });
+    cluster.nodes[0].kill();
+    assert!(shell(&data, r#"cp -a "$PWD" "$PWD.earlier""#));
+    fs::remove_file(directory.join("reserved")).unwrap();
+    let names = ["reserved", "unknown"];
+    for name in names {
+        drop(create(&directory.join(name), "", "last copy"));
+    }
+    spawn(&mut cluster, 0);
+    for name in names {
+        drop(application.open(directory.join(name)));
+    }
+    cluster.nodes[0].kill();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(data.with_added_extension("earlier"), &data).unwrap();
+    spawn(&mut cluster, 0);
+    cluster.wait_until_ready();
+
+    db(&cluster, 0, &["delete", "reserved"]);
+    for name in names {
+        wait_for_problem(&cluster, Some(&format!(".{name}.")));
+    }
+    for name in names {
+        until("the placeholder is gone", || {
+            (!directory.join(name).exists()).then_some(())
+        });
+        fs::rename(&originals(&directory, name)[0], directory.join(name)).unwrap();
+        let database = application.open(directory.join(name));
+        assert_eq!(database.run(READ), "last copy");
+    }
+    wait_for_problem(&cluster, None);
+}
+
+/// A node that is killed at the end of an import leaves such a file.
+#[test]
+fn a_file_from_before_the_deletion_of_its_database_does_not_bring_that_back() {
+    let (mut cluster, application) = (start(3), Application::python());
+    let [own, other] = [0, 1].map(|node| directory(&cluster, node));
+    cluster.nodes[0].kill();
+    drop(create(&own.join("a"), "", "deleted"));
+    let later = now().after(Duration::from_millis(500));
+    application.open(other.join("a")).run("CREATE TABLE t (v)");
+    until("the file is older", || (now() >= later).then_some(()));
+    assert!(shell(&other, "rm a"));
+    spawn(&mut cluster, 0);
+    let is_imported = until("the node has looked at the file", || {
+        let is_imported = !originals(&own, "a").is_empty();
+        let problems = cluster.nodes[0].get("/v1/problems")?.1;
+        (is_imported || problems.contains("older than")).then_some(is_imported)
+    });
+    assert!(!is_imported);
+    assert_eq!(application.open(own.join("a")).run(READ), "deleted");
+}
