@@ -136,6 +136,15 @@ pub struct NewDatabase<'a> {
     pub bytes_max: Option<u64>,
 }
 
+/// The result of an [import](Catalog::import).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Imported {
+    /// The database.
+    pub id: DatabaseId,
+    /// The checksum of the contents that it got.
+    pub checksum: u64,
+}
+
 /// One database. Once a call has reached it, the handle never reaches another one, even if the
 /// database loses its name. Calls then fail.
 #[async_trait]
@@ -227,13 +236,15 @@ pub trait Catalog: Send + Sync {
     /// reservation that has the name afterwards, or `None` if an ordinary database has it.
     async fn reserve(&self, name: &str) -> Result<Option<DatabaseId>, DatabaseError>;
 
-    /// Gives a SQLite file's contents to a new, empty or reserved database, and returns that. It
-    /// also succeeds if the database has them already, so it can be repeated.
+    /// Gives a SQLite file's contents to a new or empty database, or to a reservation that has the
+    /// contents of the `earlier` import. It also succeeds if the database has them already, so it
+    /// can be repeated.
     async fn import(
         &self,
         name: &str,
         file: Box<dyn Read + Send>,
-    ) -> Result<DatabaseId, DatabaseError>;
+        earlier: Option<Imported>,
+    ) -> Result<Imported, DatabaseError>;
 
     /// Makes an ordinary database of `id`, if it is the reservation of the name.
     async fn end_reservation(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError>;

@@ -9,8 +9,8 @@ use sqlrep_core::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Databases,
 };
 use sqlrep_service::catalog::{
-    Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, NamedDatabase, NewDatabase, RESERVED,
-    check_name, reservation,
+    Catalog, DEFAULT_DATABASE, DatabaseError, DatabaseInfo, Imported, NamedDatabase, NewDatabase,
+    RESERVED, check_name, reservation,
 };
 use std::io::Read;
 use std::sync::Arc;
@@ -169,10 +169,11 @@ impl Catalog for NodeService {
         &self,
         name: &str,
         file: Box<dyn Read + Send>,
-    ) -> Result<DatabaseId, DatabaseError> {
+        earlier: Option<Imported>,
+    ) -> Result<Imported, DatabaseError> {
         self.check_new_name(name).await?;
         self.tenants.prepare_for_database().await?;
-        Ok(Box::pin(self.tenants.import(name, file)).await?.id)
+        Box::pin(self.tenants.import(name, file, earlier)).await
     }
 
     async fn end_reservation(&self, name: &str, id: DatabaseId) -> Result<(), DatabaseError> {

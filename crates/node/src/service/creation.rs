@@ -4,7 +4,7 @@ use super::tenants::Tenants;
 use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
 use sqlrep_replica::DatabaseChunks;
-use sqlrep_service::catalog::{DatabaseError, RESERVED};
+use sqlrep_service::catalog::{DatabaseError, Imported, RESERVED};
 use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
 use std::io::Read;
@@ -106,26 +106,33 @@ impl Tenants {
         &self,
         name: &str,
         file: Box<dyn Read + Send>,
-    ) -> Result<Binding, DatabaseError> {
+        earlier: Option<Imported>,
+    ) -> Result<Imported, DatabaseError> {
         let file = self.default.loads.validate(file).await;
-        let file = file.map_err(DatabaseError::Copy)?;
+        let chunks = file.map_err(DatabaseError::Copy)?.into_chunks();
+        let checksum = chunks.checksum();
         let row = match self.look_up(name).await {
             Err(DatabaseError::NotFound) => {
-                return self.create_from_file(NewRow::named(name, 0), file).await;
+                let row = NewRow::named(name, 0);
+                let id = self.create_from_chunks(row, chunks).await?.id;
+                return Ok(Imported { id, checksum });
             }
             found => found?,
         };
-        let target = self.service(row.binding).await?;
-        let (found, chunks) = (self.checksum(row.binding.id.0), file.into_chunks());
+        let (id, target) = (row.binding.id, self.service(row.binding).await?);
+        let found = self.checksum(id.0);
+        let is_earlier = earlier.is_some_and(|it| (it.id, it.checksum) == (id, found));
+        let is_reserved = row.bytes_max == RESERVED && self.is_reserved_here(name);
         match found {
-            _ if found == chunks.checksum() => return Ok(row.binding),
-            // No client has seen what an earlier attempt has put there.
-            _ if row.bytes_max == RESERVED && self.is_reserved_here(name) => {}
+            _ if found == checksum => return Ok(Imported { id, checksum }),
+            // No client has seen the earlier contents. Any others are another machine's file.
+            _ if is_reserved && (found == EMPTY || is_earlier) => {}
             EMPTY => (target.loads.check_size(&chunks)).map_err(DatabaseError::Copy)?,
             _ => return Err(CatalogError::Exists.into()),
         }
         let loaded = target.loads.replicator.replicate(chunks, Some(found)).await;
-        loaded.map(|_| row.binding).map_err(DatabaseError::Copy)
+        loaded.map_err(DatabaseError::Copy)?;
+        Ok(Imported { id, checksum })
     }
 
     pub(super) async fn create_from_file(
@@ -133,7 +140,14 @@ impl Tenants {
         row: NewRow<'_>,
         file: Prepared,
     ) -> Result<Binding, DatabaseError> {
-        let chunks = file.into_chunks();
+        self.create_from_chunks(row, file.into_chunks()).await
+    }
+
+    async fn create_from_chunks(
+        &self,
+        row: NewRow<'_>,
+        chunks: DatabaseChunks,
+    ) -> Result<Binding, DatabaseError> {
         let small = chunks.file_up_to(FILE_BYTES_MAX);
         match small.map_err(|error| DatabaseError::Copy(FileError::Failed(error.to_string())))? {
             Some(file) => self.create(row, Contents::File(file)).await,

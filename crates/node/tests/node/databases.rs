@@ -113,16 +113,17 @@ async fn an_import_replaces_an_earlier_one_only_while_the_name_is_reserved() {
     };
     let catalog = nodes[1].catalog();
     let id = catalog.reserve("a").await.unwrap().unwrap();
-    for x in [1, 2] {
-        catalog.import("a", file(x)).await.unwrap();
-        assert_eq!(catalog.open("a").await.err(), Some(DatabaseError::Reserved));
-    }
+    let first = catalog.import("a", file(1), None).await.ok();
+    let other = nodes[0].catalog().import("a", file(2), None).await;
+    assert_eq!(other, Err(CatalogError::Exists.into()));
+    let second = catalog.import("a", file(2), first).await.unwrap();
+    assert_eq!(catalog.open("a").await.err(), Some(DatabaseError::Reserved));
     assert_eq!(catalog.limit("a", 0).await, Err(DatabaseError::Reserved));
     catalog.end_reservation("a", id).await.unwrap();
     assert_eq!(catalog.reserve("a").await, Ok(None));
-    assert_eq!(catalog.import("a", file(2)).await, Ok(id));
+    assert_eq!(catalog.import("a", file(2), None).await, Ok(second));
     assert_eq!(
-        catalog.import("a", file(1)).await,
+        catalog.import("a", file(1), Some(second)).await,
         Err(CatalogError::Exists.into())
     );
     assert_number(&nodes, "a", "SELECT x FROM t", 2).await;

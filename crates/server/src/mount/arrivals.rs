@@ -25,8 +25,8 @@ pub(super) struct Arrivals {
     changed: BTreeMap<String, Instant>,
     /// The same names, until their reservations have been looked at.
     pub(super) unseen: BTreeSet<String>,
-    /// The new files that no writer has closed yet, and whether they were opened. A link isn't.
-    new: BTreeMap<String, bool>,
+    /// The new files that are still to be closed, and the number of their opens. A link has none.
+    new: BTreeMap<String, u32>,
     /// The file that was created last, and when it was created or finished.
     newest: Option<(String, Instant)>,
     #[cfg(target_os = "linux")]
@@ -72,7 +72,7 @@ impl Arrivals {
 
     /// Returns whether the program that has created a file still has it open.
     pub(super) fn is_unfinished(&self, file: &str) -> bool {
-        self.new.get(file) == Some(&true)
+        self.new.get(file).is_some_and(|opens| *opens > 0)
     }
 
     pub(super) fn has_unfinished_side_file(&self, name: &str) -> bool {
@@ -94,7 +94,7 @@ impl Arrivals {
             .extract_if(.., |_, at| at.elapsed() >= delay(*at));
         let mut names: Vec<String> = settled.map(|(name, _)| name).collect();
         // Closing the file brings its name back.
-        names.retain(|name| !self.is_unfinished(name) && !self.has_unfinished_side_file(name));
+        names.retain(|name| !self.is_unfinished(name));
         Ok(names)
     }
 
@@ -127,15 +127,21 @@ impl Arrivals {
             let Some(name) = name.and_then(|name| name.to_str().ok()) else {
                 continue;
             };
-            if kind.contains(ReadFlags::OPEN) {
-                if let Some(is_open) = self.new.get_mut(name) {
-                    *is_open = true;
+            if kind.intersects(ReadFlags::OPEN | ReadFlags::CLOSE_NOWRITE) {
+                let Some(opens) = self.new.get_mut(name) else {
+                    continue;
+                };
+                *opens = match kind.contains(ReadFlags::OPEN) {
+                    true => opens.saturating_add(1),
+                    false => opens.saturating_sub(1),
+                };
+                if *opens > 0 {
+                    continue;
                 }
-                continue;
             }
             changed.push(name.to_owned());
             let is_newest = match kind {
-                ReadFlags::CREATE => self.new.insert(name.to_owned(), false).is_none(),
+                ReadFlags::CREATE => self.new.insert(name.to_owned(), 0).is_none(),
                 ReadFlags::ATTRIB => false,
                 _ => {
                     self.new.remove(name).is_some()
@@ -165,7 +171,7 @@ fn watch(directory: &std::path::Path) -> io::Result<std::os::fd::OwnedFd> {
 
     let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
     let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-    let uses = WatchFlags::OPEN | WatchFlags::CLOSE_WRITE | WatchFlags::ATTRIB;
+    let uses = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::ATTRIB;
     add_watch(&inotify, directory, names | uses | WatchFlags::EXCL_UNLINK)?;
     Ok(inotify)
 }
@@ -195,9 +201,10 @@ mod tests {
         assert_eq!(settled_after(&mut arrivals, QUIET * 9).await, [""; 0]);
         drop(large);
         let log = create("a-wal");
+        assert_eq!(settled_after(&mut arrivals, QUIET * 9).await, [""; 0]);
         assert_eq!(
             settled_after(&mut arrivals, DELAY_MAX).await,
-            ["b", "c", "d"]
+            ["a", "b", "c", "d"]
         );
 
         // A file that stays open doesn't delay later changes.
@@ -205,6 +212,21 @@ mod tests {
         assert_eq!(settled_after(&mut arrivals, QUIET).await, ["b"]);
         drop(log);
         assert_eq!(settled_after(&mut arrivals, QUIET).await, ["a"]);
+    }
+
+    #[test]
+    fn only_its_creator_keeps_a_file_unfinished() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut arrivals = Arrivals::new(directory.path().to_owned());
+        let [download, link] = ["download", "link"].map(|name| directory.path().join(name));
+        let _creator = fs::File::create_new(&download).unwrap();
+        fs::hard_link(&download, &link).unwrap();
+        for path in [download, link] {
+            fs::read(path).unwrap();
+        }
+        arrivals.update().unwrap();
+        let unfinished = ["download", "link"].map(|name| arrivals.is_unfinished(name));
+        assert_eq!(unfinished, [true, false]);
     }
 
     #[tokio::test(start_paused = true)]

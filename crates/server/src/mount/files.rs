@@ -6,7 +6,6 @@
 use super::Mount;
 use super::admission::named_cluster;
 use super::inspect::{at, file_type, read_start, with_suffix};
-use super::move_in;
 use sqlrep_core::ClusterId;
 use sqlrep_file_format::header;
 use sqlrep_node::BoardFile;
@@ -17,7 +16,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 use tempfile::TempDir;
 
 /// The contents of the guard, for someone who finds the file.
@@ -33,8 +31,6 @@ pub(super) struct MountFiles {
     /// The cluster that the marker names.
     cluster: Option<ClusterId>,
     permissions: u32,
-    /// The modification time that the original of a moved-in database had at the start.
-    original: Option<SystemTime>,
 }
 
 pub(super) struct Board(File);
@@ -56,10 +52,6 @@ fn in_the_way(path: &Path, kind: &str) -> io::Error {
 
 fn lost(file: &Path, what: &str) -> io::Result<()> {
     Err(io::Error::other(format!("{} {what}", file.display())))
-}
-
-fn modified(path: &Path) -> Option<SystemTime> {
-    fs::metadata(path).and_then(|file| file.modified()).ok()
 }
 
 /// Returns the contents of the marker at `path`, if there is one. Fails for any other file.
@@ -132,7 +124,6 @@ impl MountFiles {
             marker,
             cluster,
             permissions: mount.permissions,
-            original: modified(&with_suffix(&path, move_in::SUFFIX)),
         })
     }
 
@@ -174,19 +165,6 @@ impl MountFiles {
             }
         }
         Ok(())
-    }
-
-    /// Fails if a program that the move didn't notice has gone on using the old database.
-    pub(super) fn check_original(&self) -> io::Result<()> {
-        let path = with_suffix(&self.marker.path, move_in::SUFFIX);
-        match self.original.zip(modified(&path)) {
-            Some((before, now)) if before != now => lost(
-                &path,
-                "has been written to, but isn't replicated; stop the program that still has it \
-                 open, and move the file away",
-            ),
-            _ => Ok(()),
-        }
     }
 
     /// Creates the guard, unless it exists. The library doesn't read its contents.

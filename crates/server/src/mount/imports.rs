@@ -14,7 +14,7 @@ use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use sqlrep_service::FileError;
-use sqlrep_service::catalog::{DatabaseError, RESERVED};
+use sqlrep_service::catalog::{DatabaseError, Imported, RESERVED};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -57,6 +57,7 @@ impl Imports {
             contents,
             refused: BTreeMap::new(),
             pauses: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
         };
         (Self(sender), importer.run(requests, directory))
     }
@@ -92,6 +93,8 @@ struct Importer {
     refused: BTreeMap<String, Refusal>,
     /// The last pause of each import that is being retried.
     pauses: BTreeMap<String, Duration>,
+    /// The imports whose files have changed before they were set aside.
+    unfinished: BTreeMap<String, Imported>,
 }
 
 impl Importer {
@@ -137,7 +140,7 @@ impl Importer {
     }
 
     /// Imports the files that have taken the place of a database, and reports what an open of a
-    /// database would fail with.
+    /// name that is or was a database's would fail with.
     async fn settle(&mut self) -> io::Result<()> {
         let check = |files: &mut Placeholders, catalog: &sqlrep_core::Catalog| {
             if !files.has_scanned() {
@@ -157,10 +160,14 @@ impl Importer {
                 Some(Ok(Verdict::Import)) => self.import_unasked(&name, is_live).await.err(),
                 other => {
                     self.refused.remove(&name);
-                    match other.filter(|_| is_live) {
+                    match other {
+                        Some(Ok(Verdict::Wait(why))) => Some(unavailable(why)),
                         Some(Ok(Verdict::Refuse(why))) => Some(rejected(why)),
                         Some(Err(error)) => Some(rejected(error)),
-                        _ => None,
+                        _ => {
+                            self.unfinished.remove(&name);
+                            None
+                        }
                     }
                 }
             };
@@ -239,7 +246,7 @@ impl Importer {
     }
 
     async fn replicate(
-        &self,
+        &mut self,
         name: &str,
         original: Original,
         is_taken: bool,
@@ -258,7 +265,8 @@ impl Importer {
                     io::ErrorKind::InvalidData => rejected(error),
                     _ => unavailable(error),
                 })?;
-        let id = match self.contents.catalog().import(name, Box::new(file)).await {
+        let (catalog, earlier) = (self.contents.catalog(), self.unfinished.get(name).copied());
+        let imported = match catalog.import(name, Box::new(file), earlier).await {
             Err(DatabaseError::Change(CatalogError::Exists)) if is_taken => {
                 let expect = |files: &mut Placeholders, _: &sqlrep_core::Catalog, name: &str| {
                     files.expect_removal(name);
@@ -275,8 +283,9 @@ impl Importer {
             }
             imported => imported.map_err(failure)?,
         };
+        self.unfinished.insert(name.to_owned(), imported);
+        let id = imported.id;
         let changed = || unavailable("the file has changed during its import");
-        let catalog = self.contents.catalog();
         let check = move |_: &mut Placeholders, _: &sqlrep_core::Catalog, _: &str| {
             Ok(original.is_unchanged()?.then_some(original))
         };
@@ -287,6 +296,7 @@ impl Importer {
             .await?
             .ok_or_else(changed)?;
         (catalog.end_reservation(name, id).await).map_err(unavailable)?;
+        self.unfinished.remove(name);
         let adopt = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
             let is_unchanged = original.is_unchanged()?;
             (is_unchanged.then(|| files.adopt(catalog, (name, id), original))).transpose()

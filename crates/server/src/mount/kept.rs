@@ -1,4 +1,4 @@
-//! The originals of imported files, which are kept until their databases are deleted.
+//! The originals of imported files, which are kept until their databases are purged.
 //!
 //! Invariant: an original whose contents the cluster may never have had is reported, and never
 //! deleted. A program that the node didn't notice may have written to it, or the cluster may have
@@ -32,22 +32,29 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Returns the modification time of a file in Unix nanoseconds.
-pub(super) fn modified(file: &Metadata) -> i128 {
-    i128::from(file.mtime()) * 1_000_000_000 + i128::from(file.mtime_nsec())
+/// Returns a number that changes with each write to the database at `path`, or `None` if there is
+/// no such file. It is the sum of the modification times of the file and its WAL.
+pub(super) fn stamp(path: &Path) -> io::Result<Option<i128>> {
+    let find = |path: &Path| {
+        let found = if_exists(path, fs::symlink_metadata(path))?;
+        io::Result::Ok(found.filter(|file| file.is_file() && file.len() > 0))
+    };
+    let time = |it: Metadata| i128::from(it.mtime()) * 1_000_000_000 + i128::from(it.mtime_nsec());
+    let wal = find(&with_suffix(path, "-wal"))?.map_or(0, time);
+    Ok(find(path)?.map(|file| time(file) + wal))
 }
 
 /// Returns the name for the original of a database.
-pub(super) fn name(database: &str, id: DatabaseId, modified: i128) -> String {
+pub(super) fn name(database: &str, id: DatabaseId, stamp: i128) -> String {
     let label = &database[..database.floor_char_boundary(LABEL_BYTES_MAX)];
-    format!(".{label}.{id}.{modified}{SUFFIX}")
+    format!(".{label}.{id}.{stamp}{SUFFIX}")
 }
 
 fn parse(name: &str) -> Option<(DatabaseId, i128)> {
     let mut parts = name.strip_prefix('.')?.strip_suffix(SUFFIX)?.rsplit('.');
-    let modified = parts.next()?.parse().ok()?;
+    let stamp = parts.next()?.parse().ok()?;
     let id = u64::from_str_radix(parts.next()?, 16).ok()?;
-    Some((DatabaseId(id), modified))
+    Some((DatabaseId(id), stamp))
 }
 
 struct Kept {
@@ -66,12 +73,12 @@ fn list(directory: &Path) -> io::Result<Vec<Kept>> {
         if let Ok(name) = entry.file_name().into_string()
             && let Some((id, imported)) = parse(&name)
             && let Some(file) = if_exists(&entry.path(), entry.metadata())?
-            && file.is_file()
+            && let Some(now) = stamp(&entry.path())?
         {
             all.push(Kept {
                 name,
                 id,
-                is_changed: modified(&file) != imported,
+                is_changed: now != imported,
                 renamed: (file.ctime(), file.ctime_nsec()),
             });
         }
@@ -97,7 +104,7 @@ struct Judge {
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
     /// The databases whose newest original has been seen.
-    live: BTreeSet<DatabaseId>,
+    seen: BTreeSet<DatabaseId>,
 }
 
 impl Judge {
@@ -111,7 +118,7 @@ impl Judge {
             ));
         }
         match row.filter(|row| row.bytes_max != RESERVED) {
-            Some(row) if row.deleted_ms.is_none() && self.live.insert(kept.id) => Fate::Keep,
+            Some(_) if self.seen.insert(kept.id) => Fate::Keep,
             Some(_) => Fate::Delete,
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
             None => Fate::Report(
@@ -143,10 +150,10 @@ async fn check(
     let mut judge = Judge {
         catalog,
         known: known.union(&imported).copied().collect(),
-        live: BTreeSet::new(),
+        seen: BTreeSet::new(),
     };
     let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
-    *known = judge.live.union(&imported).copied().collect();
+    *known = judge.seen.union(&imported).copied().collect();
     let carry_out = move |(fate, name): (Fate, String)| match fate {
         Fate::Keep => None,
         Fate::Delete => {

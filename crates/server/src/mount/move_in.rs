@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The suffix of the name under which the original file is kept.
-pub(super) const SUFFIX: &str = ".before-sqlrep";
+const SUFFIX: &str = ".before-sqlrep";
 
 /// The file in the data directory that exists from the start of a move until the node serves
 /// applications. It allows another attempt, although the node belongs to a cluster by then.
@@ -174,6 +174,10 @@ impl Pending {
         }
         Mount::remove_guard(path)?;
         fs::rename(&self.kept, path)?;
+        // An earlier release may have begun the move.
+        if stamp_path(path).exists() {
+            fs::remove_file(stamp_path(path))?;
+        }
         sync_parent(path)?;
         if self.record.metadata()?.len() > 0
             && let Err(error) = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)
@@ -223,5 +227,32 @@ fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<
     // Leaving WAL mode checkpoints the log, and fails while any other connection is open.
     let locked = sqlite.execute_batch("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
     locked.map_err(failed)?;
+    let stamp = stamp_path(from);
+    if stamp.symlink_metadata().is_ok() {
+        fs::remove_file(&stamp)?;
+    }
+    let stamp = File::create_new(stamp)?;
+    stamp.set_modified(from.metadata()?.modified()?)?;
+    stamp.sync_all()?;
     Ok(fs::rename(from, to)?)
+}
+
+/// Returns the empty file that has the modification time of the database that was at `path`.
+fn stamp_path(path: &Path) -> PathBuf {
+    with_suffix(&Marker::guard_path(path), "-moved")
+}
+
+/// Fails if a program that the move from `path` didn't notice has gone on using the old database.
+#[cfg(unix)]
+pub(super) fn check_original(path: &Path) -> io::Result<()> {
+    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    let kept = with_suffix(path, SUFFIX);
+    match modified(&stamp_path(path)).zip(modified(&kept)) {
+        Some((before, now)) if before != now => Err(io::Error::other(format!(
+            "{} has been written to, but isn't replicated; stop the program that still has it \
+             open, and move the file away",
+            kept.display()
+        ))),
+        _ => Ok(()),
+    }
 }

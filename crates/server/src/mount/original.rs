@@ -86,7 +86,7 @@ pub(super) struct Original {
     logs: Vec<(&'static str, File)>,
     /// The versions of the file and its logs when they were opened.
     pub(super) versions: Vec<Version>,
-    modified: i128,
+    stamp: i128,
     /// Whether the file may be open for writing, because the library will disable its descriptor.
     pub(super) allows_writers: bool,
 }
@@ -99,11 +99,15 @@ impl Original {
         };
         let logs = logs(path)?;
         let files = [&file].into_iter().chain(logs.iter().map(|(_, log)| log));
-        let metadata = files.map(File::metadata).collect::<io::Result<Vec<_>>>()?;
+        let versions = files.map(|file| file.metadata().map(version));
+        let versions = versions.collect::<io::Result<_>>()?;
+        let Some(stamp) = kept::stamp(path)? else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             path: path.to_owned(),
-            modified: kept::modified(&metadata[0]),
-            versions: metadata.into_iter().map(version).collect(),
+            versions,
+            stamp,
             allows_writers: false,
             file,
             logs,
@@ -129,6 +133,8 @@ impl Original {
 
     /// Returns a file with exactly the committed transactions.
     pub(super) fn committed(&self) -> io::Result<File> {
+        // A write through a mapping changes the file's times only if its page has been stored.
+        self.file.sync_data()?;
         if self.logs.is_empty() {
             return self.file.try_clone();
         }
@@ -166,9 +172,8 @@ impl Original {
 
     /// Frees the name for a placeholder, and [keeps](kept) the file as the original of `id`.
     pub(super) fn set_aside(self, name: &str, id: DatabaseId) -> io::Result<()> {
-        let kept = (self.path).with_file_name(kept::name(name, id, self.modified));
-        let earlier = if_exists(&kept, fs::symlink_metadata(&kept))?;
-        if earlier.is_some_and(|file| kept::modified(&file) != self.modified) {
+        let kept = (self.path).with_file_name(kept::name(name, id, self.stamp));
+        if kept::stamp(&kept)?.is_some_and(|earlier| earlier != self.stamp) {
             let why = "a changed file from an earlier import is in the way; move it away";
             return Err(at(&kept)(io::Error::other(why)));
         }

@@ -7,6 +7,7 @@
 use super::Mount;
 use super::admission::rejection;
 use super::files::MountFiles;
+use super::move_in::check_original;
 use super::reads::ReadWatch;
 use crate::ServerError;
 use sqlrep_core::ClusterId;
@@ -107,7 +108,8 @@ impl WatchedMarker {
         let (files, mut reads) = (self.files.clone(), std::mem::take(&mut self.reads));
         let check = move || {
             let was_read = reads.poll(files.marker_path(), || files.check_contents());
-            let others = (files.check_existence()).and_then(|()| files.check_original());
+            let others =
+                (files.check_existence()).and_then(|()| check_original(files.marker_path()));
             (reads, was_read, others)
         };
         let (reads, was_read, others) = tokio::task::spawn_blocking(check).await?;

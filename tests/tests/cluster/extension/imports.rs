@@ -90,6 +90,7 @@ fn the_first_open_imports_a_file_for_every_node() {
     assert!(fs::read(&kept).unwrap() == original);
     assert!(shell(&other, "rm large"));
     wait_for_files(&own, &["other-format", "read-only", "wal"]);
+    db(&cluster, (leader + 1) % 3, &["purge", "large"]);
     until("the original is deleted", || (!kept.exists()).then_some(()));
 }
 
@@ -120,6 +121,17 @@ fn an_import_has_the_committed_transactions_of_a_crashed_program() {
     wait_for_problem(&cluster, Some("-wal"));
     fs::remove_file(directory.join("a-wal")).unwrap();
     wait_for_problem(&cluster, None);
+
+    // So would the log of a program that is still running, even after the name has changed.
+    let mut log = File::create_new(directory.join("a-wal")).unwrap();
+    log.write_all(&fs::read(source("a-wal")).unwrap()).unwrap();
+    // The node would wait a minute for the end of the newest file.
+    fs::write(directory.join(".newer"), "").unwrap();
+    wait_for_problem(&cluster, Some("open without libsqlrep"));
+    db(&cluster, 0, &["rename", "a", "c"]);
+    wait_for_files(&directory, &["a-wal", "b", "c"]);
+    drop(log);
+    wait_for_problem(&cluster, Some("has come without its database"));
 }
 
 #[test]

@@ -329,7 +329,16 @@ fn write_to_the_original_of_a_moved_in_database_is_reported() {
     Bundled.open(&path).run(CREATE);
     start(node, &[flag("init-from", &path)]);
     let original = path.with_added_extension("before-sqlrep");
+    let metrics = until("the mount has been checked", || {
+        let (_, metrics) = node.get("/metrics")?;
+        metrics
+            .contains("\nsqlrep_mount_check_failing ")
+            .then_some(metrics)
+    });
+    assert!(metrics.contains("\nsqlrep_mount_check_failing 0\n"));
+    node.kill();
     Bundled.open(&original).run("CREATE TABLE late (v)");
+    start(node, &[]);
     wait_for_report(node, "has been written to");
 }
 

@@ -15,29 +15,63 @@ fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
     let (mut cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
     let [early, late, unchanged] = ["early", "late", "unchanged"].map(|name| {
-        drop(create(&directory.join(name), "", "imported"));
+        drop(create(
+            &directory.join(name),
+            "PRAGMA journal_mode = WAL",
+            "imported",
+        ));
         drop(application.open(directory.join(name)));
         originals(&directory, name).remove(0)
     });
     let change = |path: &Path| {
         let sqlite = Connection::open_with_flags_and_vfs(path, OpenFlags::default(), "unix");
-        sqlite.unwrap().execute("DELETE FROM t", []).unwrap()
+        let sqlite = sqlite.unwrap();
+        sqlite.execute_batch("DELETE FROM t").unwrap();
+        sqlite
     };
-    change(&early);
-    assert!(shell(&directory, "rm early unchanged && mv late renamed"));
+    // Its change stays in the -wal file.
+    let writer = change(&early);
+    assert!(shell(
+        &directory,
+        "mv late renamed && rm renamed early unchanged"
+    ));
+    for name in ["early", "unchanged"] {
+        db(&cluster, 0, &["purge", name]);
+    }
     until("the unchanged original is deleted", || {
         (!unchanged.exists()).then_some(())
     });
     assert_eq!([early.exists(), late.exists()], [true; 2]);
     wait_for_problem(&cluster, Some(".early."));
 
+    db(&cluster, 0, &["undelete", "renamed"]);
     cluster.nodes[0].kill();
-    change(&late);
+    drop((writer, change(&late)));
     fs::remove_file(early).unwrap();
     spawn(&mut cluster, 0);
     wait_for_problem(&cluster, Some("renamed"));
     fs::remove_file(late).unwrap();
     wait_for_problem(&cluster, None);
+}
+
+#[test]
+fn a_write_through_a_mapping_of_an_original_is_reported() {
+    let cluster = start(1);
+    let directory = directory(&cluster, 0);
+    // This file system changes a file's times only when a mapping is first used.
+    if shell(&directory, "stat -f -c %T . | grep -q tmpfs") {
+        return;
+    }
+    drop(create(&directory.join("a"), "", "early"));
+    let script = r#"python3 -c 'if True:
+        import mmap, os, sqlite3, time
+        file = mmap.mmap(os.open("a", os.O_RDWR), 0)
+        file[-1] = 48
+        time.sleep(0.1)
+        sqlite3.connect("a")
+        file[-1] = 49'"#;
+    assert!(shell(&directory, script));
+    wait_for_problem(&cluster, Some("written to after its import"));
 }
 
 #[test]
