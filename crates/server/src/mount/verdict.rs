@@ -49,7 +49,8 @@ pub(super) fn check(
         ),
         _ if !original::logs(&files.path(name))?.is_empty() => Verdict::Refuse(
             "a -wal or -journal file has come without its database, or after its import, so \
-             the cluster lacks its changes; delete the database and copy it again",
+             the cluster lacks its changes; move it away, and to get those, delete the database \
+             and copy both files again",
         ),
         Found::Empty => Verdict::Create,
         _ => Verdict::Open,
