@@ -6,19 +6,20 @@
 
 use super::contents::Contents;
 use super::inspect::{at, with_suffix};
-use super::original::{SIDE_FILES, if_exists, remove_if_exists};
+use super::original::{SIDE_FILES, if_exists, open_for_reading, remove_if_exists};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_service::catalog::RESERVED;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::Xxh3;
 
 const SUFFIX: &str = ".sqlrep-original";
 
@@ -33,7 +34,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns a number that changes with each write to the database at `path`, or `None` if there is
-/// no such file. It is the sum of the modification times of the file and its WAL.
+/// no such file. It adds up the modification times of the file and its WAL, and possibly a hash.
 pub(super) fn stamp(path: &Path) -> io::Result<Option<i128>> {
     let find = |path: &Path| {
         let found = if_exists(path, fs::symlink_metadata(path))?;
@@ -41,7 +42,29 @@ pub(super) fn stamp(path: &Path) -> io::Result<Option<i128>> {
     };
     let time = |it: Metadata| i128::from(it.mtime()) * 1_000_000_000 + i128::from(it.mtime_nsec());
     let wal = find(&with_suffix(path, "-wal"))?.map_or(0, time);
-    Ok(find(path)?.map(|file| time(file) + wal))
+    let Some(file) = find(path)? else {
+        return Ok(None);
+    };
+    let hash = match hash_on_tmpfs(path) {
+        // A file that has become unreadable counts as changed, so that it is reported.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Some(0),
+        hash => if_exists(path, hash)?,
+    };
+    Ok(hash.map(|hash| time(file) + wal + i128::from(hash)))
+}
+
+/// Returns a hash of a file on tmpfs, where writes through a mapping keep its times, or else 0.
+fn hash_on_tmpfs(path: &Path) -> io::Result<u64> {
+    const TMPFS: i128 = 0x0102_1994;
+    if i128::from(rustix::fs::statfs(path)?.f_type) != TMPFS {
+        return Ok(0);
+    }
+    let (mut file, mut hasher) = (open_for_reading(path)?, Xxh3::new());
+    let mut buffer = vec![0; 1 << 16];
+    while let count @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..count]);
+    }
+    Ok(hasher.digest())
 }
 
 /// Returns the name for the original of a database.
@@ -138,7 +161,7 @@ async fn check(
     known: &mut BTreeSet<DatabaseId>,
 ) -> io::Result<BTreeMap<String, String>> {
     let listed = directory.clone();
-    let all = spawn_blocking(move || list(&listed)).await??;
+    let mut all = spawn_blocking(move || list(&listed)).await??;
     // This catalog is newer than the import of each listed file.
     let current = contents.with_files(|files, catalog| {
         let is_current = files.has_scanned();
@@ -147,9 +170,11 @@ async fn check(
     let Some((catalog, imported)) = current.await? else {
         return Ok(BTreeMap::new());
     };
+    // The listing may have come between the renamings of a file and of its WAL.
+    all.retain(|kept| !imported.contains(&kept.id));
     let mut judge = Judge {
         catalog,
-        known: known.union(&imported).copied().collect(),
+        known: std::mem::take(known),
         seen: BTreeSet::new(),
     };
     let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
@@ -186,6 +211,18 @@ pub(super) async fn run(contents: Arc<Contents>, directory: PathBuf) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn on_tmpfs_the_stamp_shows_a_write_that_keeps_the_time() {
+        let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
+        let [first, same, other] = ["a", "a", "b"].map(|text| {
+            fs::write(&file, text).unwrap();
+            file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+            stamp(file.path()).unwrap()
+        });
+        assert_eq!([first == same, first == other], [true, false]);
+    }
 
     #[test]
     fn the_name_of_an_original_has_room_for_its_side_files_and_can_be_parsed() {

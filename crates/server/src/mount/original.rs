@@ -50,15 +50,19 @@ pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
     if_exists(path, fs::remove_file(path)).map(drop)
 }
 
-/// Opens `path` if it is a regular file that begins with `magic`. A symbolic link would let an
-/// application import any database that the node can read.
+/// A symbolic link would let an application import any database that the node can read.
+pub(super) fn open_for_reading(path: &Path) -> io::Result<File> {
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    File::options().read(true).custom_flags(flags).open(path)
+}
+
+/// Opens `path` if it is a regular file that begins with `magic`.
 fn open_if(path: &Path, magic: &[u8]) -> io::Result<Option<File>> {
     let found = if_exists(path, fs::symlink_metadata(path))?;
     if !found.is_some_and(|file| file.is_file() && file.len() >= magic.len() as u64) {
         return Ok(None);
     }
-    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    let file = File::options().read(true).custom_flags(flags).open(path);
+    let file = open_for_reading(path);
     let unreadable = |error| io::Error::other(format!("the node can't read {}", at(path)(error)));
     let (file, mut start) = (file.map_err(unreadable)?, vec![0; magic.len()]);
     file.read_exact_at(&mut start, 0).map_err(at(path))?;

@@ -58,10 +58,6 @@ fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
 fn a_write_through_a_mapping_of_an_original_is_reported() {
     let cluster = start(1);
     let directory = directory(&cluster, 0);
-    // This file system changes a file's times only when a mapping is first used.
-    if shell(&directory, "stat -f -c %T . | grep -q tmpfs") {
-        return;
-    }
     drop(create(&directory.join("a"), "", "early"));
     let script = r#"python3 -c 'if True:
         import mmap, os, sqlite3, time
