@@ -31,13 +31,13 @@ mod mount;
 mod move_in;
 mod names;
 mod open_views;
+mod original;
 mod owner;
 mod place;
 mod probe;
 mod sizes;
 mod view;
 
-#[doc(hidden)]
 #[doc(hidden)]
 pub use place::linked_database;
 pub use {error::MountError, mount::Mount};

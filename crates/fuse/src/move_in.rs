@@ -1,9 +1,9 @@
 //! Moves the database at an application's path into an empty cluster, in one commit.
 //!
-//! Invariant: the file is renamed only after that commit, and is never deleted or overwritten.
+//! Invariant: a file with contents is deleted only after that commit, and once a copy is stored.
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -15,20 +15,22 @@ use sqlrep_file_format::header::MAGIC;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
-use crate::place::with_suffix;
+use crate::original::{Original, remove_if_exists};
+use crate::place::{Place, with_suffix};
 
-/// The suffix of the name under which the original file is kept, as for a node's own mount.
+/// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
 const SUFFIX: &str = ".before-sqlrep";
 
 const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away, \
                     together with any -wal or -journal file";
 
-/// Frees `path` for the link. A database at that path becomes the cluster's database.
+/// Frees the path for the link. A database at that path becomes the cluster's database.
 pub(crate) fn move_in(
-    path: &Path,
+    place: &Place,
     pages: &mut Connection,
     welcome: &Welcome,
 ) -> Result<(), Box<dyn Error>> {
+    let path = place.path();
     let found = match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => found?,
@@ -36,13 +38,15 @@ pub(crate) fn move_in(
     if !found.is_file() {
         return Err("it isn't a regular file; for a link, specify the link's target".into());
     }
-    // Closing any descriptor of the file drops SQLite's locks, so this one must outlive them.
-    let (file, mut start) = (File::open(path)?, [0; MAGIC.len()]);
-    if sqlrep_vfs::has_known_writer(&file)? {
-        return Err("it is open for writing; stop the programs that use it".into());
-    }
+    let original = Original::open(path)?;
+    let (file, mut start) = (&original.file, [0; MAGIC.len()]);
     if found.len() == 0 {
-        return Ok(fs::remove_file(path)?);
+        // The file also stays empty during its first transaction.
+        let sqlite = lock(path)?;
+        if file.metadata()?.len() > 0 {
+            return Err("it has just been written to; stop the programs that use it".into());
+        }
+        return free(path, &original, sqlite);
     }
     if file.read_at(&mut start, 0)? < start.len() || start != MAGIC {
         return Err("it isn't a SQLite database; specify another path for the application".into());
@@ -57,16 +61,28 @@ pub(crate) fn move_in(
         return Err(format!("{why} {LOAD}").into());
     }
     let sqlite = lock(path)?;
-    copy(&sqlite, &file, pages, welcome)?;
-    fs::rename(path, &kept)?;
+    let size = check_size(&sqlite, welcome)?;
+    let draft = original.copy_into(place.home());
+    let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
+    commit(file, size, pages, welcome.page_size)?;
+    draft.persist_noclobber(&kept)?;
+    File::open(path.with_file_name("."))?.sync_all()?;
+    free(path, &original, sqlite)?;
+    tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
+    Ok(())
+}
+
+/// Deletes the database that `sqlite` has locked, and its side files.
+fn free(
+    path: &Path,
+    original: &Original<'_>,
+    sqlite: rusqlite::Connection,
+) -> Result<(), Box<dyn Error>> {
+    original.retire()?;
     sqlite.close().map_err(|(_, error)| error)?;
     for suffix in ["-wal", "-shm", "-journal"] {
-        match fs::remove_file(with_suffix(path, suffix)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed?,
-        }
+        remove_if_exists(&with_suffix(path, suffix))?;
     }
-    tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept the file");
     Ok(())
 }
 
@@ -83,7 +99,7 @@ fn is_empty(pages: &mut Connection, state: &State) -> Result<bool, Box<dyn Error
 fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
     let sqlite = rusqlite::Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
-    let locked = sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT");
+    let locked = sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; ROLLBACK");
     locked.map_err(|error| match error.sqlite_error_code() {
         Some(rusqlite::ErrorCode::DatabaseBusy) => {
             format!("{error}; stop the programs that use it")
@@ -96,12 +112,8 @@ fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
     }
 }
 
-fn copy(
-    sqlite: &rusqlite::Connection,
-    file: &File,
-    pages: &mut Connection,
-    welcome: &Welcome,
-) -> Result<(), Box<dyn Error>> {
+/// Returns the number of pages, unless they don't fit into one commit.
+fn check_size(sqlite: &rusqlite::Connection, welcome: &Welcome) -> Result<u32, Box<dyn Error>> {
     let pragma = |name| sqlite.pragma_query_value(None, name, |row| row.get::<_, u32>(0));
     let (page_size, size) = (pragma("page_size")?, pragma("page_count")?);
     if page_size != welcome.page_size {
@@ -111,6 +123,15 @@ fn copy(
     if size > welcome.transaction_pages_max {
         return Err(format!("it is larger than transaction_pages_max; {LOAD}").into());
     }
+    Ok(size)
+}
+
+fn commit(
+    file: &File,
+    size: u32,
+    pages: &mut Connection,
+    page_size: u32,
+) -> Result<(), Box<dyn Error>> {
     let mut numbers = (1..=size).filter(|number| *number != lock_page(page_size));
     let next = |image: &mut [u8]| {
         let read = |number| {

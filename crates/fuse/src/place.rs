@@ -98,6 +98,11 @@ impl Place {
         &self.path
     }
 
+    /// Returns the daemon's own directory.
+    pub(crate) fn home(&self) -> &Path {
+        &self.home
+    }
+
     pub(crate) fn mount_point(&self) -> PathBuf {
         self.home.join(MOUNT_POINT)
     }

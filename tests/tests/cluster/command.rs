@@ -34,6 +34,24 @@ pub(crate) fn program() -> Command {
     command
 }
 
+pub(crate) fn is_root() -> bool {
+    let file = tempfile::tempfile().unwrap();
+    std::os::unix::fs::MetadataExt::uid(&file.metadata().unwrap()) == 0
+}
+
+/// Returns `command` without root's `capabilities`, which are in the notation of `setpriv`.
+#[cfg(target_os = "linux")]
+pub(crate) fn without(capabilities: &str, command: Command) -> Command {
+    if !is_root() {
+        return command;
+    }
+    let mut limited = clean_command("setpriv");
+    limited.args(["--bounding-set", capabilities]);
+    limited.arg(command.get_program()).args(command.get_args());
+    limited.envs((command.get_envs()).filter_map(|(name, value)| Some((name, value?))));
+    limited
+}
+
 /// Runs `sqlrep` with `arguments`, and with `input` as its standard input.
 pub(crate) fn sqlrep(arguments: &[&str], input: &str) -> Run {
     let mut command = program();

@@ -7,7 +7,7 @@ use crate::invalid_input::{assert_fails, copy_directory};
 use crate::process::NodeProcess;
 use serde_json::json;
 use std::fs::Permissions;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -80,8 +80,7 @@ fn run_unprivileged(node: &NodeProcess, program: &Path) -> Run {
         .env_clear()
         .envs(std::env::vars().filter(|(name, _)| disables_cloud(name)))
         .current_dir("/");
-    let is_root = tempfile::tempfile().unwrap().metadata().unwrap().uid() == 0;
-    if is_root {
+    if crate::command::is_root() {
         command.uid(NOBODY).gid(NOBODY);
     }
     run(command, "")

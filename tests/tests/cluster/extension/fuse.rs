@@ -4,7 +4,7 @@
 use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use super::named;
-use crate::command::{Run, program, run, sqlrep};
+use crate::command::{Run, is_root, program, run, sqlrep, without};
 use crate::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
@@ -295,6 +295,47 @@ fn a_database_does_not_move_in_while_an_idle_program_can_write_to_it() {
         application.execute_batch(sql).unwrap();
         let in_use = run_under_mount(&cluster, 0, "true");
         assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
+    }
+}
+
+/// Only root can give the file to another user, which hides its writers from the daemon.
+#[test]
+#[ignore = "needs FUSE"]
+fn a_program_that_the_move_has_missed_can_no_longer_write() {
+    let cluster = Mounted::start(&[]);
+    for (node, setup) in [(0, ""), (1, "CREATE TABLE t (x)")] {
+        let path = path_on(&cluster, node);
+        let application = open(&path).unwrap();
+        let setup = format!("PRAGMA journal_mode = MEMORY; {setup}");
+        application.execute_batch(&setup).unwrap();
+        if is_root() {
+            std::os::unix::fs::chown(&path, Some(65534), None).unwrap();
+        }
+        let mut command = mount_command(&cluster.marker(node), &path);
+        command.args(["--", "true"]);
+        let moved = run(without("-lease", command), "");
+        assert_eq!(moved.code == Some(0), is_root(), "{moved:?}");
+        let written = application.execute_batch("CREATE TABLE late (x)");
+        let expected = is_root().then_some(ErrorCode::NotADatabase);
+        assert_eq!(
+            written.err().and_then(|it| it.sqlite_error_code()),
+            expected
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_database_with_another_hard_link_does_not_move_in() {
+    let cluster = Mounted::start(&[]);
+    let (path, link) = (path_on(&cluster, 0), path_on(&cluster, 1));
+    (open(&path).unwrap().execute_batch("CREATE TABLE t (x)")).unwrap();
+    fs::hard_link(&path, &link).unwrap();
+    let linked = run_under_mount(&cluster, 0, "true");
+    assert!(linked.err.contains("hard link"), "{linked:?}");
+    for file in [path, link] {
+        let count = number(&open(&file).unwrap(), "SELECT count(*) FROM t");
+        assert_eq!(count.unwrap(), 0);
     }
 }
 

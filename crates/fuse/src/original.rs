@@ -1,0 +1,150 @@
+//! The file that an application's path has before its database moves into a cluster.
+//!
+//! A connection keeps its descriptor if the file is renamed or deleted, and SQLite doesn't always
+//! notice. Such a connection may be idle and hidden from the daemon, or may wait for the move's
+//! lock. So the move keeps a copy, and makes the file itself unusable.
+
+use std::fs::{self, File, FileTimes, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use nix::fcntl::OFlag;
+use tempfile::NamedTempFile;
+
+/// The name of the copy until it is complete and the cluster has the database.
+const DRAFT: &str = "original";
+
+/// Replaces the header. It also covers the bytes 24 to 39, whose change makes a connection discard
+/// its cache, so that the next transaction fails with `SQLITE_NOTADB`.
+const TOMBSTONE: &[u8] = b"sqlrep mount has replaced this file with a link. Delete it.\n";
+
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Closing any descriptor of the file drops SQLite's locks, so this must outlive them.
+pub(crate) struct Original<'a> {
+    path: &'a Path,
+    pub(crate) file: File,
+}
+
+impl<'a> Original<'a> {
+    /// Fails if the file is known to be in use, or couldn't be [retired](Self::retire).
+    pub(crate) fn open(path: &'a Path) -> io::Result<Self> {
+        let mut options = File::options();
+        options.read(true).custom_flags(OFlag::O_NOFOLLOW.bits());
+        if sqlrep_vfs::has_known_writer(&options.open(path)?)? {
+            let why = "it is open for writing; stop the programs that use it";
+            return Err(io::Error::other(why));
+        }
+        let file = options
+            .write(true)
+            .open(path)
+            .map_err(|error| io::Error::other(format!("failed to open it for writing: {error}")))?;
+        let original = Self { path, file };
+        original.check_name()?;
+        Ok(original)
+    }
+
+    /// Fails unless the path is the file's only name.
+    fn check_name(&self) -> io::Result<()> {
+        let (own, named) = (self.file.metadata()?, self.path.symlink_metadata()?);
+        if (own.dev(), own.ino()) != (named.dev(), named.ino()) {
+            return Err(io::Error::other("another file has taken its place"));
+        }
+        if own.nlink() > 1 {
+            return Err(io::Error::other(
+                "it has another hard link, through which programs would keep using it; delete that \
+                 link, or replace it with a copy",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns a synced copy in `directory`, with the file's owner and mode as far as possible.
+    pub(crate) fn copy_into(&self, directory: &Path) -> io::Result<NamedTempFile> {
+        remove_if_exists(&directory.join(DRAFT))?;
+        let mut builder = tempfile::Builder::new();
+        let draft = builder.prefix(DRAFT).rand_bytes(0).tempfile_in(directory)?;
+        let (mut copy, found) = (draft.as_file(), self.file.metadata()?);
+        io::copy(&mut &self.file, &mut copy)?;
+        copy.set_times(FileTimes::new().set_modified(found.modified()?))?;
+        // Only root can give a file away. The mode must not open the copy to another group.
+        let give = |user, group| match fchown(copy, user, group) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+            // The ID isn't mapped in this user namespace.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(false),
+            given => given.map(|()| true),
+        };
+        if give(None, Some(found.gid()))? {
+            copy.set_permissions(Permissions::from_mode(found.mode() & 0o777))?;
+        }
+        give(Some(found.uid()), None)?;
+        copy.sync_all()?;
+        Ok(draft)
+    }
+
+    /// Deletes the file, and makes its remaining connections fail. The caller must have locked it.
+    pub(crate) fn retire(&self) -> io::Result<()> {
+        self.check_name()?;
+        // A file that can't be deleted must stay intact.
+        fs::remove_file(self.path)?;
+        self.file.write_all_at(TOMBSTONE, 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::{Connection, ErrorCode};
+
+    use super::*;
+
+    #[test]
+    fn every_later_transaction_fails_and_the_copy_has_the_data() {
+        let setups = [
+            "PRAGMA journal_mode = OFF; SELECT * FROM t",
+            "PRAGMA mmap_size = 1000000; SELECT * FROM t",
+            "PRAGMA writable_schema = ON; SELECT * FROM t",
+            // The connection hasn't read the file yet.
+            "",
+        ];
+        let cases = setups.map(|setup| ("DELETE", setup));
+        for (mode, setup) in cases.into_iter().chain([("WAL", "")]) {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("db");
+            let create = format!("PRAGMA journal_mode = {mode}; CREATE TABLE t AS SELECT 7 x");
+            (Connection::open(&path).unwrap().execute_batch(&create)).unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+            let original = Original::open(&path).unwrap();
+            let late = Connection::open(&path).unwrap();
+            late.execute_batch(setup).unwrap();
+            let copy = original.copy_into(directory.path()).unwrap();
+            original.retire().unwrap();
+            for sql in ["INSERT INTO t VALUES (8)", "SELECT * FROM t"] {
+                let code = late.execute_batch(sql).unwrap_err().sqlite_error_code();
+                assert_eq!(code, Some(ErrorCode::NotADatabase), "{mode}, {setup}");
+            }
+            assert_eq!(copy.path().metadata().unwrap().mode() & 0o777, 0o640);
+            let kept = Connection::open(copy.path()).unwrap();
+            assert_eq!(kept.query_one("SELECT x FROM t", [], |it| it.get(0)), Ok(7));
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_renamed_or_replaced_during_the_move_stays_intact() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, renamed] = ["db", "renamed"].map(|name| directory.path().join(name));
+        fs::write(&path, "old").unwrap();
+        let original = Original::open(&path).unwrap();
+        fs::rename(&path, &renamed).unwrap();
+        assert!(original.retire().is_err());
+        fs::write(&path, "new").unwrap();
+        assert!(original.retire().is_err());
+        let contents = [renamed, path].map(|file| fs::read_to_string(file).unwrap());
+        assert_eq!(contents, ["old", "new"]);
+    }
+}
