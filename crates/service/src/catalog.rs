@@ -7,7 +7,7 @@ use crate::{
     RewindOptions, Rewound,
 };
 use async_trait::async_trait;
-use sqlrep_core::{Binding, CatalogError, DatabaseId, ReadError, Retry};
+use sqlrep_core::{Binding, CatalogError, DatabaseId, DatabaseRow, ReadError, Retry};
 use sqlrep_sql::Counters;
 use std::io::Read;
 use std::sync::Arc;
@@ -19,11 +19,17 @@ pub const DEFAULT_DATABASE: &str = "default";
 /// into it, and users have no reason to choose it.
 pub const RESERVED: u64 = 7;
 
+/// Returns whether a row only [reserves](RESERVED) its name.
+#[must_use]
+pub const fn is_reservation(row: &DatabaseRow) -> bool {
+    row.bytes_max == RESERVED
+}
+
 /// Returns the reservation that has the name.
 #[must_use]
 pub fn reservation(catalog: &sqlrep_core::Catalog, name: &str) -> Option<DatabaseId> {
     let row = catalog.find(name)?;
-    (row.bytes_max == RESERVED).then_some(row.binding.id)
+    is_reservation(row).then_some(row.binding.id)
 }
 
 /// Maximum length of a name in bytes.

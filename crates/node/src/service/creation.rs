@@ -4,7 +4,7 @@ use super::tenants::Tenants;
 use crate::files::{EMPTY, Prepared};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId};
 use sqlrep_replica::DatabaseChunks;
-use sqlrep_service::catalog::{DatabaseError, Imported, RESERVED};
+use sqlrep_service::catalog::{DatabaseError, Imported, is_reservation};
 use sqlrep_service::{Database, FileError, WriteOptions};
 use sqlrep_sql::Request;
 use std::io::Read;
@@ -122,7 +122,7 @@ impl Tenants {
         let (id, target) = (row.binding.id, self.service(row.binding).await?);
         let found = self.checksum(id.0);
         let is_earlier = earlier.is_some_and(|it| (it.id, it.checksum) == (id, found));
-        let is_reserved = row.bytes_max == RESERVED && self.is_reserved_here(name);
+        let is_reserved = is_reservation(&row) && self.is_reserved_here(name);
         match found {
             _ if found == checksum => return Ok(Imported { id, checksum }),
             // No client has seen the earlier contents. Any others are another machine's file.

@@ -6,7 +6,7 @@ use crate::{QUERY_WAIT_MAX, WRITE_WAIT_MAX};
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, DatabaseId, DatabaseRow, ReadError, WriteError,
 };
-use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED, reservation};
+use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, is_reservation, reservation};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ impl Tenants {
     /// Like [`look_up`](Self::look_up), for a database whose contents are about to be used.
     pub(crate) async fn look_up_usable(&self, name: &str) -> Result<DatabaseRow, DatabaseError> {
         let row = self.look_up(name).await?;
-        (row.bytes_max != RESERVED)
+        (!is_reservation(&row))
             .then_some(row)
             .ok_or(DatabaseError::Reserved)
     }

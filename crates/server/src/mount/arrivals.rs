@@ -26,6 +26,8 @@ pub(super) struct Arrivals {
     /// The same names, until their reservations have been looked at.
     pub(super) unseen: BTreeSet<String>,
     /// The new files that are still to be closed, and the number of their opens. A link has none.
+    /// inotify merges equal events, so a reader can end the count early. An import that comes too
+    /// early fails, or its original is reported as changed.
     new: BTreeMap<String, u32>,
     /// The file that was created last, and when it was created or finished.
     newest: Option<(String, Instant)>,

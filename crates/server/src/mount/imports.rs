@@ -14,7 +14,7 @@ use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use sqlrep_service::FileError;
-use sqlrep_service::catalog::{DatabaseError, Imported, RESERVED};
+use sqlrep_service::catalog::{DatabaseError, Imported, is_reservation};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -204,7 +204,7 @@ impl Importer {
 
     fn is_older_than_deletion(&self, name: &str, original: &Original) -> bool {
         let catalog = self.contents.catalog().watch().borrow().clone();
-        let rows = (catalog.deleted()).filter(|row| row.name == name && row.bytes_max != RESERVED);
+        let rows = (catalog.deleted()).filter(|row| row.name == name && !is_reservation(row));
         let deleted_ms = rows.filter_map(|row| row.deleted_ms).max();
         deleted_ms.is_some_and(|ms| original.changed_ms() + CLOCK_ERROR_MS < i128::from(ms))
     }
@@ -256,9 +256,9 @@ impl Importer {
                 "the file can't be imported while a program has it locked or open for writing",
             ));
         }
-        let read =
-            tokio::task::spawn_blocking(move || io::Result::Ok((original.committed()?, original)));
-        let (file, original) =
+        let read = move || io::Result::Ok((original.stamp()?, original.committed()?, original));
+        let read = tokio::task::spawn_blocking(read);
+        let (stamp, file, original) =
             read.await
                 .map_err(unavailable)?
                 .map_err(|error| match error.kind() {
@@ -299,7 +299,7 @@ impl Importer {
         self.unfinished.remove(name);
         let adopt = move |files: &mut Placeholders, catalog: &sqlrep_core::Catalog, name: &str| {
             let is_unchanged = original.is_unchanged()?;
-            (is_unchanged.then(|| files.adopt(catalog, (name, id), original))).transpose()
+            (is_unchanged.then(|| files.adopt(catalog, (name, id), &original, stamp))).transpose()
         };
         let adopted = self.contents.with_name(name, adopt).await?;
         adopted.ok_or_else(changed)

@@ -16,6 +16,18 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path.into()
 }
 
+/// Returns `None` if there is no such file. The name of a side file can be too long to exist.
+pub(super) fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result.as_ref().map_err(io::Error::kind) {
+        Err(ErrorKind::NotFound | ErrorKind::InvalidFilename) => Ok(None),
+        _ => result.map(Some).map_err(at(path)),
+    }
+}
+
+pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    if_exists(path, fs::remove_file(path)).map(drop)
+}
+
 pub(super) fn file_type(path: &Path) -> io::Result<Option<fs::FileType>> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata.file_type())),

@@ -1,14 +1,16 @@
-//! The originals of imported files, which are kept until their databases are purged.
+//! The files that placeholders have replaced, which are kept until their databases are purged.
 //!
-//! Invariant: an original whose contents the cluster may never have had is reported, and never
-//! deleted. A program that the node didn't notice may have written to it, or the cluster may have
-//! been restored to an earlier time. The file's name has all that this check needs.
+//! Invariant: an original that has been written to is reported, and never deleted. A program that
+//! the node didn't notice may still have it open, even if it was empty. The same holds for an
+//! imported file whose database is missing or only reserved, as after a restore to an earlier time.
+//! The file's name has all that this check needs.
 
 use super::contents::Contents;
-use super::inspect::{at, with_suffix};
-use super::original::{SIDE_FILES, if_exists, open_for_reading, remove_if_exists};
+use super::inspect::{at, if_exists, remove_if_exists, with_suffix};
+use super::move_in::sync_parent;
+use super::original::{SIDE_FILES, open_for_reading};
 use sqlrep_core::{Catalog, DatabaseId};
-use sqlrep_service::catalog::RESERVED;
+use sqlrep_service::catalog::is_reservation;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -33,24 +35,28 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// The [`stamp`] of an empty file.
+pub(super) const EMPTY: i128 = 0;
+
 /// Returns a number that changes with each write to the database at `path`, or `None` if there is
 /// no such file. It adds up the modification times of the file and its WAL, and possibly a hash.
 pub(super) fn stamp(path: &Path) -> io::Result<Option<i128>> {
     let find = |path: &Path| {
         let found = if_exists(path, fs::symlink_metadata(path))?;
-        io::Result::Ok(found.filter(|file| file.is_file() && file.len() > 0))
+        io::Result::Ok(found.filter(Metadata::is_file))
     };
     let time = |it: Metadata| i128::from(it.mtime()) * 1_000_000_000 + i128::from(it.mtime_nsec());
-    let wal = find(&with_suffix(path, "-wal"))?.map_or(0, time);
-    let Some(file) = find(path)? else {
-        return Ok(None);
+    let wal = find(&with_suffix(path, "-wal"))?.filter(|wal| wal.len() > 0);
+    let file = match find(path)? {
+        Some(file) if file.len() > 0 => file,
+        found => return Ok(found.map(|_| EMPTY)),
     };
     let hash = match hash_on_tmpfs(path) {
         // A file that has become unreadable counts as changed, so that it is reported.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Some(0),
         hash => if_exists(path, hash)?,
     };
-    Ok(hash.map(|hash| time(file) + wal + i128::from(hash)))
+    Ok(hash.map(|hash| time(file) + wal.map_or(0, time) + i128::from(hash)))
 }
 
 /// Returns a hash of a file on tmpfs, where writes through a mapping keep its times, or else 0.
@@ -68,9 +74,29 @@ fn hash_on_tmpfs(path: &Path) -> io::Result<u64> {
 }
 
 /// Returns the name for the original of a database.
-pub(super) fn name(database: &str, id: DatabaseId, stamp: i128) -> String {
+fn name(database: &str, id: DatabaseId, stamp: i128) -> String {
     let label = &database[..database.floor_char_boundary(LABEL_BYTES_MAX)];
     format!(".{label}.{id}.{stamp}{SUFFIX}")
+}
+
+/// Frees `path` for the placeholder of a database, and keeps the file as an original.
+pub(super) fn set_aside(
+    path: &Path,
+    (database, id): (&str, DatabaseId),
+    expected: i128,
+) -> io::Result<()> {
+    let kept = path.with_file_name(name(database, id, expected));
+    if stamp(&kept)?.is_some_and(|earlier| earlier != expected) {
+        let why = "a changed file from an earlier import is in the way; move it away";
+        return Err(at(&kept)(io::Error::other(why)));
+    }
+    for suffix in [""].into_iter().chain(SIDE_FILES) {
+        let (from, to) = (with_suffix(path, suffix), with_suffix(&kept, suffix));
+        // A renaming does nothing if both names are links to one file.
+        remove_if_exists(&to)?;
+        if_exists(&from, fs::rename(&from, &to))?;
+    }
+    sync_parent(&kept)
 }
 
 fn parse(name: &str) -> Option<(DatabaseId, i128)> {
@@ -84,6 +110,7 @@ struct Kept {
     name: String,
     id: DatabaseId,
     is_changed: bool,
+    is_empty: bool,
     /// When the file was renamed, unless it has changed.
     renamed: (i64, i64),
 }
@@ -102,6 +129,7 @@ fn list(directory: &Path) -> io::Result<Vec<Kept>> {
                 name,
                 id,
                 is_changed: now != imported,
+                is_empty: now == EMPTY,
                 renamed: (file.ctime(), file.ctime_nsec()),
             });
         }
@@ -126,8 +154,8 @@ struct Judge {
     catalog: Catalog,
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
-    /// The databases whose newest original has been seen.
-    seen: BTreeSet<DatabaseId>,
+    /// The databases whose newest original has been seen. An empty one doesn't displace another.
+    seen: BTreeSet<(DatabaseId, bool)>,
 }
 
 impl Judge {
@@ -140,10 +168,11 @@ impl Judge {
                  changes; stop the program that has it open, and move the file away"
             ));
         }
-        match row.filter(|row| row.bytes_max != RESERVED) {
-            Some(_) if self.seen.insert(kept.id) => Fate::Keep,
+        match row.filter(|row| !is_reservation(row)) {
+            Some(_) if self.seen.insert((kept.id, kept.is_empty)) => Fate::Keep,
             Some(_) => Fate::Delete,
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
+            None if kept.is_empty => Fate::Keep,
             None => Fate::Report(
                 "the file was imported, but the cluster has been restored to an earlier time, or \
                  has purged the database; delete the file, or import it again by renaming it and \
@@ -178,7 +207,7 @@ async fn check(
         seen: BTreeSet::new(),
     };
     let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
-    *known = judge.seen.union(&imported).copied().collect();
+    *known = (judge.seen.iter().map(|(id, _)| *id).chain(imported)).collect();
     let carry_out = move |(fate, name): (Fate, String)| match fate {
         Fate::Keep => None,
         Fate::Delete => {

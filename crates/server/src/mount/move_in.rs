@@ -6,7 +6,7 @@
 
 use super::Mount;
 use super::admission::named_cluster;
-use super::inspect::{read_start, with_suffix};
+use super::inspect::{read_start, remove_if_exists, with_suffix};
 use crate::local_file::is_database;
 use crate::rqlite_data::is_initialized;
 use crate::server::LEAVE_TIMEOUT;
@@ -174,10 +174,7 @@ impl Pending {
         }
         Mount::remove_guard(path)?;
         fs::rename(&self.kept, path)?;
-        // An earlier release may have begun the move.
-        if stamp_path(path).exists() {
-            fs::remove_file(stamp_path(path))?;
-        }
+        remove_if_exists(&stamp_path(path))?;
         sync_parent(path)?;
         if self.record.metadata()?.len() > 0
             && let Err(error) = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)
@@ -228,9 +225,7 @@ fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<
     let locked = sqlite.execute_batch("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
     locked.map_err(failed)?;
     let stamp = stamp_path(from);
-    if stamp.symlink_metadata().is_ok() {
-        fs::remove_file(&stamp)?;
-    }
+    remove_if_exists(&stamp)?;
     let stamp = File::create_new(stamp)?;
     stamp.set_modified(from.metadata()?.modified()?)?;
     stamp.sync_all()?;

@@ -3,14 +3,12 @@
 //! Invariant: the file and its log are only read and renamed. The node may lack permission to write
 //! to them, and a failed import must leave them as they were.
 
-use super::inspect::{at, with_suffix};
+use super::inspect::{at, if_exists, with_suffix};
 use super::kept;
-use super::move_in::sync_parent;
 use super::reads::{Version, version};
 use rusqlite::{Connection, ErrorCode};
 use rustix::fs::OFlags;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
-use sqlrep_core::DatabaseId;
 use sqlrep_file_format::header::MAGIC;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -36,18 +34,6 @@ const READ_VERSION: u64 = 19;
 pub(super) fn database_of(file: &str) -> &str {
     let name = SIDE_FILES.iter().find_map(|it| file.strip_suffix(it));
     name.unwrap_or(file)
-}
-
-/// Returns `None` if there is no such file. The name of a side file can be too long to exist.
-pub(super) fn if_exists<T>(path: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
-    match result.as_ref().map_err(io::Error::kind) {
-        Err(ErrorKind::NotFound | ErrorKind::InvalidFilename) => Ok(None),
-        _ => result.map(Some).map_err(at(path)),
-    }
-}
-
-pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    if_exists(path, fs::remove_file(path)).map(drop)
 }
 
 /// A symbolic link would let an application import any database that the node can read.
@@ -90,7 +76,6 @@ pub(super) struct Original {
     logs: Vec<(&'static str, File)>,
     /// The versions of the file and its logs when they were opened.
     pub(super) versions: Vec<Version>,
-    stamp: i128,
     /// Whether the file may be open for writing, because the library will disable its descriptor.
     pub(super) allows_writers: bool,
 }
@@ -105,13 +90,9 @@ impl Original {
         let files = [&file].into_iter().chain(logs.iter().map(|(_, log)| log));
         let versions = files.map(|file| file.metadata().map(version));
         let versions = versions.collect::<io::Result<_>>()?;
-        let Some(stamp) = kept::stamp(path)? else {
-            return Ok(None);
-        };
         Ok(Some(Self {
             path: path.to_owned(),
             versions,
-            stamp,
             allows_writers: false,
             file,
             logs,
@@ -135,10 +116,15 @@ impl Original {
         Ok(self.file.read_at(&mut byte, READ_VERSION)? == 1 && byte == [2])
     }
 
-    /// Returns a file with exactly the committed transactions.
-    pub(super) fn committed(&self) -> io::Result<File> {
+    /// Returns the [stamp](kept::stamp) that shows any write from now on.
+    pub(super) fn stamp(&self) -> io::Result<i128> {
         // A write through a mapping changes the file's times only if its page has been stored.
         self.file.sync_data()?;
+        kept::stamp(&self.path)?.ok_or_else(|| io::Error::other("the file has been removed"))
+    }
+
+    /// Returns a file with exactly the committed transactions.
+    pub(super) fn committed(&self) -> io::Result<File> {
         if self.logs.is_empty() {
             return self.file.try_clone();
         }
@@ -172,21 +158,5 @@ impl Original {
     pub(super) fn is_unchanged(&self) -> io::Result<bool> {
         let now = Self::open(&self.path)?;
         Ok(now.is_some_and(|now| now.versions == self.versions) && !self.is_in_use()?)
-    }
-
-    /// Frees the name for a placeholder, and [keeps](kept) the file as the original of `id`.
-    pub(super) fn set_aside(self, name: &str, id: DatabaseId) -> io::Result<()> {
-        let kept = (self.path).with_file_name(kept::name(name, id, self.stamp));
-        if kept::stamp(&kept)?.is_some_and(|earlier| earlier != self.stamp) {
-            let why = "a changed file from an earlier import is in the way; move it away";
-            return Err(at(&kept)(io::Error::other(why)));
-        }
-        for suffix in [""].into_iter().chain(SIDE_FILES) {
-            let (from, to) = (with_suffix(&self.path, suffix), with_suffix(&kept, suffix));
-            // A renaming does nothing if both names are links to one file.
-            remove_if_exists(&to)?;
-            if_exists(&from, fs::rename(&from, &to))?;
-        }
-        sync_parent(&kept)
     }
 }

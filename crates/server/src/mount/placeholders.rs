@@ -7,8 +7,9 @@
 use super::arrivals::Arrivals;
 use super::files::MountFiles;
 use super::freed::{Cause, FreedNames};
-use super::inspect::{at, file_type};
-use super::original::{Original, database_of, remove_if_exists};
+use super::inspect::{at, file_type, remove_if_exists};
+use super::kept;
+use super::original::{Original, database_of};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
@@ -44,7 +45,7 @@ pub(super) struct Placeholders {
     known: BTreeMap<String, DatabaseId>,
     /// Whether the placeholders that an earlier process has left are gone or known.
     has_scanned: bool,
-    /// The databases that were imported since the [originals](super::kept) were last checked.
+    /// The databases that have got an [original](kept) since those were last checked.
     pub(super) imported: BTreeSet<DatabaseId>,
     pub(super) freed: FreedNames,
     pub(super) arrivals: Arrivals,
@@ -114,17 +115,22 @@ impl Placeholders {
         &mut self,
         catalog: &Catalog,
         (name, id): (&str, DatabaseId),
-        original: Original,
+        original: &Original,
+        stamp: i128,
     ) -> io::Result<()> {
         let is_wal = original.is_wal()?;
         self.forget(name)?;
-        self.imported.insert(id);
-        original.set_aside(name, id)?;
+        self.set_aside(name, id, stamp)?;
         self.follow_name(catalog, name)?;
         if is_wal {
             self.set_wal_mode(name)?;
         }
         Ok(())
+    }
+
+    fn set_aside(&mut self, name: &str, id: DatabaseId, stamp: i128) -> io::Result<()> {
+        self.imported.insert(id);
+        kept::set_aside(&self.path(name), (name, id), stamp)
     }
 
     /// Writes the placeholder of a new database, unless another file has its name. It needs no
@@ -156,14 +162,14 @@ impl Placeholders {
     }
 
     /// Like [`follow_name`](Self::follow_name), but also replaces an empty file that the node can't
-    /// write to. Only the library can make sure that no program has that file open.
+    /// write to. The library has checked that no program of its user has that file open.
     pub(super) fn claim(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
         self.follow_name(catalog, name)?;
-        if catalog.find(name).is_some()
+        if let Some(row) = catalog.find(name)
             && self.known(name).is_none()
             && self.find(name)? == Found::Empty
         {
-            remove_if_exists(&self.path(name))?;
+            self.set_aside(name, row.binding.id, kept::EMPTY)?;
             self.follow_name(catalog, name)?;
         }
         Ok(())

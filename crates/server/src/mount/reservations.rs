@@ -1,8 +1,8 @@
 //! Reserves the name of a database while a file that has taken its place awaits its import.
 //!
 //! An application on another machine would otherwise create the name, and write to an empty
-//! database. The import fills the [reservation](Catalog::reserve), which
-//! stays while the file does, even if that is damaged or the node has stopped.
+//! database. The import fills the [reservation](Catalog::reserve), which stays while the file does,
+//! even if that is damaged or the node has stopped.
 
 use super::arrivals::INTERVAL;
 use super::contents::Contents;

@@ -23,7 +23,7 @@ pub(super) fn create(path: &Path, setup: &str, value: &str) -> Connection {
 }
 
 /// Makes an open fail soon if the node asks for another attempt.
-pub(super) fn shorten_wait(cluster: &mut Cluster) {
+fn shorten_wait(cluster: &mut Cluster) {
     let path = directory(cluster, 0).join(".sqlrep-directory");
     cluster.nodes[0].kill();
     let mut marker = sqlrep_pages_wire::Marker::parse(&fs::read(&path).unwrap()).unwrap();

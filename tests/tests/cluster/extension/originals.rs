@@ -71,6 +71,41 @@ fn a_write_through_a_mapping_of_an_original_is_reported() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_write_to_an_empty_file_that_a_placeholder_has_replaced_is_reported() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let mut cluster = start(1);
+    let (directory, mut flags) = (directory(&cluster, 0), cluster.bootstrap_flags());
+    cluster.nodes[0].kill();
+    // The node can't write to these files, and hasn't seen a program open them.
+    let [idle, _] = ["a", "unchanged"].map(|name| {
+        let path = directory.join(name);
+        let sqlite = Connection::open_with_flags_and_vfs(&path, OpenFlags::default(), "unix");
+        fs::set_permissions(path, fs::Permissions::from_mode(0o444)).unwrap();
+        sqlite.unwrap()
+    });
+    flags.push(format!("--mount-dir={}", directory.display()));
+    let command = crate::command::without("-dac_override", cluster.nodes[0].command(&flags));
+    cluster.nodes[0].spawn_as(command);
+    cluster.wait_until_ready();
+    for name in ["a", "unchanged"] {
+        drop(Application::python().open(directory.join("new")));
+        assert!(shell(&directory, &format!("mv -f new {name}")));
+    }
+    let late = "PRAGMA journal_mode = MEMORY; CREATE TABLE late (v)";
+    idle.execute_batch(late).unwrap();
+    assert_eq!(originals(&directory, "a").len(), 1);
+    wait_for_problem(&cluster, Some(".a."));
+    for command in ["delete", "purge"] {
+        db(&cluster, 0, &[command, "unchanged"]);
+    }
+    until("the empty file is deleted", || {
+        originals(&directory, "unchanged").is_empty().then_some(())
+    });
+}
+
+#[test]
 fn an_original_is_deleted_after_an_immediate_purge() {
     let (cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
