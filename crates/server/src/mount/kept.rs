@@ -7,7 +7,6 @@
 
 use super::contents::Contents;
 use super::inspect::{at, if_exists, remove_if_exists, with_suffix};
-use super::move_in::sync_parent;
 use super::original::{SIDE_FILES, open_for_reading};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_service::catalog::is_reservation;
@@ -96,7 +95,7 @@ pub(super) fn set_aside(
         remove_if_exists(&to)?;
         if_exists(&from, fs::rename(&from, &to))?;
     }
-    sync_parent(&kept)
+    Ok(())
 }
 
 fn parse(name: &str) -> Option<(DatabaseId, i128)> {
@@ -251,6 +250,21 @@ mod tests {
             stamp(file.path()).unwrap()
         });
         assert_eq!([first == same, first == other], [true, false]);
+    }
+
+    #[test]
+    fn an_empty_original_of_an_unknown_database_is_kept_without_a_report() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a");
+        fs::write(&path, "").unwrap();
+        set_aside(&path, ("a", DatabaseId(7)), EMPTY).unwrap();
+        let mut judge = Judge {
+            catalog: Catalog::default(),
+            known: BTreeSet::new(),
+            seen: BTreeSet::new(),
+        };
+        let kept = list(directory.path()).unwrap().remove(0);
+        assert!(matches!(judge.fate(&kept), Fate::Keep));
     }
 
     #[test]

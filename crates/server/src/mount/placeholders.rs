@@ -9,6 +9,7 @@ use super::files::MountFiles;
 use super::freed::{Cause, FreedNames};
 use super::inspect::{at, file_type, remove_if_exists};
 use super::kept;
+use super::move_in::sync_parent;
 use super::original::{Original, database_of};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
@@ -120,17 +121,25 @@ impl Placeholders {
     ) -> io::Result<()> {
         let is_wal = original.is_wal()?;
         self.forget(name)?;
-        self.set_aside(name, id, stamp)?;
-        self.follow_name(catalog, name)?;
+        self.replace(catalog, (name, id), stamp)?;
         if is_wal {
             self.set_wal_mode(name)?;
         }
         Ok(())
     }
 
-    fn set_aside(&mut self, name: &str, id: DatabaseId, stamp: i128) -> io::Result<()> {
+    /// Keeps a file as an original, and writes the placeholder in its place.
+    fn replace(
+        &mut self,
+        catalog: &Catalog,
+        (name, id): (&str, DatabaseId),
+        stamp: i128,
+    ) -> io::Result<()> {
         self.imported.insert(id);
-        kept::set_aside(&self.path(name), (name, id), stamp)
+        kept::set_aside(&self.path(name), (name, id), stamp)?;
+        // Programs find no file until this is done, so the sync comes afterwards.
+        self.follow_name(catalog, name)?;
+        sync_parent(&self.path(name))
     }
 
     /// Writes the placeholder of a new database, unless another file has its name. It needs no
@@ -169,8 +178,7 @@ impl Placeholders {
             && self.known(name).is_none()
             && self.find(name)? == Found::Empty
         {
-            self.set_aside(name, row.binding.id, kept::EMPTY)?;
-            self.follow_name(catalog, name)?;
+            self.replace(catalog, (name, row.binding.id), kept::EMPTY)?;
         }
         Ok(())
     }
