@@ -99,8 +99,11 @@ impl MoveIn {
                        database";
             return Err(why.into());
         }
-        if is_database && is_kept {
-            return Err(format!("{} exists already; move it away", kept.display()).into());
+        // SQLite would apply the log of an earlier file to this one.
+        for file in ["", "-wal", "-journal"].map(|suffix| with_suffix(kept, suffix)) {
+            if is_database && file.symlink_metadata().is_ok() {
+                return Err(format!("{} exists already; move it away", file.display()).into());
+            }
         }
         let mut record = lock_record(directory)
             .map_err(|error| format!("failed to lock {}: {error}", self.record.display()))?;

@@ -165,4 +165,17 @@ fn database_is_moved_in_with_its_wal_once_it_is_no_longer_open() {
     fs::remove_dir_all(killed.join("data")).unwrap();
     let error = startup_error(moving_in(killed)).to_string();
     assert!(error.contains("before-sqlrep exists already"), "{error}");
+
+    // SQLite would apply the log of the earlier file to this one.
+    let mut earlier = killed.join("app.db.before-sqlrep");
+    for suffix in ["-wal", "-journal"] {
+        let log = killed.join(format!("app.db.before-sqlrep{suffix}"));
+        fs::rename(earlier, &log).unwrap();
+        let error = startup_error(moving_in(killed)).to_string();
+        assert!(
+            error.contains(&format!("{suffix} exists already")),
+            "{error}"
+        );
+        earlier = log;
+    }
 }
