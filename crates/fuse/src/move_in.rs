@@ -1,22 +1,22 @@
 //! Moves the database at an application's path into an empty cluster, in one commit.
 //!
-//! Invariant: a file with contents is deleted only after that commit, and once a copy is stored.
+//! Invariant: a file with contents is replaced only after that commit, and once a copy is stored.
+//! The path always exists, because a program would otherwise create a new database there.
 
 use std::error::Error;
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use rusqlite::OpenFlags;
 use sqlrep_extension::direct::Connection;
-use sqlrep_file_format::header::MAGIC;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
 use crate::original::{Original, remove_if_exists};
-use crate::place::{Place, with_suffix};
+use crate::place::{Place, sync_directory, with_suffix};
 
 /// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
 const SUFFIX: &str = ".before-sqlrep";
@@ -24,7 +24,7 @@ const SUFFIX: &str = ".before-sqlrep";
 const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away, \
                     together with any -wal or -journal file";
 
-/// Frees the path for the link. A database at that path becomes the cluster's database.
+/// Replaces any file at the path with the link. Its database becomes the cluster's database.
 pub(crate) fn move_in(
     place: &Place,
     pages: &mut Connection,
@@ -39,51 +39,65 @@ pub(crate) fn move_in(
         return Err("it isn't a regular file; for a link, specify the link's target".into());
     }
     let original = Original::open(path)?;
-    let (file, mut start) = (&original.file, [0; MAGIC.len()]);
-    if found.len() == 0 {
-        // The file also stays empty during its first transaction.
-        let sqlite = lock(path)?;
-        if file.metadata()?.len() > 0 {
-            return Err("it has just been written to; stop the programs that use it".into());
-        }
-        return free(path, &original, sqlite);
+    if original.is_retired()? {
+        place.replace_with_link()?;
+        return Ok(clean_up(path)?);
     }
-    if file.read_at(&mut start, 0)? < start.len() || start != MAGIC {
+    if !original.may_be_database()? {
         return Err("it isn't a SQLite database; specify another path for the application".into());
     }
+    let sqlite = lock(path)?;
+    let size = sqlite.pragma_query_value(None, "page_count", |row| row.get(0))?;
+    if size == 0 {
+        replace(place, &original, sqlite)?;
+        return Ok(clean_up(path)?);
+    }
     let kept = with_suffix(path, SUFFIX);
-    if kept.symlink_metadata().is_ok() {
-        return Err(format!("{} exists already; move it away", kept.display()).into());
+    // SQLite would apply the log of an earlier copy to this one.
+    for file in ["", "-wal", "-journal"].map(|suffix| with_suffix(&kept, suffix)) {
+        if file.symlink_metadata().is_ok() {
+            return Err(format!("{} exists already; move it away", file.display()).into());
+        }
     }
     let state = pages.begin(Some(Level::Linearizable))?;
     if !is_empty(pages, &state)? {
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());
     }
-    let sqlite = lock(path)?;
-    let size = check_size(&sqlite, welcome)?;
+    check_size(&sqlite, size, welcome)?;
     let draft = original.copy_into(place.home());
     let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
-    commit(file, size, pages, welcome.page_size)?;
-    draft.persist_noclobber(&kept)?;
-    File::open(path.with_file_name("."))?.sync_all()?;
-    free(path, &original, sqlite)?;
+    commit(&original.file, size, pages, welcome.page_size)?;
+    let stored = draft.persist_noclobber(&kept).map_err(io::Error::from);
+    let replaced = (stored.and_then(|_| sync_directory(path)))
+        .and_then(|()| replace(place, &original, sqlite));
+    replaced.map_err(|error| {
+        format!(
+            "the cluster has its data, but replacing the file with a link failed: {error}; move \
+             the file away before a program writes to it, or else {LOAD}"
+        )
+    })?;
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
-    Ok(())
+    Ok(clean_up(path)?)
 }
 
-/// Deletes the database that `sqlite` has locked, and its side files.
-fn free(
-    path: &Path,
-    original: &Original<'_>,
-    sqlite: rusqlite::Connection,
-) -> Result<(), Box<dyn Error>> {
-    original.retire()?;
-    sqlite.close().map_err(|(_, error)| error)?;
+/// Replaces the database that `sqlite` has locked with the link.
+fn replace(place: &Place, original: &Original<'_>, sqlite: rusqlite::Connection) -> io::Result<()> {
+    original.retire(|| {
+        // Closing looks at the path, and this process must not follow the link.
+        sqlite
+            .close()
+            .map_err(|(_, error)| io::Error::other(error))?;
+        place.replace_with_link()
+    })
+}
+
+/// Deletes the side files of the replaced database, and makes the link durable.
+fn clean_up(path: &Path) -> io::Result<()> {
     for suffix in ["-wal", "-shm", "-journal"] {
         remove_if_exists(&with_suffix(path, suffix))?;
     }
-    Ok(())
+    sync_directory(path)
 }
 
 /// Returns whether the database has neither tables nor a `user_version` or `application_id`.
@@ -112,10 +126,13 @@ fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
     }
 }
 
-/// Returns the number of pages, unless they don't fit into one commit.
-fn check_size(sqlite: &rusqlite::Connection, welcome: &Welcome) -> Result<u32, Box<dyn Error>> {
-    let pragma = |name| sqlite.pragma_query_value(None, name, |row| row.get::<_, u32>(0));
-    let (page_size, size) = (pragma("page_size")?, pragma("page_count")?);
+/// Fails unless the database's `size` pages fit into one commit.
+fn check_size(
+    sqlite: &rusqlite::Connection,
+    size: u32,
+    welcome: &Welcome,
+) -> Result<(), Box<dyn Error>> {
+    let page_size: u32 = sqlite.pragma_query_value(None, "page_size", |row| row.get(0))?;
     if page_size != welcome.page_size {
         let own = welcome.page_size;
         return Err(format!("its page size is {page_size} bytes instead of {own}; {LOAD}").into());
@@ -123,7 +140,7 @@ fn check_size(sqlite: &rusqlite::Connection, welcome: &Welcome) -> Result<u32, B
     if size > welcome.transaction_pages_max {
         return Err(format!("it is larger than transaction_pages_max; {LOAD}").into());
     }
-    Ok(size)
+    Ok(())
 }
 
 fn commit(

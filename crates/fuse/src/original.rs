@@ -1,8 +1,8 @@
 //! The file that an application's path has before its database moves into a cluster.
 //!
 //! A connection keeps its descriptor if the file is renamed or deleted, and SQLite doesn't always
-//! notice. Such a connection may be idle and hidden from the daemon, or may wait for the move's
-//! lock. So the move keeps a copy, and makes the file itself unusable.
+//! notice. Such a connection may be a reader, or may have been opened during the move. So the move
+//! keeps a copy, and makes the file itself unusable.
 
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, ErrorKind};
@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fc
 use std::path::Path;
 
 use nix::fcntl::OFlag;
+use sqlrep_file_format::header::MAGIC;
 use tempfile::NamedTempFile;
 
 /// The name of the copy until it is complete and the cluster has the database.
@@ -17,13 +18,25 @@ const DRAFT: &str = "original";
 
 /// Replaces the header. It also covers the bytes 24 to 39, whose change makes a connection discard
 /// its cache, so that the next transaction fails with `SQLITE_NOTADB`.
-const TOMBSTONE: &[u8] = b"sqlrep mount has replaced this file with a link. Delete it.\n";
+const TOMBSTONE: &[u8] = b"This database has moved. Run sqlrep mount again to get its link.\n";
 
 pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
+}
+
+fn check_writers(file: &File) -> io::Result<()> {
+    let why = match sqlrep_vfs::has_writer(file) {
+        Ok(true) => "it is open for writing; stop the programs that use it",
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            "only its owner can check that it isn't in use; stop the programs that use it, and \
+             give it to the user of sqlrep mount with chown"
+        }
+        other => return other.map(drop),
+    };
+    Err(io::Error::other(why))
 }
 
 /// Closing any descriptor of the file drops SQLite's locks, so this must outlive them.
@@ -33,14 +46,11 @@ pub(crate) struct Original<'a> {
 }
 
 impl<'a> Original<'a> {
-    /// Fails if the file is known to be in use, or couldn't be [retired](Self::retire).
+    /// Fails if the file is open for writing, or couldn't be [retired](Self::retire).
     pub(crate) fn open(path: &'a Path) -> io::Result<Self> {
         let mut options = File::options();
         options.read(true).custom_flags(OFlag::O_NOFOLLOW.bits());
-        if sqlrep_vfs::has_known_writer(&options.open(path)?)? {
-            let why = "it is open for writing; stop the programs that use it";
-            return Err(io::Error::other(why));
-        }
+        check_writers(&options.open(path)?)?;
         let file = options
             .write(true)
             .open(path)
@@ -63,6 +73,25 @@ impl<'a> Original<'a> {
             ));
         }
         Ok(())
+    }
+
+    fn header(&self) -> io::Result<Vec<u8>> {
+        let mut header = vec![0; TOMBSTONE.len()];
+        let count = self.file.read_at(&mut header, 0)?;
+        header.truncate(count);
+        Ok(header)
+    }
+
+    /// Returns whether an interrupted move has already [retired](Self::retire) the file.
+    pub(crate) fn is_retired(&self) -> io::Result<bool> {
+        Ok(self.header()? == TOMBSTONE)
+    }
+
+    /// Returns whether SQLite may open the file, which deletes side files that it takes for its
+    /// own. An interrupted first transaction can leave a header of zeros.
+    pub(crate) fn may_be_database(&self) -> io::Result<bool> {
+        let header = self.header()?;
+        Ok(header.starts_with(MAGIC) || header.iter().all(|byte| *byte == 0))
     }
 
     /// Returns a synced copy in `directory`, with the file's owner and mode as far as possible.
@@ -88,12 +117,19 @@ impl<'a> Original<'a> {
         Ok(draft)
     }
 
-    /// Deletes the file, and makes its remaining connections fail. The caller must have locked it.
-    pub(crate) fn retire(&self) -> io::Result<()> {
+    /// Makes every connection to the locked file fail, and then calls `replace`, which must take
+    /// the path from it. In the other order, an interruption would leave a usable file without a
+    /// name. The file is intact after a failure.
+    pub(crate) fn retire(&self, replace: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.check_name()?;
-        // A file that can't be deleted must stay intact.
-        fs::remove_file(self.path)?;
-        self.file.write_all_at(TOMBSTONE, 0)
+        let (header, size) = (self.header()?, self.file.metadata()?.len());
+        let replaced = (self.file.write_all_at(TOMBSTONE, 0)).and_then(|()| replace());
+        if replaced.is_err() {
+            self.file.write_all_at(&header, 0)?;
+            self.file.set_len(size)?;
+            self.file.sync_all()?;
+        }
+        replaced
     }
 }
 
@@ -123,7 +159,7 @@ mod tests {
             let late = Connection::open(&path).unwrap();
             late.execute_batch(setup).unwrap();
             let copy = original.copy_into(directory.path()).unwrap();
-            original.retire().unwrap();
+            original.retire(|| fs::remove_file(&path)).unwrap();
             for sql in ["INSERT INTO t VALUES (8)", "SELECT * FROM t"] {
                 let code = late.execute_batch(sql).unwrap_err().sqlite_error_code();
                 assert_eq!(code, Some(ErrorCode::NotADatabase), "{mode}, {setup}");
@@ -135,15 +171,31 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_keeps_its_path_stays_intact() {
+        for contents in [vec![], vec![7; 4096]] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("db");
+            fs::write(&path, &contents).unwrap();
+            let original = Original::open(&path).unwrap();
+            let retired = original.retire(|| {
+                assert!(original.is_retired()?);
+                Err(ErrorKind::ResourceBusy.into())
+            });
+            assert_eq!(retired.unwrap_err().kind(), ErrorKind::ResourceBusy);
+            assert_eq!(fs::read(path).unwrap(), contents);
+        }
+    }
+
+    #[test]
     fn a_file_that_is_renamed_or_replaced_during_the_move_stays_intact() {
         let directory = tempfile::tempdir().unwrap();
         let [path, renamed] = ["db", "renamed"].map(|name| directory.path().join(name));
         fs::write(&path, "old").unwrap();
         let original = Original::open(&path).unwrap();
         fs::rename(&path, &renamed).unwrap();
-        assert!(original.retire().is_err());
+        assert!(original.retire(|| Ok(())).is_err());
         fs::write(&path, "new").unwrap();
-        assert!(original.retire().is_err());
+        assert!(original.retire(|| Ok(())).is_err());
         let contents = [renamed, path].map(|file| fs::read_to_string(file).unwrap());
         assert_eq!(contents, ["old", "new"]);
     }

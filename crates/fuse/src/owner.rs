@@ -11,6 +11,8 @@ use std::path::Path;
 
 use sqlrep_pages_wire::Marker;
 
+use crate::place::sync_directory;
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub cluster: String,
@@ -57,7 +59,7 @@ impl Owner {
         }
         file.sync_all()?;
         fs::rename(&draft, path)?;
-        File::open(path.with_file_name("."))?.sync_all()
+        sync_directory(path)
     }
 
     /// Returns whether this is the same cluster, or one to which the node has passed the marker.

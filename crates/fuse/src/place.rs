@@ -16,15 +16,22 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
+use crate::original::remove_if_exists;
 use crate::owner::Owner;
 
 const MOUNT_POINT: &str = "mount";
 const OWNER: &str = "owner";
+const LINK_DRAFT: &str = "link";
 
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(suffix);
     path.into()
+}
+
+/// Syncs the directory that contains `path`.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
 }
 
 /// Returns the name of the directory that contains the mount point.
@@ -146,9 +153,16 @@ impl Place {
         if self.is_linked() {
             return Ok(());
         }
-        let linked = symlink(self.target(), &self.path)
-            .and_then(|()| File::open(self.path.with_file_name("."))?.sync_all());
+        let linked = symlink(self.target(), &self.path).and_then(|()| sync_directory(&self.path));
         linked.map_err(|error| MountError::path(&self.path, error))
+    }
+
+    /// Puts the link in place of the file at its path, in one step.
+    pub(crate) fn replace_with_link(&self) -> io::Result<()> {
+        let draft = self.home.join(LINK_DRAFT);
+        remove_if_exists(&draft)?;
+        symlink(self.target(), &draft)?;
+        fs::rename(draft, &self.path)
     }
 }
 

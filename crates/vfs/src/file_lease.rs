@@ -6,15 +6,28 @@
 use std::fs::File;
 use std::io;
 
-/// Returns whether `file`, which must be read-only, is known to be open for writing elsewhere.
-/// Linux tells only the file's owner and root, and only on a local file system.
+/// Like [`has_writer`], but returns false if this process isn't allowed to know.
 ///
 /// # Errors
 ///
 /// Fails if the lease can't be ended, or the file system can't be identified.
-#[cfg(target_os = "linux")]
 pub fn has_known_writer(file: &File) -> io::Result<bool> {
-    use libc::{EAGAIN, F_RDLCK, F_SETLEASE, F_UNLCK, SIGURG, c_int};
+    match has_writer(file) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+        known => known,
+    }
+}
+
+/// Returns whether `file`, which must be read-only, is open for writing elsewhere. The result is
+/// false unless the file system is local and has leases.
+///
+/// # Errors
+///
+/// Fails with `PermissionDenied` unless the process owns the file or has `CAP_LEASE`. Also fails if
+/// the lease can't be ended, or the file system can't be identified.
+#[cfg(target_os = "linux")]
+pub fn has_writer(file: &File) -> io::Result<bool> {
+    use libc::{EACCES, EAGAIN, F_RDLCK, F_SETLEASE, F_UNLCK, SIGURG, c_int};
     use std::os::fd::AsRawFd;
 
     /// The `libc` crate lacks this constant.
@@ -31,7 +44,8 @@ pub fn has_known_writer(file: &File) -> io::Result<bool> {
     match control(F_SETSIG, SIGURG).and_then(|()| control(F_SETLEASE, F_RDLCK)) {
         Ok(()) => control(F_SETLEASE, F_UNLCK).map(|()| false),
         Err(error) if error.raw_os_error() == Some(EAGAIN) => Ok(!is_remote(file)?),
-        // The file has another owner, or the file system or a sandbox has no leases.
+        Err(error) if error.raw_os_error() == Some(EACCES) => Err(error),
+        // The file system or a sandbox has no leases.
         Err(_) => Ok(false),
     }
 }
@@ -42,7 +56,7 @@ pub fn has_known_writer(file: &File) -> io::Result<bool> {
 ///
 /// Never fails.
 #[cfg(not(target_os = "linux"))]
-pub fn has_known_writer(_: &File) -> io::Result<bool> {
+pub fn has_writer(_: &File) -> io::Result<bool> {
     Ok(false)
 }
 

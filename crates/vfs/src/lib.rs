@@ -131,7 +131,7 @@ pub use engine::{Engine, check_engine};
 pub use error::{Refusal, VfsError};
 pub use fatal::{FatalLogFormat, log_fatal_signals};
 #[doc(hidden)]
-pub use file_lease::has_known_writer;
+pub use file_lease::{has_known_writer, has_writer};
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use jemalloc::release_freed_pages;

@@ -4,7 +4,7 @@
 use super::leases::{LEASE, READ, assert_read_misses_no_write};
 use super::mounted::Mounted;
 use super::named;
-use crate::command::{Run, is_root, program, run, sqlrep, without};
+use crate::command::{Run, program, run, sqlrep};
 use crate::waiting::until;
 use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 use serde_json::json;
@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
+
+mod moves;
 
 /// A running `sqlrep mount`.
 struct Daemon {
@@ -281,99 +283,6 @@ fn a_read_only_mount_rejects_writes() {
     assert_eq!(
         code(connection.execute_batch("DELETE FROM t")),
         ffi::SQLITE_READONLY
-    );
-}
-
-/// In this journal mode, SQLite doesn't notice that its file has been renamed.
-#[test]
-#[ignore = "needs FUSE"]
-fn a_database_does_not_move_in_while_an_idle_program_can_write_to_it() {
-    let cluster = Mounted::start(&[]);
-    let application = open(&path_on(&cluster, 0)).unwrap();
-    // The file is still empty at first.
-    for sql in ["PRAGMA journal_mode = MEMORY", "CREATE TABLE t (x)"] {
-        application.execute_batch(sql).unwrap();
-        let in_use = run_under_mount(&cluster, 0, "true");
-        assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
-    }
-}
-
-/// Only root can give the file to another user, which hides its writers from the daemon.
-#[test]
-#[ignore = "needs FUSE"]
-fn a_program_that_the_move_has_missed_can_no_longer_write() {
-    let cluster = Mounted::start(&[]);
-    for (node, setup) in [(0, ""), (1, "CREATE TABLE t (x)")] {
-        let path = path_on(&cluster, node);
-        let application = open(&path).unwrap();
-        let setup = format!("PRAGMA journal_mode = MEMORY; {setup}");
-        application.execute_batch(&setup).unwrap();
-        if is_root() {
-            std::os::unix::fs::chown(&path, Some(65534), None).unwrap();
-        }
-        let mut command = mount_command(&cluster.marker(node), &path);
-        command.args(["--", "true"]);
-        let moved = run(without("-lease", command), "");
-        assert_eq!(moved.code == Some(0), is_root(), "{moved:?}");
-        let written = application.execute_batch("CREATE TABLE late (x)");
-        let expected = is_root().then_some(ErrorCode::NotADatabase);
-        assert_eq!(
-            written.err().and_then(|it| it.sqlite_error_code()),
-            expected
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs FUSE"]
-fn a_database_with_another_hard_link_does_not_move_in() {
-    let cluster = Mounted::start(&[]);
-    let (path, link) = (path_on(&cluster, 0), path_on(&cluster, 1));
-    (open(&path).unwrap().execute_batch("CREATE TABLE t (x)")).unwrap();
-    fs::hard_link(&path, &link).unwrap();
-    let linked = run_under_mount(&cluster, 0, "true");
-    assert!(linked.err.contains("hard link"), "{linked:?}");
-    for file in [path, link] {
-        let count = number(&open(&file).unwrap(), "SELECT count(*) FROM t");
-        assert_eq!(count.unwrap(), 0);
-    }
-}
-
-#[test]
-#[ignore = "needs FUSE"]
-fn a_database_moves_in_and_out() {
-    let cluster = Mounted::start(&[]);
-    let paths = [0, 1].map(|node| path_on(&cluster, node));
-    let schema = "PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 7 AS x";
-    let [application, _] = paths.each_ref().map(|path| {
-        let connection = open(path).unwrap();
-        connection.execute_batch(schema).unwrap();
-        connection
-    });
-    let in_use = run_under_mount(&cluster, 0, "true");
-    assert!(in_use.err.contains("stop the programs"), "{in_use:?}");
-    let no_checkpoint = rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-    application.set_db_config(no_checkpoint, true).unwrap();
-    drop(application);
-
-    let copied = run_under_mount(&cluster, 0, r#"cat "$1" > "$1.copy""#);
-    assert_eq!(copied.code, Some(0), "{copied:?}");
-    assert_eq!(cluster.query_all("SELECT x FROM t"), json!([[7]]));
-    let second = run_under_mount(&cluster, 1, "true");
-    assert!(second.err.contains("already has data"), "{second:?}");
-    let [copy, kept] = ["app.copy", "app.before-sqlrep"].map(|it| paths[0].with_extension(it));
-    for file in [&copy, &kept, &paths[1]] {
-        assert_eq!(number(&open(file).unwrap(), "SELECT x FROM t").unwrap(), 7);
-    }
-
-    assert_eq!(code(open(&paths[0])) & 0xff, ffi::SQLITE_CANTOPEN);
-    let address = format!("--addr=http://{}", cluster.nodes[0].http);
-    let backup = sqlrep(&["backup", paths[0].to_str().unwrap(), &address], "");
-    assert_eq!(backup.code, Some(0), "{backup:?}");
-    let local = open(&paths[0]).unwrap();
-    assert_eq!(
-        number(&local, "UPDATE t SET x = x + 1 RETURNING x").unwrap(),
-        8
     );
 }
 
