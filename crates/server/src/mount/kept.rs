@@ -72,10 +72,10 @@ fn hash_on_tmpfs(path: &Path) -> io::Result<u64> {
     Ok(hasher.digest())
 }
 
-/// Returns the name for the original of a database.
-fn name(database: &str, id: DatabaseId, stamp: i128) -> String {
+/// Returns the name for an original of a database, which can have several with one stamp.
+fn name(database: &str, inode: u64, id: DatabaseId, stamp: i128) -> String {
     let label = &database[..database.floor_char_boundary(LABEL_BYTES_MAX)];
-    format!(".{label}.{id}.{stamp}{SUFFIX}")
+    format!(".{label}.{inode}.{id}.{stamp}{SUFFIX}")
 }
 
 /// Frees `path` for the placeholder of a database, and keeps the file as an original.
@@ -84,7 +84,8 @@ pub(super) fn set_aside(
     (database, id): (&str, DatabaseId),
     expected: i128,
 ) -> io::Result<()> {
-    let kept = path.with_file_name(name(database, id, expected));
+    let inode = fs::symlink_metadata(path).map_err(at(path))?.ino();
+    let kept = path.with_file_name(name(database, inode, id, expected));
     if stamp(&kept)?.is_some_and(|earlier| earlier != expected) {
         let why = "a changed file from an earlier import is in the way; move it away";
         return Err(at(&kept)(io::Error::other(why)));
@@ -153,8 +154,10 @@ struct Judge {
     catalog: Catalog,
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
-    /// The databases whose newest original has been seen. An empty one doesn't displace another.
-    seen: BTreeSet<(DatabaseId, bool)>,
+    /// The databases whose newest import has been seen.
+    seen: BTreeSet<DatabaseId>,
+    /// The databases that the catalog has, among those of the originals.
+    present: BTreeSet<DatabaseId>,
 }
 
 impl Judge {
@@ -167,8 +170,11 @@ impl Judge {
                  changes; stop the program that has it open, and move the file away"
             ));
         }
-        match row.filter(|row| !is_reservation(row)) {
-            Some(_) if self.seen.insert((kept.id, kept.is_empty)) => Fate::Keep,
+        let filled = row.filter(|row| !is_reservation(row));
+        self.present.extend(filled.map(|_| kept.id));
+        match filled {
+            // A program that copies a file over a placeholder at each start must not fill the disk.
+            Some(_) if kept.is_empty || self.seen.insert(kept.id) => Fate::Keep,
             Some(_) => Fate::Delete,
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
             None if kept.is_empty => Fate::Keep,
@@ -204,9 +210,10 @@ async fn check(
         catalog,
         known: std::mem::take(known),
         seen: BTreeSet::new(),
+        present: BTreeSet::new(),
     };
     let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
-    *known = (judge.seen.iter().map(|(id, _)| *id).chain(imported)).collect();
+    *known = judge.present.union(&imported).copied().collect();
     let carry_out = move |(fate, name): (Fate, String)| match fate {
         Fate::Keep => None,
         Fate::Delete => {
@@ -262,6 +269,7 @@ mod tests {
             catalog: Catalog::default(),
             known: BTreeSet::new(),
             seen: BTreeSet::new(),
+            present: BTreeSet::new(),
         };
         let kept = list(directory.path()).unwrap().remove(0);
         assert!(matches!(judge.fate(&kept), Fate::Keep));
@@ -271,13 +279,13 @@ mod tests {
     fn the_name_of_an_original_has_room_for_its_side_files_and_can_be_parsed() {
         let (id, before_1970) = (DatabaseId(0xab), -1_500_000_000);
         assert_eq!(
-            name("a.db", id, 7),
-            ".a.db.00000000000000ab.7.sqlrep-original"
+            name("a.db", 5, id, 7),
+            ".a.db.5.00000000000000ab.7.sqlrep-original"
         );
-        let longest = name(&"€".repeat(85), id, i128::MIN);
+        let longest = name(&"€".repeat(85), u64::MAX, id, i128::MIN);
         assert!(longest.len() + SIDE_FILES[0].len() <= 255);
         assert_eq!(
-            parse(&name("a.1.2", id, before_1970)),
+            parse(&name("a.1.2", 5, id, before_1970)),
             Some((id, before_1970))
         );
         assert_eq!(parse(".a.db.sqlrep-original"), None);

@@ -11,7 +11,9 @@ use super::inspect::{at, file_type, remove_if_exists};
 use super::kept;
 use super::move_in::sync_parent;
 use super::original::{Original, database_of};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
+use rustix::fs::{
+    AtFlags, CWD, FlockOperation, Timespec, Timestamps, UTIME_NOW, fcntl_lock, utimensat,
+};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
@@ -155,11 +157,11 @@ impl Placeholders {
         match self.find(name)? {
             Found::Copy | Found::Other => return Ok(()),
             Found::Placeholder => {}
-            // Locks on the file stay valid, and what a program still writes to it is noticed.
-            Found::Empty => match self.write_in_place(name) {
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
-                written => written?,
-            },
+            Found::Empty => {
+                if !self.write_in_place(name).map_err(at(&path))? {
+                    return Ok(());
+                }
+            }
             Found::Nothing => {
                 let mut file = File::create_new(&path).map_err(at(&path))?;
                 file.write_all(placeholder(name).as_bytes())?;
@@ -171,7 +173,7 @@ impl Placeholders {
     }
 
     /// Like [`follow_name`](Self::follow_name), but also replaces an empty file that the node can't
-    /// write to. The library has checked that no program of its user has that file open.
+    /// write to or lock. The library has checked that no program of its user has that file open.
     pub(super) fn claim(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
         self.follow_name(catalog, name)?;
         if let Some(row) = catalog.find(name)
@@ -203,11 +205,19 @@ impl Placeholders {
         touched.map_err(io::Error::from).map_err(at(&path))
     }
 
-    fn write_in_place(&self, name: &str) -> io::Result<()> {
-        let path = self.path(name);
-        let file = File::options().write(true).open(&path);
-        let written = file.and_then(|mut file| file.write_all(placeholder(name).as_bytes()));
-        written.map_err(at(&path))
+    /// Makes a placeholder of an empty file, unless that is protected or in a transaction. A
+    /// `flock` stays valid, and the next transaction of an idle connection fails.
+    fn write_in_place(&self, name: &str) -> io::Result<bool> {
+        let mut file = match File::options().write(true).open(self.path(name)) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(false),
+            file => file?,
+        };
+        let is_locked = fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
+        if !is_locked || file.metadata()?.len() > 0 {
+            return Ok(false);
+        }
+        file.write_all(placeholder(name).as_bytes())?;
+        Ok(true)
     }
 
     /// Returns the time since a file was modified, or zero if there is none.

@@ -93,9 +93,13 @@ fn a_write_to_an_empty_file_that_a_placeholder_has_replaced_is_reported() {
         drop(Application::python().open(directory.join("new")));
         assert!(shell(&directory, &format!("mv -f new {name}")));
     }
+    assert!(shell(
+        &directory,
+        "mv a b && touch a && chmod 444 a && mv -f b a"
+    ));
     let late = "PRAGMA journal_mode = MEMORY; CREATE TABLE late (v)";
     idle.execute_batch(late).unwrap();
-    assert_eq!(originals(&directory, "a").len(), 1);
+    assert_eq!(originals(&directory, "a").len(), 2);
     wait_for_problem(&cluster, Some(".a."));
     for command in ["delete", "purge"] {
         db(&cluster, 0, &[command, "unchanged"]);
@@ -103,6 +107,21 @@ fn a_write_to_an_empty_file_that_a_placeholder_has_replaced_is_reported() {
     until("the empty file is deleted", || {
         originals(&directory, "unchanged").is_empty().then_some(())
     });
+}
+
+#[test]
+fn a_transaction_on_an_empty_file_is_reported_although_its_database_is_renamed() {
+    let cluster = start(1);
+    let directory = directory(&cluster, 0);
+    let (path, flags) = (directory.join("a"), OpenFlags::default());
+    let local = Connection::open_with_flags_and_vfs(path, flags, "unix").unwrap();
+    let begin = "PRAGMA journal_mode = MEMORY; BEGIN; CREATE TABLE late (v)";
+    local.execute_batch(begin).unwrap();
+    drop(Application::python().open(directory.join("new")));
+    assert!(shell(&directory, "mv new a && mv a b"));
+    local.execute_batch("COMMIT").unwrap();
+    assert_eq!(originals(&directory, "a").len(), 1);
+    wait_for_problem(&cluster, Some(".a."));
 }
 
 #[test]
