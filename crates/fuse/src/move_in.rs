@@ -8,14 +8,14 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rusqlite::OpenFlags;
 use sqlrep_extension::direct::Connection;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
-use crate::original::{Original, remove_if_exists};
+use crate::original::{Original, is_retired, remove_if_exists};
 use crate::place::{Place, sync_directory, with_suffix};
 
 /// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
@@ -39,17 +39,17 @@ pub(crate) fn move_in(
         return Err("it isn't a regular file; for a link, specify the link's target".into());
     }
     let original = Original::open(path)?;
-    if original.is_retired()? {
+    if is_retired(path)? {
         place.replace_with_link()?;
         return Ok(clean_up(path)?);
     }
     if !original.may_be_database()? {
         return Err("it isn't a SQLite database; specify another path for the application".into());
     }
-    let sqlite = lock(path)?;
-    let size = sqlite.pragma_query_value(None, "page_count", |row| row.get(0))?;
+    let locked = lock(path)?;
+    let size = (locked.sqlite).pragma_query_value(None, "page_count", |row| row.get(0))?;
     if size == 0 {
-        replace(place, &original, sqlite)?;
+        replace(place, &original, locked)?;
         return Ok(clean_up(path)?);
     }
     let kept = with_suffix(path, SUFFIX);
@@ -64,30 +64,33 @@ pub(crate) fn move_in(
         let why = "the cluster already has data; move the file away to use that data, or";
         return Err(format!("{why} {LOAD}").into());
     }
-    check_size(&sqlite, size, welcome)?;
+    check_size(&locked.sqlite, size, welcome)?;
     let draft = original.copy_into(place.home());
     let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
     commit(&original.file, size, pages, welcome.page_size)?;
     let stored = draft.persist_noclobber(&kept).map_err(io::Error::from);
     let replaced = (stored.and_then(|_| sync_directory(path)))
-        .and_then(|()| replace(place, &original, sqlite));
+        .and_then(|()| replace(place, &original, locked));
     replaced.map_err(|error| {
         format!(
-            "the cluster has its data, but replacing the file with a link failed: {error}; move \
-             the file away before a program writes to it, or else {LOAD}"
+            "the cluster has the data that it had, but replacing it with a link failed: {error}; \
+             {LOAD}"
         )
     })?;
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
     Ok(clean_up(path)?)
 }
 
-/// Replaces the database that `sqlite` has locked with the link.
-fn replace(place: &Place, original: &Original<'_>, sqlite: rusqlite::Connection) -> io::Result<()> {
+/// Replaces the database with the link, unless a program has come to write to it during the move.
+fn replace(place: &Place, original: &Original<'_>, locked: Locked) -> io::Result<()> {
+    if original.file.metadata()?.modified()? != locked.modified {
+        let why = "it has just been written to; stop the programs that use it";
+        return Err(io::Error::other(why));
+    }
     original.retire(|| {
         // Closing looks at the path, and this process must not follow the link.
-        sqlite
-            .close()
-            .map_err(|(_, error)| io::Error::other(error))?;
+        (locked.sqlite.close()).map_err(|(_, error)| io::Error::other(error))?;
+        original.check_writers()?;
         place.replace_with_link()
     })
 }
@@ -109,8 +112,14 @@ fn is_empty(pages: &mut Connection, state: &State) -> Result<bool, Box<dyn Error
     Ok(state.pages <= 1 && is_zero(user_version) && is_zero(application_id) && is_zero(cell_count))
 }
 
+struct Locked {
+    sqlite: rusqlite::Connection,
+    /// The file's modification time, which only a program that ignores the lock can change.
+    modified: SystemTime,
+}
+
 /// Locks the database, and copies its WAL into the file. The journal mode stays as it is.
-fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
+fn lock(path: &Path) -> Result<Locked, Box<dyn Error>> {
     let sqlite = rusqlite::Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
     let locked = sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; ROLLBACK");
@@ -122,7 +131,10 @@ fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
     })?;
     match sqlite.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
         true => Err("failed to checkpoint its WAL".into()),
-        false => Ok(sqlite),
+        false => Ok(Locked {
+            sqlite,
+            modified: path.metadata()?.modified()?,
+        }),
     }
 }
 
@@ -159,4 +171,40 @@ fn commit(
         read.map_err(|error| sqlrep_extension::Error::Rejected(error.to_string()))
     };
     Ok(pages.commit(size, next)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_stays_if_a_connection_without_locks_has_come_during_the_move() {
+        for is_closed in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let place = Place::claim(&directory.path().join("db")).unwrap();
+            let open = || {
+                let flags = OpenFlags::default();
+                rusqlite::Connection::open_with_flags_and_vfs(place.path(), flags, "unix-none")
+            };
+            open().unwrap().execute_batch("CREATE TABLE t (x)").unwrap();
+            (File::open(place.path())
+                .unwrap()
+                .set_modified(std::time::UNIX_EPOCH))
+            .unwrap();
+            let original = Original::open(place.path()).unwrap();
+            let (locked, mut late) = (lock(place.path()).unwrap(), Some(open().unwrap()));
+            let write = "PRAGMA journal_mode = MEMORY; INSERT INTO t VALUES (7)";
+            if let Some(late) = late.take_if(|_| is_closed) {
+                late.execute_batch(write).unwrap();
+            }
+            assert!(replace(&place, &original, locked).is_err(), "{is_closed}");
+            if let Some(late) = late {
+                late.execute_batch(write).unwrap();
+            }
+            let read = open()
+                .unwrap()
+                .query_one("SELECT x FROM t", [], |it| it.get(0));
+            assert_eq!(read, Ok(7));
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! The file that an application's path has before its database moves into a cluster.
 //!
 //! A connection keeps its descriptor if the file is renamed or deleted, and SQLite doesn't always
-//! notice. Such a connection may be a reader, or may have been opened during the move. So the move
+//! notice. The kernel reveals neither readers nor the writers on a network file system. So the move
 //! keeps a copy, and makes the file itself unusable.
 
 use std::fs::{self, File, FileTimes, Permissions};
@@ -13,12 +13,16 @@ use nix::fcntl::OFlag;
 use sqlrep_file_format::header::MAGIC;
 use tempfile::NamedTempFile;
 
+use crate::place::with_suffix;
+
 /// The name of the copy until it is complete and the cluster has the database.
 const DRAFT: &str = "original";
 
 /// Replaces the header. It also covers the bytes 24 to 39, whose change makes a connection discard
 /// its cache, so that the next transaction fails with `SQLITE_NOTADB`.
 const TOMBSTONE: &[u8] = b"This database has moved. Run sqlrep mount again to get its link.\n";
+
+const JOURNAL_MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 
 pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
@@ -27,42 +31,67 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-fn check_writers(file: &File) -> io::Result<()> {
-    let why = match sqlrep_vfs::has_writer(file) {
-        Ok(true) => "it is open for writing; stop the programs that use it",
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            "only its owner can check that it isn't in use; stop the programs that use it, and \
-             give it to the user of sqlrep mount with chown"
-        }
-        other => return other.map(drop),
-    };
-    Err(io::Error::other(why))
+fn open(path: &Path, writes: bool) -> io::Result<File> {
+    let mut options = File::options();
+    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    (options.read(true).write(writes).custom_flags(flags.bits())).open(path)
+}
+
+/// Returns the first bytes of the regular file at `path`, or none if there is no such file.
+fn read_header(path: &Path) -> io::Result<Vec<u8>> {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_file() => header(&open(path, false)?),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn header(file: &File) -> io::Result<Vec<u8>> {
+    let mut header = vec![0; TOMBSTONE.len()];
+    let count = file.read_at(&mut header, 0)?;
+    header.truncate(count);
+    Ok(header)
+}
+
+/// Returns whether an interrupted move has already [retired](Original::retire) the file at `path`.
+pub(crate) fn is_retired(path: &Path) -> io::Result<bool> {
+    Ok(read_header(path)? == TOMBSTONE)
 }
 
 /// Closing any descriptor of the file drops SQLite's locks, so this must outlive them.
 pub(crate) struct Original<'a> {
     path: &'a Path,
+    /// A read-only descriptor, which doesn't count as a writer.
     pub(crate) file: File,
 }
 
 impl<'a> Original<'a> {
     /// Fails if the file is open for writing, or couldn't be [retired](Self::retire).
     pub(crate) fn open(path: &'a Path) -> io::Result<Self> {
-        let mut options = File::options();
-        options.read(true).custom_flags(OFlag::O_NOFOLLOW.bits());
-        check_writers(&options.open(path)?)?;
-        let file = options
-            .write(true)
-            .open(path)
-            .map_err(|error| io::Error::other(format!("failed to open it for writing: {error}")))?;
+        let file = open(path, false)?;
         let original = Self { path, file };
-        original.check_name()?;
+        original.check_writers()?;
+        original.open_for_writing()?;
         Ok(original)
     }
 
+    pub(crate) fn check_writers(&self) -> io::Result<()> {
+        let why = match sqlrep_vfs::has_writer(&self.file) {
+            Ok(true) => "it is open for writing; stop the programs that use it",
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                "only its owner can check that it isn't in use; stop the programs that use it, and \
+                 give it to the user of sqlrep mount with chown"
+            }
+            other => return other.map(drop),
+        };
+        Err(io::Error::other(why))
+    }
+
     /// Fails unless the path is the file's only name.
-    fn check_name(&self) -> io::Result<()> {
-        let (own, named) = (self.file.metadata()?, self.path.symlink_metadata()?);
+    fn open_for_writing(&self) -> io::Result<File> {
+        let file = open(self.path, true)
+            .map_err(|error| io::Error::other(format!("failed to open it for writing: {error}")))?;
+        let (own, named) = (self.file.metadata()?, file.metadata()?);
         if (own.dev(), own.ino()) != (named.dev(), named.ino()) {
             return Err(io::Error::other("another file has taken its place"));
         }
@@ -72,26 +101,19 @@ impl<'a> Original<'a> {
                  link, or replace it with a copy",
             ));
         }
-        Ok(())
-    }
-
-    fn header(&self) -> io::Result<Vec<u8>> {
-        let mut header = vec![0; TOMBSTONE.len()];
-        let count = self.file.read_at(&mut header, 0)?;
-        header.truncate(count);
-        Ok(header)
-    }
-
-    /// Returns whether an interrupted move has already [retired](Self::retire) the file.
-    pub(crate) fn is_retired(&self) -> io::Result<bool> {
-        Ok(self.header()? == TOMBSTONE)
+        Ok(file)
     }
 
     /// Returns whether SQLite may open the file, which deletes side files that it takes for its
-    /// own. An interrupted first transaction can leave a header of zeros.
+    /// own. An interrupted first transaction can leave a header of zeros, and a journal.
     pub(crate) fn may_be_database(&self) -> io::Result<bool> {
-        let header = self.header()?;
-        Ok(header.starts_with(MAGIC) || header.iter().all(|byte| *byte == 0))
+        let header = header(&self.file)?;
+        if header.is_empty() || header.starts_with(MAGIC) {
+            return Ok(true);
+        }
+        let journal = with_suffix(self.path, "-journal");
+        Ok(header.iter().all(|byte| *byte == 0)
+            && read_header(&journal)?.starts_with(JOURNAL_MAGIC))
     }
 
     /// Returns a synced copy in `directory`, with the file's owner and mode as far as possible.
@@ -121,13 +143,16 @@ impl<'a> Original<'a> {
     /// the path from it. In the other order, an interruption would leave a usable file without a
     /// name. The file is intact after a failure.
     pub(crate) fn retire(&self, replace: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.check_name()?;
-        let (header, size) = (self.header()?, self.file.metadata()?.len());
-        let replaced = (self.file.write_all_at(TOMBSTONE, 0)).and_then(|()| replace());
-        if replaced.is_err() {
-            self.file.write_all_at(&header, 0)?;
-            self.file.set_len(size)?;
-            self.file.sync_all()?;
+        let before = header(&self.file)?;
+        self.open_for_writing()?.write_all_at(TOMBSTONE, 0)?;
+        let replaced = replace();
+        if replaced.is_err() && header(&self.file)? == TOMBSTONE {
+            let file = self.open_for_writing()?;
+            file.write_all_at(&before, 0)?;
+            if before.len() < TOMBSTONE.len() {
+                file.set_len(before.len() as u64)?;
+            }
+            file.sync_all()?;
         }
         replaced
     }
@@ -178,7 +203,7 @@ mod tests {
             fs::write(&path, &contents).unwrap();
             let original = Original::open(&path).unwrap();
             let retired = original.retire(|| {
-                assert!(original.is_retired()?);
+                assert!(is_retired(&path)?);
                 Err(ErrorKind::ResourceBusy.into())
             });
             assert_eq!(retired.unwrap_err().kind(), ErrorKind::ResourceBusy);

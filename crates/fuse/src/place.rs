@@ -16,7 +16,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
-use crate::original::remove_if_exists;
+use crate::original::{is_retired, remove_if_exists};
 use crate::owner::Owner;
 
 const MOUNT_POINT: &str = "mount";
@@ -128,14 +128,16 @@ impl Place {
     pub(crate) fn assign(&self, owner: &Owner) -> Result<(), MountError> {
         let record = self.home.join(OWNER);
         let failed = |error| MountError::path(&record, error);
+        let is_retired = is_retired(&self.path).map_err(|it| MountError::path(&self.path, it))?;
+        let is_linked = is_retired || self.is_linked();
         match Owner::load(&record).map_err(failed)? {
             Some(former) if former == *owner => Ok(()),
-            Some(former) if self.is_linked() && former.database != owner.database => {
+            Some(former) if is_linked && former.database != owner.database => {
                 let why = "the link belongs to another database than the marker; to give the \
                            program this one, delete the link";
                 Err(MountError::path(&self.path, why))
             }
-            Some(former) if self.is_linked() && !owner.succeeds(&former) => {
+            Some(former) if is_linked && !owner.succeeds(&former) => {
                 let why = format!(
                     "the link belongs to cluster {}, but the node belongs to cluster {}; start the \
                      node with its former --data-dir, or with an empty one and --join; to give \

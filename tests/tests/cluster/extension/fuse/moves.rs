@@ -48,7 +48,7 @@ fn a_database_does_not_move_in_if_its_writers_are_hidden() {
 #[test]
 #[ignore = "needs FUSE"]
 fn a_remaining_connection_fails_and_an_interrupted_move_continues() {
-    let cluster = Mounted::start(&[]);
+    let [cluster, other] = [(); 2].map(|()| Mounted::start(&[]));
     for (node, setup) in [(0, ""), (1, "CREATE TABLE t AS SELECT 7 AS x")] {
         let path = path_on(&cluster, node);
         open(&path).unwrap().execute_batch(setup).unwrap();
@@ -63,6 +63,10 @@ fn a_remaining_connection_fails_and_an_interrupted_move_continues() {
         // This is the state just before the link takes the file's place.
         fs::remove_file(&path).unwrap();
         std::io::copy(&mut original, &mut File::create_new(&path).unwrap()).unwrap();
+        let mut wrong = mount_command(&other.marker(0), &path);
+        wrong.args(["--", "true"]);
+        let wrong = run(wrong, "");
+        assert!(wrong.err.contains("belongs to cluster"), "{wrong:?}");
         let again = run_under_mount(&cluster, node, r#"test -L "$1""#);
         assert_eq!(again.code, Some(0), "{again:?}");
     }
@@ -99,6 +103,20 @@ fn a_file_whose_first_transaction_was_interrupted_is_empty() {
     let moved = run_under_mount(&cluster, 0, "true");
     assert_eq!(moved.code, Some(0), "{moved:?}");
     assert!(!path.with_extension("app-journal").exists());
+}
+
+#[test]
+#[ignore = "needs FUSE"]
+fn a_file_that_is_no_database_keeps_its_neighbor() {
+    let cluster = Mounted::start(&[]);
+    let path = path_on(&cluster, 0);
+    let neighbor = path.with_extension("app-journal");
+    fs::write(&neighbor, "an unrelated file").unwrap();
+    for byte in [b'a', 0] {
+        fs::write(&path, [byte; 4096]).unwrap();
+        assert_eq!(run_under_mount(&cluster, 0, "true").code, Some(1));
+        assert!(neighbor.exists(), "{byte}");
+    }
 }
 
 #[test]
