@@ -34,28 +34,50 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// The [`stamp`] of an empty file.
+/// Takes the place of the [`stamp`] for a file without data, which is empty or a placeholder.
 pub(super) const EMPTY: i128 = 0;
 
+/// The size of the smallest database that has a table. Every placeholder is smaller.
+const DATABASE_BYTES_MIN: u64 = 1024;
+
+/// What the kernel says about the programs that have a file open for writing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Writers {
+    None,
+    Some,
+    /// The file belongs to another user.
+    Hidden,
+}
+
+impl Writers {
+    pub(super) fn of(path: &Path) -> io::Result<Self> {
+        let found = open_for_reading(path).and_then(|file| sqlrep_vfs::has_writer(&file));
+        match if_exists(path, found) {
+            Ok(Some(true)) => Ok(Self::Some),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Self::Hidden),
+            other => other.map(|_| Self::None),
+        }
+    }
+}
+
 /// Returns a number that changes with each write to the database at `path`, or `None` if there is
-/// no such file. It adds up the modification times of the file and its WAL, and possibly a hash.
+/// no such file. It adds up its size, the times of the file and its WAL, and possibly a hash.
 pub(super) fn stamp(path: &Path) -> io::Result<Option<i128>> {
     let find = |path: &Path| {
         let found = if_exists(path, fs::symlink_metadata(path))?;
-        io::Result::Ok(found.filter(Metadata::is_file))
+        io::Result::Ok(found.filter(|file| file.is_file() && file.len() > 0))
     };
     let time = |it: Metadata| i128::from(it.mtime()) * 1_000_000_000 + i128::from(it.mtime_nsec());
-    let wal = find(&with_suffix(path, "-wal"))?.filter(|wal| wal.len() > 0);
-    let file = match find(path)? {
-        Some(file) if file.len() > 0 => file,
-        found => return Ok(found.map(|_| EMPTY)),
+    let wal = find(&with_suffix(path, "-wal"))?.map_or(0, time);
+    let Some(file) = find(path)? else {
+        return Ok(None);
     };
     let hash = match hash_on_tmpfs(path) {
         // A file that has become unreadable counts as changed, so that it is reported.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Some(0),
         hash => if_exists(path, hash)?,
     };
-    Ok(hash.map(|hash| time(file) + wal.map_or(0, time) + i128::from(hash)))
+    Ok(hash.map(|hash| i128::from(file.len()) + time(file) + wal + i128::from(hash)))
 }
 
 /// Returns a hash of a file on tmpfs, where writes through a mapping keep its times, or else 0.
@@ -78,7 +100,7 @@ fn name(database: &str, inode: u64, id: DatabaseId, stamp: i128) -> String {
     format!(".{label}.{inode}.{id}.{stamp}{SUFFIX}")
 }
 
-/// Frees `path` for the placeholder of a database, and keeps the file as an original.
+/// Frees `path`, and keeps the file as an original of a database.
 pub(super) fn set_aside(
     path: &Path,
     (database, id): (&str, DatabaseId),
@@ -86,11 +108,12 @@ pub(super) fn set_aside(
 ) -> io::Result<()> {
     let inode = fs::symlink_metadata(path).map_err(at(path))?.ino();
     let kept = path.with_file_name(name(database, inode, id, expected));
-    if stamp(&kept)?.is_some_and(|earlier| earlier != expected) {
+    let has_data = expected != EMPTY;
+    if has_data && stamp(&kept)?.is_some_and(|earlier| earlier != expected) {
         let why = "a changed file from an earlier import is in the way; move it away";
         return Err(at(&kept)(io::Error::other(why)));
     }
-    for suffix in [""].into_iter().chain(SIDE_FILES) {
+    for suffix in [""].iter().chain(SIDE_FILES.iter().filter(|_| has_data)) {
         let (from, to) = (with_suffix(path, suffix), with_suffix(&kept, suffix));
         // A renaming does nothing if both names are links to one file.
         remove_if_exists(&to)?;
@@ -111,6 +134,8 @@ struct Kept {
     id: DatabaseId,
     is_changed: bool,
     is_empty: bool,
+    /// This is looked up only if the database has several imported files.
+    writers: Writers,
     /// When the file was renamed, unless it has changed.
     renamed: (i64, i64),
 }
@@ -123,16 +148,27 @@ fn list(directory: &Path) -> io::Result<Vec<Kept>> {
         if let Ok(name) = entry.file_name().into_string()
             && let Some((id, imported)) = parse(&name)
             && let Some(file) = if_exists(&entry.path(), entry.metadata())?
-            && let Some(now) = stamp(&entry.path())?
+            && let Some(is_changed) = match imported {
+                EMPTY => Some(file.len() >= DATABASE_BYTES_MIN),
+                _ => stamp(&entry.path())?.map(|now| now != imported),
+            }
         {
             all.push(Kept {
                 name,
                 id,
-                is_changed: now != imported,
-                is_empty: now == EMPTY,
+                is_changed,
+                is_empty: imported == EMPTY,
+                writers: Writers::None,
                 renamed: (file.ctime(), file.ctime_nsec()),
             });
         }
+    }
+    let mut counts: BTreeMap<DatabaseId, usize> = BTreeMap::new();
+    for kept in all.iter().filter(|kept| !kept.is_empty) {
+        *counts.entry(kept.id).or_default() += 1;
+    }
+    for kept in (all.iter_mut()).filter(|kept| !kept.is_empty && counts[&kept.id] > 1) {
+        kept.writers = Writers::of(&directory.join(&kept.name))?;
     }
     all.sort_by_key(|kept| Reverse(kept.renamed));
     Ok(all)
@@ -154,8 +190,8 @@ struct Judge {
     catalog: Catalog,
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
-    /// The databases whose newest import has been seen.
-    seen: BTreeSet<DatabaseId>,
+    /// The databases whose newest import with such writers has been seen.
+    seen: BTreeSet<(DatabaseId, Writers)>,
     /// The databases that the catalog has, among those of the originals.
     present: BTreeSet<DatabaseId>,
 }
@@ -173,8 +209,11 @@ impl Judge {
         let filled = row.filter(|row| !is_reservation(row));
         self.present.extend(filled.map(|_| kept.id));
         match filled {
+            Some(_) if kept.is_empty || kept.writers == Writers::Some => Fate::Keep,
             // A program that copies a file over a placeholder at each start must not fill the disk.
-            Some(_) if kept.is_empty || self.seen.insert(kept.id) => Fate::Keep,
+            // Those copies are the node's own. A newer file of another user has replaced an older
+            // one, whose writers would lose their changes in any other directory too.
+            Some(_) if self.seen.insert((kept.id, kept.writers)) => Fate::Keep,
             Some(_) => Fate::Delete,
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
             None if kept.is_empty => Fate::Keep,
@@ -259,11 +298,21 @@ mod tests {
         assert_eq!([first == same, first == other], [true, false]);
     }
 
+    /// Reproducible images and packages give their files this time.
+    #[test]
+    fn a_file_from_1970_does_not_count_as_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "a").unwrap();
+        file.as_file().set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert_ne!(stamp(file.path()).unwrap().unwrap(), EMPTY);
+    }
+
     #[test]
     fn an_empty_original_of_an_unknown_database_is_kept_without_a_report() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a");
-        fs::write(&path, "").unwrap();
+        let longest = sqlrep_pages_wire::directory::placeholder(&"a".repeat(255));
+        fs::write(&path, longest).unwrap();
         set_aside(&path, ("a", DatabaseId(7)), EMPTY).unwrap();
         let mut judge = Judge {
             catalog: Catalog::default(),

@@ -8,18 +8,17 @@ use super::arrivals::Arrivals;
 use super::files::MountFiles;
 use super::freed::{Cause, FreedNames};
 use super::inspect::{at, file_type, remove_if_exists};
-use super::kept;
+use super::kept::{self, Writers};
 use super::move_in::sync_parent;
 use super::original::{Original, database_of};
-use rustix::fs::{
-    AtFlags, CWD, FlockOperation, Timespec, Timestamps, UTIME_NOW, fcntl_lock, utimensat,
-};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use sqlrep_core::{Catalog, DatabaseId};
 use sqlrep_pages_wire::directory::{PLACEHOLDER_PREFIX, placeholder, stem};
 use sqlrep_pages_wire::{MARKER_BYTES_MAX, Marker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -172,8 +171,8 @@ impl Placeholders {
         Ok(())
     }
 
-    /// Like [`follow_name`](Self::follow_name), but also replaces an empty file that the node can't
-    /// write to or lock. The library has checked that no program of its user has that file open.
+    /// Like [`follow_name`](Self::follow_name), but also replaces an empty file that stays empty
+    /// there. The library has checked that no program of its user has that file open.
     pub(super) fn claim(&mut self, catalog: &Catalog, name: &str) -> io::Result<()> {
         self.follow_name(catalog, name)?;
         if let Some(row) = catalog.find(name)
@@ -205,15 +204,16 @@ impl Placeholders {
         touched.map_err(io::Error::from).map_err(at(&path))
     }
 
-    /// Makes a placeholder of an empty file, unless that is protected or in a transaction. A
-    /// `flock` stays valid, and the next transaction of an idle connection fails.
+    /// Makes a placeholder of an empty file, unless that is protected or has another name. Locks
+    /// stay valid, and the next transaction of an idle connection fails.
     fn write_in_place(&self, name: &str) -> io::Result<bool> {
-        let mut file = match File::options().write(true).open(self.path(name)) {
+        // A program may just have committed, and its header must not be overwritten.
+        let mut file = match File::options().append(true).open(self.path(name)) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(false),
             file => file?,
         };
-        let is_locked = fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
-        if !is_locked || file.metadata()?.len() > 0 {
+        let found = file.metadata()?;
+        if found.nlink() > 1 || found.len() > 0 {
             return Ok(false);
         }
         file.write_all(placeholder(name).as_bytes())?;
@@ -242,7 +242,19 @@ impl Placeholders {
     /// Removes the files of a name that no database has.
     fn remove(&mut self, name: &str) -> io::Result<()> {
         if self.find(name)? == Found::Placeholder {
-            fs::remove_file(self.path(name)).map_err(at(&self.path(name)))?;
+            let path = self.path(name);
+            if Writers::of(&path)? == Writers::None {
+                fs::remove_file(&path).map_err(at(&path))?;
+            } else {
+                // It may have been an empty file whose first transaction is still in progress.
+                let id = self.known(name);
+                self.imported.extend(id);
+                kept::set_aside(
+                    &path,
+                    (name, id.unwrap_or(DatabaseId::DEFAULT)),
+                    kept::EMPTY,
+                )?;
+            }
         }
         self.forget(name)
     }

@@ -113,15 +113,57 @@ fn a_write_to_an_empty_file_that_a_placeholder_has_replaced_is_reported() {
 fn a_transaction_on_an_empty_file_is_reported_although_its_database_is_renamed() {
     let cluster = start(1);
     let directory = directory(&cluster, 0);
-    let (path, flags) = (directory.join("a"), OpenFlags::default());
-    let local = Connection::open_with_flags_and_vfs(path, flags, "unix").unwrap();
-    let begin = "PRAGMA journal_mode = MEMORY; BEGIN; CREATE TABLE late (v)";
-    local.execute_batch(begin).unwrap();
-    drop(Application::python().open(directory.join("new")));
-    assert!(shell(&directory, "mv new a && mv a b"));
-    local.execute_batch("COMMIT").unwrap();
-    assert_eq!(originals(&directory, "a").len(), 1);
-    wait_for_problem(&cluster, Some(".a."));
+    for vfs in ["unix", "unix-none"] {
+        let (path, flags) = (directory.join(vfs), OpenFlags::default());
+        let local = Connection::open_with_flags_and_vfs(path, flags, vfs).unwrap();
+        let begin = "PRAGMA journal_mode = MEMORY; BEGIN; CREATE TABLE late (v)";
+        local.execute_batch(begin).unwrap();
+        drop(Application::python().open(directory.join("new")));
+        assert!(shell(&directory, &format!("mv new {vfs} && mv {vfs} b")));
+        local.execute_batch("COMMIT").unwrap();
+        assert_eq!(originals(&directory, vfs).len(), 1);
+        wait_for_problem(&cluster, Some(&format!(".{vfs}.")));
+    }
+}
+
+#[test]
+fn an_empty_file_leaves_its_other_hard_links_empty() {
+    let cluster = start(1);
+    let directory = directory(&cluster, 0);
+    let outside = directory.with_extension("empty");
+    fs::write(&outside, "").unwrap();
+    for name in ["a", "b"] {
+        fs::hard_link(&outside, directory.join(name)).unwrap();
+        drop(Application::python().open(directory.join(name)));
+        assert_eq!(fs::read(&outside).unwrap(), b"");
+    }
+}
+
+#[test]
+fn a_later_import_does_not_delete_an_original_that_is_open() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let seed = directory.with_extension("seed");
+    drop(create(&seed, "", "imported"));
+    let import = || {
+        let before = originals(&directory, "a");
+        fs::copy(&seed, directory.join("a")).unwrap();
+        drop(application.open(directory.join("a")));
+        let mut after = originals(&directory, "a").into_iter();
+        after.find(|file| !before.contains(file)).unwrap()
+    };
+    let open = import();
+    let _writer = fs::File::options().write(true).open(&open).unwrap();
+    let [closed, newest] = [import(), import()];
+    until("the unused original is deleted", || {
+        (!closed.exists()).then_some(())
+    });
+    // The check that deletes this one begins after that check has ended.
+    import();
+    until("the next one is deleted", || {
+        (!newest.exists()).then_some(())
+    });
+    assert!(open.exists());
 }
 
 #[test]
