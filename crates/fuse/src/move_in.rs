@@ -15,7 +15,7 @@ use sqlrep_extension::direct::Connection;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
-use crate::original::{Original, is_retired, remove_if_exists};
+use crate::original::{Original, is_retired, remove_if_exists, written_to};
 use crate::place::{Place, sync_directory, with_suffix};
 
 /// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
@@ -84,8 +84,7 @@ pub(crate) fn move_in(
 /// Replaces the database with the link, unless a program has come to write to it during the move.
 fn replace(place: &Place, original: &Original<'_>, locked: Locked) -> io::Result<()> {
     if original.file.metadata()?.modified()? != locked.modified {
-        let why = "it has just been written to; stop the programs that use it";
-        return Err(io::Error::other(why));
+        return Err(written_to());
     }
     original.retire(|| {
         // Closing looks at the path, and this process must not follow the link.

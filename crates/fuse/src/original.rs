@@ -5,11 +5,11 @@
 //! keeps a copy, and makes the file itself unusable.
 
 use std::fs::{self, File, FileTimes, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use nix::fcntl::OFlag;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use sqlrep_file_format::header::MAGIC;
 use tempfile::NamedTempFile;
 
@@ -29,6 +29,10 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
+}
+
+pub(crate) fn written_to() -> io::Error {
+    io::Error::other("it has just been written to; stop the programs that use it")
 }
 
 fn open(path: &Path, writes: bool) -> io::Result<File> {
@@ -139,17 +143,28 @@ impl<'a> Original<'a> {
         Ok(draft)
     }
 
+    fn write_tombstone(&self, was_empty: bool) -> io::Result<()> {
+        let mut file = self.open_for_writing()?;
+        if was_empty {
+            // A program that ignores locks may just have committed. SQLite ignores what follows.
+            fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+        }
+        file.write_all(TOMBSTONE)?;
+        let is_first = header(&file)? == TOMBSTONE;
+        is_first.then_some(()).ok_or_else(written_to)
+    }
+
     /// Makes every connection to the locked file fail, and then calls `replace`, which must take
     /// the path from it. In the other order, an interruption would leave a usable file without a
     /// name. The file is intact after a failure.
     pub(crate) fn retire(&self, replace: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let before = header(&self.file)?;
-        self.open_for_writing()?.write_all_at(TOMBSTONE, 0)?;
+        self.write_tombstone(before.is_empty())?;
         let replaced = replace();
         if replaced.is_err() && header(&self.file)? == TOMBSTONE {
             let file = self.open_for_writing()?;
             file.write_all_at(&before, 0)?;
-            if before.len() < TOMBSTONE.len() {
+            if file.metadata()?.len() == TOMBSTONE.len() as u64 {
                 file.set_len(before.len() as u64)?;
             }
             file.sync_all()?;
@@ -209,6 +224,25 @@ mod tests {
             assert_eq!(retired.unwrap_err().kind(), ErrorKind::ResourceBusy);
             assert_eq!(fs::read(path).unwrap(), contents);
         }
+    }
+
+    #[test]
+    fn an_empty_file_keeps_a_commit_that_comes_just_before_the_tombstone() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("db");
+        let create = "CREATE TABLE t AS SELECT 7 x";
+        (Connection::open(&path).unwrap().execute_batch(create)).unwrap();
+        assert!(
+            Original::open(&path)
+                .unwrap()
+                .write_tombstone(true)
+                .is_err()
+        );
+        let sqlite = Connection::open(&path).unwrap();
+        assert_eq!(
+            sqlite.query_one("SELECT x FROM t", [], |it| it.get(0)),
+            Ok(7)
+        );
     }
 
     #[test]
