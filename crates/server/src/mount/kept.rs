@@ -40,23 +40,12 @@ pub(super) const EMPTY: i128 = 0;
 /// The size of the smallest database that has a table. Every placeholder is smaller.
 const DATABASE_BYTES_MIN: u64 = 1024;
 
-/// What the kernel says about the programs that have a file open for writing.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Writers {
-    None,
-    Some,
-    /// The file belongs to another user.
-    Hidden,
-}
-
-impl Writers {
-    pub(super) fn of(path: &Path) -> io::Result<Self> {
-        let found = open_for_reading(path).and_then(|file| sqlrep_vfs::has_writer(&file));
-        match if_exists(path, found) {
-            Ok(Some(true)) => Ok(Self::Some),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Self::Hidden),
-            other => other.map(|_| Self::None),
-        }
+/// Returns whether a program has the file open for writing, or the node isn't allowed to know.
+pub(super) fn may_have_writer(path: &Path) -> io::Result<bool> {
+    let found = open_for_reading(path).and_then(|file| sqlrep_vfs::has_writer(&file));
+    match if_exists(path, found) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(true),
+        found => Ok(found? == Some(true)),
     }
 }
 
@@ -135,40 +124,42 @@ struct Kept {
     is_changed: bool,
     is_empty: bool,
     /// This is looked up only if the database has several imported files.
-    writers: Writers,
+    may_have_writer: bool,
     /// When the file was renamed, unless it has changed.
     renamed: (i64, i64),
 }
 
 /// Returns the originals in a directory, the newest first.
 fn list(directory: &Path) -> io::Result<Vec<Kept>> {
-    let mut all = Vec::new();
+    let (mut found, mut imports) = (Vec::new(), BTreeMap::<DatabaseId, usize>::new());
     for entry in fs::read_dir(directory).map_err(at(directory))? {
-        let entry = entry?;
-        if let Ok(name) = entry.file_name().into_string()
+        if let Ok(name) = entry?.file_name().into_string()
             && let Some((id, imported)) = parse(&name)
-            && let Some(file) = if_exists(&entry.path(), entry.metadata())?
-            && let Some(is_changed) = match imported {
-                EMPTY => Some(file.len() >= DATABASE_BYTES_MIN),
-                _ => stamp(&entry.path())?.map(|now| now != imported),
+        {
+            *imports.entry(id).or_default() += usize::from(imported != EMPTY);
+            found.push((name, id, imported));
+        }
+    }
+    let mut all = Vec::new();
+    for (name, id, imported) in found {
+        let (path, is_empty) = (directory.join(&name), imported == EMPTY);
+        // This comes first, so that the stamp shows a write by a program that has just ended.
+        let may_have_writer = !is_empty && imports[&id] > 1 && may_have_writer(&path)?;
+        if let Some(file) = if_exists(&path, fs::symlink_metadata(&path))?
+            && let Some(is_changed) = match is_empty {
+                true => Some(file.len() >= DATABASE_BYTES_MIN),
+                false => stamp(&path)?.map(|now| now != imported),
             }
         {
             all.push(Kept {
                 name,
                 id,
                 is_changed,
-                is_empty: imported == EMPTY,
-                writers: Writers::None,
+                is_empty,
+                may_have_writer,
                 renamed: (file.ctime(), file.ctime_nsec()),
             });
         }
-    }
-    let mut counts: BTreeMap<DatabaseId, usize> = BTreeMap::new();
-    for kept in all.iter().filter(|kept| !kept.is_empty) {
-        *counts.entry(kept.id).or_default() += 1;
-    }
-    for kept in (all.iter_mut()).filter(|kept| !kept.is_empty && counts[&kept.id] > 1) {
-        kept.writers = Writers::of(&directory.join(&kept.name))?;
     }
     all.sort_by_key(|kept| Reverse(kept.renamed));
     Ok(all)
@@ -190,8 +181,8 @@ struct Judge {
     catalog: Catalog,
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
-    /// The databases whose newest import with such writers has been seen.
-    seen: BTreeSet<(DatabaseId, Writers)>,
+    /// The databases whose newest unused import has been seen.
+    seen: BTreeSet<DatabaseId>,
     /// The databases that the catalog has, among those of the originals.
     present: BTreeSet<DatabaseId>,
 }
@@ -209,11 +200,9 @@ impl Judge {
         let filled = row.filter(|row| !is_reservation(row));
         self.present.extend(filled.map(|_| kept.id));
         match filled {
-            Some(_) if kept.is_empty || kept.writers == Writers::Some => Fate::Keep,
+            Some(_) if kept.is_empty || kept.may_have_writer => Fate::Keep,
+            Some(_) if self.seen.insert(kept.id) => Fate::Keep,
             // A program that copies a file over a placeholder at each start must not fill the disk.
-            // Those copies are the node's own. A newer file of another user has replaced an older
-            // one, whose writers would lose their changes in any other directory too.
-            Some(_) if self.seen.insert((kept.id, kept.writers)) => Fate::Keep,
             Some(_) => Fate::Delete,
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
             None if kept.is_empty => Fate::Keep,

@@ -8,7 +8,7 @@ use super::arrivals::Arrivals;
 use super::files::MountFiles;
 use super::freed::{Cause, FreedNames};
 use super::inspect::{at, file_type, remove_if_exists};
-use super::kept::{self, Writers};
+use super::kept;
 use super::move_in::sync_parent;
 use super::original::{Original, database_of};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
@@ -243,17 +243,14 @@ impl Placeholders {
     fn remove(&mut self, name: &str) -> io::Result<()> {
         if self.find(name)? == Found::Placeholder {
             let path = self.path(name);
-            if Writers::of(&path)? == Writers::None {
-                fs::remove_file(&path).map_err(at(&path))?;
-            } else {
-                // It may have been an empty file whose first transaction is still in progress.
+            // It may have been an empty file whose first transaction is open, or has just ended.
+            if kept::may_have_writer(&path)? || self.find(name)? == Found::Other {
                 let id = self.known(name);
                 self.imported.extend(id);
-                kept::set_aside(
-                    &path,
-                    (name, id.unwrap_or(DatabaseId::DEFAULT)),
-                    kept::EMPTY,
-                )?;
+                let database = (name, id.unwrap_or(DatabaseId::DEFAULT));
+                kept::set_aside(&path, database, kept::EMPTY)?;
+            } else {
+                fs::remove_file(&path).map_err(at(&path))?;
             }
         }
         self.forget(name)

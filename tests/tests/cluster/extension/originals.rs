@@ -10,6 +10,17 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+/// Restarts the node so that it is as limited as a user other than root.
+#[cfg(target_os = "linux")]
+fn restart_without(capabilities: &str, cluster: &mut crate::cluster::Cluster) {
+    let mut flags = cluster.bootstrap_flags();
+    flags.push(format!("--mount-dir={}", directory(cluster, 0).display()));
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    node.spawn_as(crate::command::without(capabilities, node.command(&flags)));
+    cluster.wait_until_ready();
+}
+
 #[test]
 fn an_original_that_changes_after_its_import_is_reported_and_never_deleted() {
     let (mut cluster, application) = (start(1), Application::python());
@@ -76,19 +87,15 @@ fn a_write_to_an_empty_file_that_a_placeholder_has_replaced_is_reported() {
     use std::os::unix::fs::PermissionsExt;
 
     let mut cluster = start(1);
-    let (directory, mut flags) = (directory(&cluster, 0), cluster.bootstrap_flags());
-    cluster.nodes[0].kill();
-    // The node can't write to these files, and hasn't seen a program open them.
+    let directory = directory(&cluster, 0);
+    // The node can't write to these files, and forgets that a program has opened them.
     let [idle, _] = ["a", "unchanged"].map(|name| {
         let path = directory.join(name);
         let sqlite = Connection::open_with_flags_and_vfs(&path, OpenFlags::default(), "unix");
         fs::set_permissions(path, fs::Permissions::from_mode(0o444)).unwrap();
         sqlite.unwrap()
     });
-    flags.push(format!("--mount-dir={}", directory.display()));
-    let command = crate::command::without("-dac_override", cluster.nodes[0].command(&flags));
-    cluster.nodes[0].spawn_as(command);
-    cluster.wait_until_ready();
+    restart_without("-dac_override", &mut cluster);
     for name in ["a", "unchanged"] {
         drop(Application::python().open(directory.join("new")));
         assert!(shell(&directory, &format!("mv -f new {name}")));
@@ -140,8 +147,10 @@ fn an_empty_file_leaves_its_other_hard_links_empty() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_later_import_does_not_delete_an_original_that_is_open() {
-    let (cluster, application) = (start(1), Application::python());
+    let (mut cluster, application) = (start(1), Application::python());
+    restart_without("-lease", &mut cluster);
     let directory = directory(&cluster, 0);
     let seed = directory.with_extension("seed");
     drop(create(&seed, "", "imported"));
@@ -152,8 +161,13 @@ fn a_later_import_does_not_delete_an_original_that_is_open() {
         let mut after = originals(&directory, "a").into_iter();
         after.find(|file| !before.contains(file)).unwrap()
     };
-    let open = import();
-    let _writer = fs::File::options().write(true).open(&open).unwrap();
+    let open = [false, true, true].map(|is_hidden| {
+        let path = import();
+        if is_hidden && crate::command::is_root() {
+            std::os::unix::fs::chown(&path, Some(65534), None).unwrap();
+        }
+        (fs::File::options().write(true).open(&path).unwrap(), path)
+    });
     let [closed, newest] = [import(), import()];
     until("the unused original is deleted", || {
         (!closed.exists()).then_some(())
@@ -163,7 +177,7 @@ fn a_later_import_does_not_delete_an_original_that_is_open() {
     until("the next one is deleted", || {
         (!newest.exists()).then_some(())
     });
-    assert!(open.exists());
+    assert_eq!(open.map(|(_, path)| path.exists()), [true; 3]);
 }
 
 #[test]
