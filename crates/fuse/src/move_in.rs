@@ -73,8 +73,8 @@ pub(crate) fn move_in(
         .and_then(|()| replace(place, &original, locked));
     replaced.map_err(|error| {
         format!(
-            "the cluster has the data that it had, but replacing it with a link failed: {error}; \
-             {LOAD}"
+            "its data is now in the cluster, but replacing it with a link failed: {error}; if the \
+             file has changed since, {LOAD}"
         )
     })?;
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
