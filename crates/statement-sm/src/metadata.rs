@@ -137,13 +137,34 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let whole = match bytes[..] {
-                [] => true,
-                [1, ..] => bytes.len() == 25,
-                [3, 1..=5, ..] => bytes.len() == 26,
-                _ => false,
-            };
-            prop_assert_eq!(ModeMetadata::decode(&bytes).is_ok(), whole);
+            prop_assert_eq!(ModeMetadata::decode(&bytes).is_ok(), is_well_formed(&bytes));
+        }
+    }
+
+    fn is_well_formed(bytes: &[u8]) -> bool {
+        let has_feed_prefix = bytes.len() >= 9 && bytes[0] == 255;
+        let own = if has_feed_prefix { &bytes[9..] } else { bytes };
+        match own {
+            [] => true,
+            [1, ..] => own.len() == 25,
+            [3, rules, ..] => own.len() == 26 && (1..=Rules::default().number()).contains(rules),
+            _ => false,
+        }
+    }
+
+    /// Random bytes almost never combine a known format with its length.
+    #[test]
+    fn only_known_formats_and_rules_of_the_right_length_decode() {
+        for prefix in [&[][..], b"\xff\x07\0\0\0\0\0\0\0"] {
+            let formats = (0..=u8::MAX).map(|format| [format, 2]);
+            let rules = (0..=u8::MAX).map(|rules| [3, rules]);
+            for header in formats.chain(rules) {
+                let longest = [prefix, &header, &[0; 26]].concat();
+                for bytes in (0..=longest.len()).map(|length| &longest[..length]) {
+                    let decoded = ModeMetadata::decode(bytes);
+                    assert_eq!(decoded.is_ok(), is_well_formed(bytes), "{bytes:?}");
+                }
+            }
         }
     }
 
