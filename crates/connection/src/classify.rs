@@ -277,8 +277,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn arbitrary_sql_does_not_panic(sql in "(BEGIN|;|WITH|PRAGMA|ROLLBACK|TO|SAVEPOINT|=|\\(|\\)| |'|\"|\\PC){0,12}") {
             let _one = single_statement(&sql);

@@ -175,8 +175,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn arbitrary_sql_does_not_panic(sql in "(INSERT|INTO|UPDATE|DELETE|FROM|OR|AS|\\.|RETURNING| |a|\\PC){0,16}") {
             let _query = returning_query(&sql);

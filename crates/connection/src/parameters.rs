@@ -64,8 +64,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn parameter_count_is_bounded_for_arbitrary_sql(sql in "(\\?|[0-9]{1,6}|:|@|\\$|a| |,|'|\\PC){0,16}") {
             prop_assert!(parameter_names(&sql).len() <= NUMBER_MAX + sql.len());

@@ -240,8 +240,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn arbitrary_message_does_not_panic(kind in 0..22_u8, schema in 0..3_u8, body in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _read = read(kind, schema, &body);

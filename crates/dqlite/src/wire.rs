@@ -245,13 +245,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn config() -> ProptestConfig {
-        ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(7),
-            ..ProptestConfig::default()
-        }
-    }
-
     #[test]
     fn strings_are_padded_to_whole_words() {
         for (text, bytes) in [("", 8), ("1234567", 8), ("12345678", 16)] {
@@ -323,8 +316,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(config())]
-
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             for count_width in [CountWidth::Byte, CountWidth::Word] {

@@ -113,7 +113,6 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -132,8 +131,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
-
         /// Threads advance, fill and read the cache in any order, each at its own state.
         #[test]
         fn cache_is_bounded_and_returns_only_images_of_the_requested_state(

@@ -184,8 +184,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn arbitrary_baton_does_not_panic(text in "\\PC{0,40}", at in 0_usize..200, with in "[A-Za-z0-9_-]") {
             let _read = BatonState::from_baton(&text);

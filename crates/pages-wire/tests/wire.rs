@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::RngSeed;
 use sqlrep_pages_wire::{
     BODY_BYTES_MAX, BeginMode, CHANGED_PAGES_MAX, Commit, CommitKey, Failure, FailureKind,
     HEADER_BYTES, Hello, IMAGE_BYTES_MAX, Level, Marker, Message, Pages, Pinned, Request, Response,
@@ -239,7 +238,6 @@ fn fuzzing() -> ProptestConfig {
     let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
     ProptestConfig {
         cases: if is_full { 300_000 } else { 2_000 },
-        rng_seed: RngSeed::Fixed(34),
         failure_persistence: None,
         ..ProptestConfig::default()
     }

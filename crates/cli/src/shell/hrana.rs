@@ -280,8 +280,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
-
         #[test]
         fn floats_and_texts_arrive_unchanged(real in proptest::num::f64::NORMAL, text in "[\\\\\"1e.é-]{0,8}") {
             let values = [json!({"type": "text", "value": text}), json!({"type": "float", "value": real})];

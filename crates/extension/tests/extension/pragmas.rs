@@ -4,7 +4,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::{Config, RngSeed, TestRunner};
+use proptest::test_runner::{Config, TestRunner};
 use rusqlite::ffi::SQLITE_ERROR;
 
 use crate::application::Application::{self, Bundled};
@@ -138,7 +138,6 @@ fn sequences_of_pragmas_have_the_same_results_as_on_a_file() {
     let python = Application::python();
     let mut runner = TestRunner::new(Config {
         cases: 64,
-        rng_seed: RngSeed::Fixed(1),
         max_shrink_iters: 100,
         failure_persistence: None,
         ..Config::default()

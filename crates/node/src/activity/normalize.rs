@@ -253,11 +253,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(46),
-            ..ProptestConfig::default()
-        })]
-
         #[test]
         fn no_string_or_number_survives(
             parts in proptest::collection::vec("IN|\\(|\\)|,|\\.|…|x|e|-|=|'hush'| 777| ", 0..30),

@@ -3,7 +3,6 @@
 
 use crate::fixture::{Fixture, only, table, transaction};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
     ConnectionCounters, Draft, ExecutionContext, OpenTransaction, Outcome, Reply, Request, Rules,
@@ -233,7 +232,7 @@ fn compare(script: &[(Path, Vec<String>)]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
     fn counters_follow_the_connection_as_in_sqlite(

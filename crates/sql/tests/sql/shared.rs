@@ -2,7 +2,6 @@
 
 use crate::fixture::{Fixture, table, transaction, untimed};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use sqlrep_env::UnixMillis;
 use sqlrep_sql::{
     ConnectionCounters, ExecutionContext, Functions, Outcome, Replay, Reply, Request, Rules,
@@ -188,7 +187,7 @@ fn connection_request() -> impl Strategy<Value = Request> {
 const FOREIGN_KEYS: &str = "PRAGMA foreign_keys=ON";
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     /// Rule 44: replies, counters and rows are unchanged, with triggers, time, random numbers,
     /// full-text search and every conflict resolution.

@@ -145,11 +145,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(46),
-            ..ProptestConfig::default()
-        })]
-
         #[test]
         fn roles_settle_and_keep_the_leader(
             text in "V[abc]?[+]?( [VSR][abc]?[+]?[?!]?){0,8}",
