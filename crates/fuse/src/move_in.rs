@@ -8,14 +8,15 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rusqlite::OpenFlags;
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE as NO_CHECKPOINT;
 use sqlrep_extension::direct::Connection;
 use sqlrep_file_format::page::lock_page;
 use sqlrep_pages_wire::{Level, State, Welcome};
 
-use crate::original::{Original, is_retired, remove_if_exists, written_to};
+use crate::original::{Original, remove_if_exists};
 use crate::place::{Place, sync_directory, with_suffix};
 
 /// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
@@ -39,18 +40,20 @@ pub(crate) fn move_in(
         return Err("it isn't a regular file; for a link, specify the link's target".into());
     }
     let original = Original::open(path)?;
-    if is_retired(path)? {
-        place.replace_with_link()?;
-        return Ok(clean_up(path)?);
-    }
+    original.revive()?;
     if !original.may_be_database()? {
         return Err("it isn't a SQLite database; specify another path for the application".into());
     }
     let locked = lock(path)?;
-    let size = (locked.sqlite).pragma_query_value(None, "page_count", |row| row.get(0))?;
+    let size = locked.pragma_query_value(None, "page_count", |row| row.get(0))?;
     if size == 0 {
-        replace(place, &original, locked)?;
+        replace(place, &original, None, locked)?;
         return Ok(clean_up(path)?);
+    }
+    let state = pages.begin(Some(Level::Linearizable))?;
+    if !is_empty(pages, &state)? {
+        let why = "the cluster already has data; move the file away to use that data, or";
+        return Err(format!("{why} {LOAD}").into());
     }
     let kept = with_suffix(path, SUFFIX);
     // SQLite would apply the log of an earlier copy to this one.
@@ -59,18 +62,15 @@ pub(crate) fn move_in(
             return Err(format!("{} exists already; move it away", file.display()).into());
         }
     }
-    let state = pages.begin(Some(Level::Linearizable))?;
-    if !is_empty(pages, &state)? {
-        let why = "the cluster already has data; move the file away to use that data, or";
-        return Err(format!("{why} {LOAD}").into());
-    }
-    check_size(&locked.sqlite, size, welcome)?;
+    check_size(&locked, size, welcome)?;
     let draft = original.copy_into(place.home());
     let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
-    commit(&original.file, size, pages, welcome.page_size)?;
+    commit(draft.as_file(), size, pages, welcome.page_size)?;
     let stored = draft.persist_noclobber(&kept).map_err(io::Error::from);
-    let replaced = (stored.and_then(|_| sync_directory(path)))
-        .and_then(|()| replace(place, &original, locked));
+    let replaced = stored.and_then(|copy| {
+        sync_directory(path)?;
+        replace(place, &original, Some(&copy), locked)
+    });
     replaced.map_err(|error| {
         format!(
             "its data is now in the cluster, but replacing it with a link failed: {error}; if the \
@@ -82,16 +82,17 @@ pub(crate) fn move_in(
 }
 
 /// Replaces the database with the link, unless a program has come to write to it during the move.
-fn replace(place: &Place, original: &Original<'_>, locked: Locked) -> io::Result<()> {
-    if original.file.metadata()?.modified()? != locked.modified {
-        return Err(written_to());
-    }
-    original.retire(|| {
-        // Closing looks at the path, and this process must not follow the link.
-        (locked.sqlite.close()).map_err(|(_, error)| io::Error::other(error))?;
-        original.check_writers()?;
-        place.replace_with_link()
-    })
+fn replace(
+    place: &Place,
+    original: &Original<'_>,
+    copy: Option<&File>,
+    locked: rusqlite::Connection,
+) -> io::Result<()> {
+    // Closing would otherwise delete the WAL, along with the commits of such a program.
+    (locked.set_db_config(NO_CHECKPOINT, true)).map_err(io::Error::other)?;
+    // Closing looks at the path, and this process must not follow the link.
+    let unlock = || locked.close().map_err(|(_, error)| io::Error::other(error));
+    original.retire(copy, unlock, || place.replace_with_link())
 }
 
 /// Deletes the side files of the replaced database, and makes the link durable.
@@ -111,14 +112,8 @@ fn is_empty(pages: &mut Connection, state: &State) -> Result<bool, Box<dyn Error
     Ok(state.pages <= 1 && is_zero(user_version) && is_zero(application_id) && is_zero(cell_count))
 }
 
-struct Locked {
-    sqlite: rusqlite::Connection,
-    /// The file's modification time, which only a program that ignores the lock can change.
-    modified: SystemTime,
-}
-
 /// Locks the database, and copies its WAL into the file. The journal mode stays as it is.
-fn lock(path: &Path) -> Result<Locked, Box<dyn Error>> {
+fn lock(path: &Path) -> Result<rusqlite::Connection, Box<dyn Error>> {
     let sqlite = rusqlite::Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
     let locked = sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; ROLLBACK");
@@ -130,10 +125,7 @@ fn lock(path: &Path) -> Result<Locked, Box<dyn Error>> {
     })?;
     match sqlite.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))? {
         true => Err("failed to checkpoint its WAL".into()),
-        false => Ok(Locked {
-            sqlite,
-            modified: path.metadata()?.modified()?,
-        }),
+        false => Ok(sqlite),
     }
 }
 
@@ -177,6 +169,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_file_keeps_its_wal_if_a_connection_without_locks_has_committed_to_that() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::claim(&directory.path().join("db")).unwrap();
+        let open = |vfs| {
+            let flags = OpenFlags::default();
+            rusqlite::Connection::open_with_flags_and_vfs(place.path(), flags, vfs).unwrap()
+        };
+        let create = "PRAGMA journal_mode = WAL; CREATE TABLE t (x)";
+        open("unix").execute_batch(create).unwrap();
+        let original = Original::open(place.path()).unwrap();
+        let (locked, late) = (lock(place.path()).unwrap(), open("unix-none"));
+        let copy = original.copy_into(place.home()).unwrap();
+        let write = "PRAGMA locking_mode = EXCLUSIVE; INSERT INTO t VALUES (7)";
+        late.execute_batch(write).unwrap();
+        late.set_db_config(NO_CHECKPOINT, true).unwrap();
+        drop(late);
+        assert!(replace(&place, &original, Some(copy.as_file()), locked).is_err());
+        let read = open("unix").query_one("SELECT x FROM t", [], |it| it.get(0));
+        assert_eq!(read, Ok(7));
+    }
+
+    #[test]
     fn a_file_stays_if_a_connection_without_locks_has_come_during_the_move() {
         for is_closed in [false, true] {
             let directory = tempfile::tempdir().unwrap();
@@ -186,17 +200,15 @@ mod tests {
                 rusqlite::Connection::open_with_flags_and_vfs(place.path(), flags, "unix-none")
             };
             open().unwrap().execute_batch("CREATE TABLE t (x)").unwrap();
-            (File::open(place.path())
-                .unwrap()
-                .set_modified(std::time::UNIX_EPOCH))
-            .unwrap();
             let original = Original::open(place.path()).unwrap();
             let (locked, mut late) = (lock(place.path()).unwrap(), Some(open().unwrap()));
+            let copy = original.copy_into(place.home()).unwrap();
             let write = "PRAGMA journal_mode = MEMORY; INSERT INTO t VALUES (7)";
             if let Some(late) = late.take_if(|_| is_closed) {
                 late.execute_batch(write).unwrap();
             }
-            assert!(replace(&place, &original, locked).is_err(), "{is_closed}");
+            let replaced = replace(&place, &original, Some(copy.as_file()), locked);
+            assert!(replaced.is_err(), "{is_closed}");
             if let Some(late) = late {
                 late.execute_batch(write).unwrap();
             }

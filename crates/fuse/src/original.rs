@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fc
 use std::path::Path;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use sqlrep_file_format::header::MAGIC;
+use sqlrep_file_format::header::{CHANGE_COUNTER, MAGIC, VERSION_VALID_FOR};
 use tempfile::NamedTempFile;
 
 use crate::place::with_suffix;
@@ -18,9 +18,9 @@ use crate::place::with_suffix;
 /// The name of the copy until it is complete and the cluster has the database.
 const DRAFT: &str = "original";
 
-/// Replaces the header. It also covers the bytes 24 to 39, whose change makes a connection discard
-/// its cache, so that the next transaction fails with `SQLITE_NOTADB`.
-const TOMBSTONE: &[u8] = b"This database has moved. Run sqlrep mount again to get its link.\n";
+/// Replaces SQLite's magic string, so that a new connection fails with `SQLITE_NOTADB`. It covers
+/// nothing that a commit changes, because a program that ignores locks may just have made one.
+const TOMBSTONE: &[u8; MAGIC.len()] = b"Moved by sqlrep\n";
 
 const JOURNAL_MAGIC: &[u8] = b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7";
 
@@ -29,10 +29,6 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
-}
-
-pub(crate) fn written_to() -> io::Error {
-    io::Error::other("it has just been written to; stop the programs that use it")
 }
 
 fn open(path: &Path, writes: bool) -> io::Result<File> {
@@ -57,16 +53,20 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
     Ok(header)
 }
 
-/// Returns whether an interrupted move has already [retired](Original::retire) the file at `path`.
-pub(crate) fn is_retired(path: &Path) -> io::Result<bool> {
-    Ok(read_header(path)? == TOMBSTONE)
+/// Derives the first byte of the change counter from the header's second copy of that counter. A
+/// connection discards its cache, and so sees the tombstone, only if the counter changes.
+fn set_change_counter(file: &File, is_inverted: bool) -> io::Result<()> {
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, VERSION_VALID_FOR as u64)?;
+    let byte = if is_inverted { !byte[0] } else { byte[0] };
+    file.write_all_at(&[byte], CHANGE_COUNTER as u64)
 }
 
 /// Closing any descriptor of the file drops SQLite's locks, so this must outlive them.
 pub(crate) struct Original<'a> {
     path: &'a Path,
     /// A read-only descriptor, which doesn't count as a writer.
-    pub(crate) file: File,
+    file: File,
 }
 
 impl<'a> Original<'a> {
@@ -79,7 +79,7 @@ impl<'a> Original<'a> {
         Ok(original)
     }
 
-    pub(crate) fn check_writers(&self) -> io::Result<()> {
+    fn check_writers(&self) -> io::Result<()> {
         let why = match sqlrep_vfs::has_writer(&self.file) {
             Ok(true) => "it is open for writing; stop the programs that use it",
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -148,26 +148,76 @@ impl<'a> Original<'a> {
         if was_empty {
             // A program that ignores locks may just have committed. SQLite ignores what follows.
             fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+            return file.write_all(TOMBSTONE);
         }
         file.write_all(TOMBSTONE)?;
-        let is_first = header(&file)? == TOMBSTONE;
-        is_first.then_some(()).ok_or_else(written_to)
+        set_change_counter(&file, true)
+    }
+
+    /// Returns whether the file has the tombstone, and otherwise equals `copy` or is empty.
+    fn is_retired(&self, copy: Option<&File>) -> io::Result<bool> {
+        const CHUNK_BYTES: usize = 1 << 16;
+        let length = match copy {
+            Some(copy) => copy.metadata()?.len(),
+            None => TOMBSTONE.len() as u64,
+        };
+        if header(&self.file)? != TOMBSTONE || self.file.metadata()?.len() != length {
+            return Ok(false);
+        }
+        let Some(copy) = copy else { return Ok(true) };
+        for offset in (CHANGE_COUNTER as u64 + 1..length).step_by(CHUNK_BYTES) {
+            let rest = usize::try_from(length - offset).unwrap_or(usize::MAX);
+            let read = |file: &File| {
+                let mut chunk = vec![0; rest.min(CHUNK_BYTES)];
+                file.read_exact_at(&mut chunk, offset).map(|()| chunk)
+            };
+            if read(&self.file)? != read(copy)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Removes the tombstone that a failed or interrupted move has left, if there is one.
+    pub(crate) fn revive(&self) -> io::Result<()> {
+        if self.is_retired(None)? {
+            // A transaction from before the tombstone could commit just before the truncation.
+            self.check_writers()?;
+        }
+        let file = self.open_for_writing()?;
+        if self.is_retired(None)? {
+            file.set_len(0)?;
+        } else if header(&file)? == TOMBSTONE {
+            set_change_counter(&file, false)?;
+            file.write_all_at(MAGIC, 0)?;
+        } else {
+            return Ok(());
+        }
+        file.sync_all()
     }
 
     /// Makes every connection to the locked file fail, and then calls `replace`, which must take
     /// the path from it. In the other order, an interruption would leave a usable file without a
-    /// name. The file is intact after a failure.
-    pub(crate) fn retire(&self, replace: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let before = header(&self.file)?;
-        self.write_tombstone(before.is_empty())?;
-        let replaced = replace();
-        if replaced.is_err() && header(&self.file)? == TOMBSTONE {
-            let file = self.open_for_writing()?;
-            file.write_all_at(&before, 0)?;
-            if file.metadata()?.len() == TOMBSTONE.len() as u64 {
-                file.set_len(before.len() as u64)?;
+    /// name. Fails, and keeps the data, unless the file equals `copy`, or is empty without one.
+    pub(crate) fn retire(
+        &self,
+        copy: Option<&File>,
+        unlock: impl FnOnce() -> io::Result<()>,
+        replace: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.write_tombstone(copy.is_none())?;
+        // A file that has the tombstone and no writer can't change, so the comparison comes last.
+        let replaced = unlock().and_then(|()| {
+            self.check_writers()?;
+            let has_wal = !read_header(&with_suffix(self.path, "-wal"))?.is_empty();
+            if has_wal || !self.is_retired(copy)? {
+                let why = "it has just been written to; stop the programs that use it";
+                return Err(io::Error::other(why));
             }
-            file.sync_all()?;
+            replace()
+        });
+        if replaced.is_err() {
+            self.revive()?;
         }
         replaced
     }
@@ -175,7 +225,7 @@ impl<'a> Original<'a> {
 
 #[cfg(test)]
 mod tests {
-    use rusqlite::{Connection, ErrorCode};
+    use rusqlite::{Connection, ErrorCode, OpenFlags};
 
     use super::*;
 
@@ -199,7 +249,9 @@ mod tests {
             let late = Connection::open(&path).unwrap();
             late.execute_batch(setup).unwrap();
             let copy = original.copy_into(directory.path()).unwrap();
-            original.retire(|| fs::remove_file(&path)).unwrap();
+            // On a network file system, the move doesn't see this connection.
+            original.write_tombstone(false).unwrap();
+            fs::remove_file(&path).unwrap();
             for sql in ["INSERT INTO t VALUES (8)", "SELECT * FROM t"] {
                 let code = late.execute_batch(sql).unwrap_err().sqlite_error_code();
                 assert_eq!(code, Some(ErrorCode::NotADatabase), "{mode}, {setup}");
@@ -212,37 +264,71 @@ mod tests {
 
     #[test]
     fn a_file_that_keeps_its_path_stays_intact() {
-        for contents in [vec![], vec![7; 4096]] {
+        for contents in [vec![], [MAGIC, &[7; 4080]].concat()] {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("db");
             fs::write(&path, &contents).unwrap();
             let original = Original::open(&path).unwrap();
-            let retired = original.retire(|| {
-                assert!(is_retired(&path)?);
-                Err(ErrorKind::ResourceBusy.into())
-            });
+            let copy = original.copy_into(directory.path()).unwrap();
+            let copy = (!contents.is_empty()).then(|| copy.as_file());
+            let retired = original.retire(
+                copy,
+                || Ok(()),
+                || {
+                    assert_eq!(read_header(&path)?, TOMBSTONE);
+                    Err(ErrorKind::ResourceBusy.into())
+                },
+            );
             assert_eq!(retired.unwrap_err().kind(), ErrorKind::ResourceBusy);
             assert_eq!(fs::read(path).unwrap(), contents);
         }
     }
 
     #[test]
-    fn an_empty_file_keeps_a_commit_that_comes_just_before_the_tombstone() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("db");
-        let create = "CREATE TABLE t AS SELECT 7 x";
-        (Connection::open(&path).unwrap().execute_batch(create)).unwrap();
-        assert!(
-            Original::open(&path)
-                .unwrap()
-                .write_tombstone(true)
-                .is_err()
-        );
-        let sqlite = Connection::open(&path).unwrap();
-        assert_eq!(
-            sqlite.query_one("SELECT x FROM t", [], |it| it.get(0)),
-            Ok(7)
-        );
+    fn a_commit_without_locks_stays_whichever_side_of_the_tombstone_it_is_on() {
+        #[derive(Clone, Copy, Debug, PartialEq)]
+        enum Commit {
+            BeforeTombstone,
+            AfterTombstone,
+            AfterMove,
+        }
+        let table = "CREATE TABLE t AS SELECT zeroblob(200000) padding, 1 x";
+        let writes = [
+            ("", "CREATE TABLE t AS SELECT 7 x"),
+            (table, "UPDATE t SET x = 7, padding = zeroblob(300000)"),
+            (table, "UPDATE t SET x = 7"),
+        ];
+        for time in [
+            Commit::BeforeTombstone,
+            Commit::AfterTombstone,
+            Commit::AfterMove,
+        ] {
+            for (setup, write) in writes {
+                let directory = tempfile::tempdir().unwrap();
+                let (path, flags) = (directory.path().join("db"), OpenFlags::default());
+                let open = || Connection::open_with_flags_and_vfs(&path, flags, "unix-none");
+                open().unwrap().execute_batch(setup).unwrap();
+                let original = Original::open(&path).unwrap();
+                let copy = original.copy_into(directory.path()).unwrap();
+                let copy = (!setup.is_empty()).then(|| copy.as_file());
+                let late = open().unwrap();
+                let begin = format!("PRAGMA journal_mode = MEMORY; BEGIN; {write}");
+                late.execute_batch(&begin).unwrap();
+                let mut late = Some(late);
+                let mut reach = |now| match late.take_if(|_| now == time) {
+                    Some(late) => late.execute_batch("COMMIT").map_err(io::Error::other),
+                    None => Ok(()),
+                };
+                reach(Commit::BeforeTombstone).unwrap();
+                let unlock = || reach(Commit::AfterTombstone);
+                let retired = original.retire(copy, unlock, || fs::remove_file(&path));
+                assert!(retired.is_err(), "{time:?}, {write}");
+                reach(Commit::AfterMove).unwrap();
+                let read = "SELECT x || integrity_check FROM t, pragma_integrity_check";
+                let read = open().unwrap().query_one(read, [], |it| it.get(0));
+                assert_eq!(read, Ok("7ok".to_owned()), "{time:?}, {write}");
+            }
+        }
     }
 
     #[test]
@@ -252,9 +338,9 @@ mod tests {
         fs::write(&path, "old").unwrap();
         let original = Original::open(&path).unwrap();
         fs::rename(&path, &renamed).unwrap();
-        assert!(original.retire(|| Ok(())).is_err());
+        assert!(original.retire(None, || Ok(()), || Ok(())).is_err());
         fs::write(&path, "new").unwrap();
-        assert!(original.retire(|| Ok(())).is_err());
+        assert!(original.retire(None, || Ok(()), || Ok(())).is_err());
         let contents = [renamed, path].map(|file| fs::read_to_string(file).unwrap());
         assert_eq!(contents, ["old", "new"]);
     }

@@ -16,7 +16,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
-use crate::original::{is_retired, remove_if_exists};
+use crate::original::remove_if_exists;
 use crate::owner::Owner;
 
 const MOUNT_POINT: &str = "mount";
@@ -128,8 +128,7 @@ impl Place {
     pub(crate) fn assign(&self, owner: &Owner) -> Result<(), MountError> {
         let record = self.home.join(OWNER);
         let failed = |error| MountError::path(&record, error);
-        let is_retired = is_retired(&self.path).map_err(|it| MountError::path(&self.path, it))?;
-        let is_linked = is_retired || self.is_linked();
+        let is_linked = self.is_linked();
         match Owner::load(&record).map_err(failed)? {
             Some(former) if former == *owner => Ok(()),
             Some(former) if is_linked && former.database != owner.database => {

@@ -47,8 +47,8 @@ fn a_database_does_not_move_in_if_its_writers_are_hidden() {
 
 #[test]
 #[ignore = "needs FUSE"]
-fn a_remaining_connection_fails_and_an_interrupted_move_continues() {
-    let [cluster, other] = [(); 2].map(|()| Mounted::start(&[]));
+fn a_remaining_connection_fails_and_an_interrupted_move_keeps_its_file() {
+    let cluster = Mounted::start(&[]);
     for (node, setup) in [(0, ""), (1, "CREATE TABLE t AS SELECT 7 AS x")] {
         let path = path_on(&cluster, node);
         open(&path).unwrap().execute_batch(setup).unwrap();
@@ -63,10 +63,13 @@ fn a_remaining_connection_fails_and_an_interrupted_move_continues() {
         // This is the state just before the link takes the file's place.
         fs::remove_file(&path).unwrap();
         std::io::copy(&mut original, &mut File::create_new(&path).unwrap()).unwrap();
-        let mut wrong = mount_command(&other.marker(0), &path);
-        wrong.args(["--", "true"]);
-        let wrong = run(wrong, "");
-        assert!(wrong.err.contains("belongs to cluster"), "{wrong:?}");
+        if !setup.is_empty() {
+            let rejected = run_under_mount(&cluster, node, "true");
+            assert!(rejected.err.contains("already has data"), "{rejected:?}");
+            let copy = fs::read(path.with_added_extension("before-sqlrep")).unwrap();
+            assert!(fs::read(&path).unwrap() == copy);
+            fs::remove_file(&path).unwrap();
+        }
         let again = run_under_mount(&cluster, node, r#"test -L "$1""#);
         assert_eq!(again.code, Some(0), "{again:?}");
     }
