@@ -14,7 +14,7 @@ use super::verdict::{self, Verdict};
 use sqlrep_core::{CatalogError, DatabaseId};
 use sqlrep_pages_wire::{Failure, FailureKind};
 use sqlrep_service::FileError;
-use sqlrep_service::catalog::{DatabaseError, Imported, is_reservation};
+use sqlrep_service::catalog::{DatabaseError, Imported};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -31,9 +31,6 @@ const QUEUE_MAX: usize = 64;
 /// The first and the longest pause after a temporary failure. An attempt may copy the whole file.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// The difference that is allowed for between a file's times and another machine's clock.
-const CLOCK_ERROR_MS: i128 = 250;
 
 const NOT_SQLITE: &str = "the file isn't a SQLite database, or it is encrypted";
 
@@ -191,22 +188,19 @@ impl Importer {
         let Some(original) = self.open(name).await? else {
             return (!is_live).then_some(()).ok_or_else(|| rejected(NOT_SQLITE));
         };
+        let is_older = self.contents.with_name(name, |files, catalog, name| {
+            verdict::is_older_than_deletion(files, catalog, name)
+        });
+        let is_older = is_older.await?;
         match self.refusal(name, &original) {
             // The deletion of a database must not bring back an old file that was in its way.
             Some(refusal) => Err(refusal.failure.clone()),
-            None if self.is_older_than_deletion(name, &original) => Err(rejected(
+            None if is_older => Err(rejected(
                 "the file is older than the deletion of its database; move it away, or open it to \
                  import it",
             )),
             None => self.import(name, original).await,
         }
-    }
-
-    fn is_older_than_deletion(&self, name: &str, original: &Original) -> bool {
-        let catalog = self.contents.catalog().watch().borrow().clone();
-        let rows = (catalog.deleted()).filter(|row| row.name == name && !is_reservation(row));
-        let deleted_ms = rows.filter_map(|row| row.deleted_ms).max();
-        deleted_ms.is_some_and(|ms| original.changed_ms() + CLOCK_ERROR_MS < i128::from(ms))
     }
 
     async fn open(&self, name: &str) -> Result<Option<Original>, Failure> {

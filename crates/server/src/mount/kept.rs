@@ -2,13 +2,13 @@
 //!
 //! Invariant: an original that has been written to is reported, and never deleted. A program that
 //! the node didn't notice may still have it open, even if it was empty. The same holds for an
-//! imported file whose database is missing or only reserved, as after a restore to an earlier time.
-//! The file's name has all that this check needs.
+//! imported file whose database is missing, empty or only reserved, as after a restore to an
+//! earlier time. The file's name has all that this check needs.
 
 use super::contents::Contents;
 use super::inspect::{at, if_exists, remove_if_exists, with_suffix};
 use super::original::{SIDE_FILES, open_for_reading};
-use sqlrep_core::{Catalog, DatabaseId};
+use sqlrep_core::{Catalog, DatabaseId, DatabaseRow};
 use sqlrep_service::catalog::is_reservation;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,10 @@ pub(super) const EMPTY: i128 = 0;
 
 /// The size of the smallest database that has a table. Every placeholder is smaller.
 const DATABASE_BYTES_MIN: u64 = 1024;
+
+const NOT_IN_CLUSTER: &str = "the file was imported, but the cluster has been restored to an \
+                              earlier time, or has purged the database; delete the file, or import \
+                              it again by renaming it and any -wal or -journal file";
 
 /// Returns whether a program has the file open for writing, or the node isn't allowed to know.
 pub(super) fn may_have_writer(path: &Path) -> io::Result<bool> {
@@ -170,9 +174,32 @@ fn remove(path: &Path) -> io::Result<()> {
     remove_if_exists(path)
 }
 
+/// Returns whether two originals, and their logs, have the same contents.
+fn are_equal(paths: [&Path; 2]) -> io::Result<bool> {
+    for suffix in ["", "-wal", "-journal"] {
+        let paths = paths.map(|path| with_suffix(path, suffix));
+        let [one, other] = paths.map(|path| if_exists(&path, open_for_reading(&path)));
+        let files = [one?, other?];
+        loop {
+            let mut chunks = [Vec::new(), Vec::new()];
+            for (file, chunk) in files.iter().flatten().zip(&mut chunks) {
+                file.take(1 << 16).read_to_end(chunk)?;
+            }
+            if chunks[0] != chunks[1] {
+                return Ok(false);
+            } else if chunks[0].is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(true)
+}
+
 enum Fate {
     Keep,
     Delete,
+    /// Delete it if it equals this newer original. Otherwise a restore may have undone its import.
+    DeleteIfCopyOf(String),
     Report(String),
 }
 
@@ -181,14 +208,14 @@ struct Judge {
     catalog: Catalog,
     /// The databases that the cluster has had. Those that the catalog lacks have been purged.
     known: BTreeSet<DatabaseId>,
-    /// The databases whose newest unused import has been seen.
-    seen: BTreeSet<DatabaseId>,
+    /// The newest unused import of each database.
+    newest: BTreeMap<DatabaseId, String>,
     /// The databases that the catalog has, among those of the originals.
     present: BTreeSet<DatabaseId>,
 }
 
 impl Judge {
-    fn fate(&mut self, kept: &Kept) -> Fate {
+    fn fate(&mut self, kept: &Kept, is_blank: impl Fn(&DatabaseRow) -> bool) -> Fate {
         let row = self.catalog.get(kept.id);
         if kept.is_changed {
             let database = row.map_or("its database".into(), |row| format!("{:?}", row.name));
@@ -200,18 +227,16 @@ impl Judge {
         let filled = row.filter(|row| !is_reservation(row));
         self.present.extend(filled.map(|_| kept.id));
         match filled {
+            Some(row) if !kept.is_empty && is_blank(row) => Fate::Report(NOT_IN_CLUSTER.into()),
             Some(_) if kept.is_empty || kept.may_have_writer => Fate::Keep,
-            Some(_) if self.seen.insert(kept.id) => Fate::Keep,
             // A program that copies a file over a placeholder at each start must not fill the disk.
-            Some(_) => Fate::Delete,
+            Some(_) => match self.newest.entry(kept.id).or_insert(kept.name.clone()) {
+                newest if *newest == kept.name => Fate::Keep,
+                newest => Fate::DeleteIfCopyOf(newest.clone()),
+            },
             None if row.is_none() && self.known.contains(&kept.id) => Fate::Delete,
             None if kept.is_empty => Fate::Keep,
-            None => Fate::Report(
-                "the file was imported, but the cluster has been restored to an earlier time, or \
-                 has purged the database; delete the file, or import it again by renaming it and \
-                 any -wal or -journal file"
-                    .into(),
-            ),
+            None => Fate::Report(NOT_IN_CLUSTER.into()),
         }
     }
 }
@@ -237,18 +262,29 @@ async fn check(
     let mut judge = Judge {
         catalog,
         known: std::mem::take(known),
-        seen: BTreeSet::new(),
+        newest: BTreeMap::new(),
         present: BTreeSet::new(),
     };
-    let fates = Vec::from_iter(all.into_iter().map(|kept| (judge.fate(&kept), kept.name)));
+    // An import leaves at least one page.
+    let is_blank = |row: &DatabaseRow| {
+        let database = contents.catalog().describe_here(&row.name);
+        database.is_some_and(|it| it.id == row.binding.id && it.bytes == 0)
+    };
+    let fates = all
+        .into_iter()
+        .map(|kept| (judge.fate(&kept, is_blank), kept.name));
+    let fates = Vec::from_iter(fates);
     *known = judge.present.union(&imported).copied().collect();
-    let carry_out = move |(fate, name): (Fate, String)| match fate {
-        Fate::Keep => None,
-        Fate::Delete => {
-            let error = remove(&directory.join(&name)).err()?;
-            Some((name, format!("failed to delete it: {error}")))
-        }
-        Fate::Report(problem) => Some((name, problem)),
+    let carry_out = move |(fate, name): (Fate, String)| {
+        let path = directory.join(&name);
+        let is_obsolete = match fate {
+            Fate::Keep => return None,
+            Fate::Report(problem) => return Some((name, problem)),
+            Fate::Delete => Ok(true),
+            Fate::DeleteIfCopyOf(newer) => are_equal([&path, &directory.join(newer)]),
+        };
+        let removed = is_obsolete.and_then(|it| if it { remove(&path) } else { Ok(()) });
+        Some((name, format!("failed to delete it: {}", removed.err()?)))
     };
     Ok(spawn_blocking(|| fates.into_iter().filter_map(carry_out).collect()).await?)
 }
@@ -306,11 +342,11 @@ mod tests {
         let mut judge = Judge {
             catalog: Catalog::default(),
             known: BTreeSet::new(),
-            seen: BTreeSet::new(),
+            newest: BTreeMap::new(),
             present: BTreeSet::new(),
         };
         let kept = list(directory.path()).unwrap().remove(0);
-        assert!(matches!(judge.fate(&kept), Fate::Keep));
+        assert!(matches!(judge.fate(&kept, |_| true), Fate::Keep));
     }
 
     #[test]

@@ -105,12 +105,6 @@ impl Original {
         Ok(is_locked || (!self.allows_writers && sqlrep_vfs::has_known_writer(&self.file)?))
     }
 
-    /// Returns when the file was last written to or renamed, in Unix milliseconds.
-    pub(super) fn changed_ms(&self) -> i128 {
-        let (.., seconds, nanoseconds) = self.versions[0];
-        i128::from(seconds) * 1000 + i128::from(nanoseconds / 1_000_000)
-    }
-
     pub(super) fn is_wal(&self) -> io::Result<bool> {
         let mut byte = [0];
         Ok(self.file.read_at(&mut byte, READ_VERSION)? == 1 && byte == [2])

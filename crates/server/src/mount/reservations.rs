@@ -7,7 +7,7 @@
 use super::arrivals::INTERVAL;
 use super::contents::Contents;
 use super::placeholders::{Found, Placeholders};
-use super::verdict::is_expected;
+use super::verdict::{is_expected, is_older_than_deletion};
 use futures_util::{StreamExt, stream};
 use sqlrep_core::{DatabaseId, Retry};
 use sqlrep_service::catalog::{Catalog, DatabaseError, reservation};
@@ -68,7 +68,10 @@ fn take_wanted(
     for name in names {
         let is_free = catalog.find(&name).is_none() || reservation(catalog, &name).is_some();
         let is_candidate = is_free && is_expected(files, catalog, &name);
-        let is_wanted = is_candidate && files.find(&name).is_ok_and(|it| it == Found::Other);
+        // A reservation would outlast the purge, after which nothing shows that the file is older.
+        let is_wanted = is_candidate
+            && files.find(&name).is_ok_and(|it| it == Found::Other)
+            && is_older_than_deletion(files, catalog, &name).is_ok_and(|is_older| !is_older);
         match is_candidate && !is_wanted && files.arrivals.is_unfinished(&name) {
             // No event announces the first bytes.
             true => drop(undecided.insert(name)),

@@ -4,8 +4,12 @@ use super::original;
 use super::placeholders::{Found, Placeholders, unsuitable};
 use sqlrep_core::Catalog;
 use sqlrep_pages_wire::Marker;
+use sqlrep_service::catalog::is_reservation;
 use std::os::unix::fs::MetadataExt;
 use std::{fs, io};
+
+/// The difference that is allowed for between a file's times and another machine's clock.
+const CLOCK_ERROR_MS: i128 = 250;
 
 /// What an open must do about the file of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,21 @@ pub(super) fn is_expected(files: &Placeholders, catalog: &Catalog, name: &str) -
             || files.freed.contains(name)
             || catalog.deleted().any(|row| row.name == name))
         && !Marker::guard_path(&files.path(name)).exists()
+}
+
+/// Returns whether the file was last written to or renamed before its name's last deletion.
+pub(super) fn is_older_than_deletion(
+    files: &Placeholders,
+    catalog: &Catalog,
+    name: &str,
+) -> io::Result<bool> {
+    let rows = (catalog.deleted()).filter(|row| row.name == name && !is_reservation(row));
+    let Some(deleted_ms) = rows.filter_map(|row| row.deleted_ms).max() else {
+        return Ok(false);
+    };
+    let file = fs::symlink_metadata(files.path(name))?;
+    let changed_ms = i128::from(file.ctime()) * 1000 + i128::from(file.ctime_nsec() / 1_000_000);
+    Ok(changed_ms + CLOCK_ERROR_MS < i128::from(deleted_ms))
 }
 
 /// Returns whether a user other than `uid` is still writing a new file. The library sees only

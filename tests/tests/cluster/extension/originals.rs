@@ -7,7 +7,7 @@ use super::named::db;
 use crate::waiting::{now, until};
 use rusqlite::{Connection, OpenFlags};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Restarts the node so that it is as limited as a user other than root.
@@ -19,6 +19,15 @@ fn restart_without(capabilities: &str, cluster: &mut crate::cluster::Cluster) {
     node.kill();
     node.spawn_as(crate::command::without(capabilities, node.command(&flags)));
     cluster.wait_until_ready();
+}
+
+/// Imports a copy of `seed` as the database `a`, and returns its original.
+fn import_copy(seed: &Path, directory: &Path, application: &Application) -> PathBuf {
+    let before = originals(directory, "a");
+    fs::copy(seed, directory.join("a")).unwrap();
+    drop(application.open(directory.join("a")));
+    let mut after = originals(directory, "a").into_iter();
+    after.find(|file| !before.contains(file)).unwrap()
 }
 
 #[test]
@@ -154,13 +163,7 @@ fn a_later_import_does_not_delete_an_original_that_is_open() {
     let directory = directory(&cluster, 0);
     let seed = directory.with_extension("seed");
     drop(create(&seed, "", "imported"));
-    let import = || {
-        let before = originals(&directory, "a");
-        fs::copy(&seed, directory.join("a")).unwrap();
-        drop(application.open(directory.join("a")));
-        let mut after = originals(&directory, "a").into_iter();
-        after.find(|file| !before.contains(file)).unwrap()
-    };
+    let import = || import_copy(&seed, &directory, &application);
     let open = [false, true, true].map(|is_hidden| {
         let path = import();
         if is_hidden && crate::command::is_root() {
@@ -181,6 +184,30 @@ fn a_later_import_does_not_delete_an_original_that_is_open() {
 }
 
 #[test]
+fn a_later_import_does_not_delete_an_original_with_other_contents() {
+    let (cluster, application) = (start(1), Application::python());
+    let directory = directory(&cluster, 0);
+    let [first, second] = ["first", "second"].map(|text| {
+        let seed = directory.with_extension(text);
+        drop(create(&seed, "", text));
+        seed
+    });
+    let only_copy = import_copy(&first, &directory, &application);
+    let (file, address) = (second.to_str().unwrap(), &cluster.nodes[0].client.http);
+    let load = crate::command::sqlrep(&["load", "--database=a", "--addr", address, file], "");
+    assert_eq!(load.code, Some(0), "{load:?}");
+    let mut newest = import_copy(&second, &directory, &application);
+    // The second deletion shows that a whole check has seen both contents.
+    for _ in 0..2 {
+        let older = std::mem::replace(&mut newest, import_copy(&second, &directory, &application));
+        until("the equal original is deleted", || {
+            (!older.exists()).then_some(())
+        });
+    }
+    assert!(only_copy.exists());
+}
+
+#[test]
 fn an_original_is_deleted_after_an_immediate_purge() {
     let (cluster, application) = (start(1), Application::python());
     let directory = directory(&cluster, 0);
@@ -198,6 +225,7 @@ fn an_original_is_deleted_after_an_immediate_purge() {
 fn an_original_is_reported_and_kept_if_the_cluster_returns_to_a_time_before_its_import() {
     let (mut cluster, application) = (start(1), Application::python());
     let (directory, data) = (directory(&cluster, 0), cluster.nodes[0].directory.clone());
+    db(&cluster, 0, &["create", "empty"]);
     drop(application.open(directory.join("reserved")));
     assert!(shell(&directory, "rm reserved && echo text > reserved"));
     wait_for_problem(&cluster, Some("reserved"));
@@ -207,8 +235,10 @@ fn an_original_is_reported_and_kept_if_the_cluster_returns_to_a_time_before_its_
     });
     cluster.nodes[0].kill();
     assert!(shell(&data, r#"cp -a "$PWD" "$PWD.earlier""#));
-    fs::remove_file(directory.join("reserved")).unwrap();
-    let names = ["reserved", "unknown"];
+    for name in ["reserved", "empty"] {
+        fs::remove_file(directory.join(name)).unwrap();
+    }
+    let names = ["reserved", "unknown", "empty"];
     for name in names {
         drop(create(&directory.join(name), "", "last copy"));
     }
@@ -228,7 +258,7 @@ fn an_original_is_reported_and_kept_if_the_cluster_returns_to_a_time_before_its_
     }
     for name in names {
         until("the placeholder is gone", || {
-            (!directory.join(name).exists()).then_some(())
+            (name == "empty" || !directory.join(name).exists()).then_some(())
         });
         fs::rename(&originals(&directory, name)[0], directory.join(name)).unwrap();
         let database = application.open(directory.join(name));
@@ -255,5 +285,7 @@ fn a_file_from_before_the_deletion_of_its_database_does_not_bring_that_back() {
         (is_imported || problems.contains("older than")).then_some(is_imported)
     });
     assert!(!is_imported);
+    // A reservation would outlast a purge, and the next start would import the file into it.
+    assert_eq!(cluster.nodes[0].get("/v1/namespaces/a").unwrap().0, 404);
     assert_eq!(application.open(own.join("a")).run(READ), "deleted");
 }
