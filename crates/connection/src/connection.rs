@@ -180,6 +180,13 @@ impl Connection<'_> {
         (self.state.transaction.as_ref()).is_some_and(|open| open.wrote)
     }
 
+    /// Returns the number of open savepoints.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn savepoint_count(&self) -> usize {
+        (self.state.transaction.as_ref()).map_or(0, |open| open.savepoints.len())
+    }
+
     /// Returns the state from which the next request resumes. An open transaction stays open.
     #[must_use]
     pub fn save(mut self) -> State {

@@ -2,6 +2,7 @@
 //! state that dqlite keeps per client.
 
 use crate::databases::Opened;
+use crate::deletion::Deletion;
 use crate::failure::{Failure, code};
 use crate::members::Leader;
 use crate::prepared::Prepared;
@@ -31,8 +32,7 @@ pub(crate) struct RequestHandler<'a> {
     is_open: bool,
     /// The open database, unless that is the default one.
     further: Option<Opened>,
-    /// Whether the open transaction deletes the database when it commits.
-    deletes_database: bool,
+    deletion: Deletion,
     /// Whether this node acts as the leader, because the real leader has no dqlite port.
     acts_as_leader: bool,
     prepared: Prepared,
@@ -56,7 +56,7 @@ impl<'a> RequestHandler<'a> {
             sqlite: dqlite.connector.connect(state, options),
             is_open: false,
             further: None,
-            deletes_database: false,
+            deletion: Deletion::default(),
             acts_as_leader: false,
             prepared: Prepared::default(),
             counts: Counts::default(),
@@ -87,7 +87,7 @@ impl<'a> RequestHandler<'a> {
         }
         if !self.acts_as_leader && self.is_open {
             self.sqlite.reset().await;
-            (self.is_open, self.deletes_database) = (false, false);
+            (self.is_open, self.deletion) = (false, Deletion::default());
             self.prepared = Prepared::default();
         }
         self.acts_as_leader
@@ -223,11 +223,11 @@ impl<'a> RequestHandler<'a> {
 
     /// Handles `PRAGMA delete_database`, which takes effect at the transaction's COMMIT.
     fn request_deletion(&mut self) -> Result<Output, Failure> {
-        if self.sqlite.is_autocommit() {
-            let text = "PRAGMA delete_database must be run in a write transaction";
-            return Err(Failure::new(code::ERROR, text));
+        if self.further.is_none() {
+            let text = "PRAGMA delete_database isn't allowed in the default database";
+            return Err(Failure::new(code::AUTH, text));
         }
-        self.deletes_database = true;
+        self.deletion.request(&self.sqlite)?;
         Ok(Output::default())
     }
 
@@ -238,7 +238,7 @@ impl<'a> RequestHandler<'a> {
             .as_ref()
             .expect("only a further database can be deleted");
         let deleted = opened.database.delete().await;
-        self.deletes_database = false;
+        self.deletion = Deletion::default();
         let rolled_back = self
             .sqlite
             .run(Statement::text("ROLLBACK"), Rows::Keep)
@@ -248,10 +248,6 @@ impl<'a> RequestHandler<'a> {
         }
         deleted?;
         Ok(Output::default())
-    }
-
-    fn is_deletion(&self, sql: &str) -> bool {
-        self.further.is_some() && pragmas::deletes_database(sql)
     }
 
     async fn prepare(
@@ -264,7 +260,7 @@ impl<'a> RequestHandler<'a> {
         let first = first(sql, takes_tail)?;
         self.follow_name().await?;
         self.sqlite.start_request(true);
-        if !self.is_deletion(first) {
+        if !pragmas::deletes_database(first) {
             self.sqlite.describe(first).await?;
         }
         let number = self.prepared.insert(first, &self.dqlite.options)?;
@@ -309,7 +305,7 @@ impl<'a> RequestHandler<'a> {
             return Err(Failure::new(code::AUTH, "not authorized"));
         }
         self.follow_name().await?;
-        if self.is_deletion(sql) {
+        if pragmas::deletes_database(sql) {
             return self.request_deletion();
         }
         // Parameters without a value are NULL.
@@ -319,8 +315,7 @@ impl<'a> RequestHandler<'a> {
         self.sqlite.start_request(true);
         let result = match (commits(sql), self.failed_commit.take()) {
             (true, Some(failure)) => Err(failure),
-            // As in dqlite, any other change of the transaction cancels the deletion.
-            (true, None) if self.deletes_database && !self.sqlite.may_have_written() => {
+            (true, None) if self.deletion.is_due(&self.sqlite) => {
                 Box::pin(self.commit_deletion()).await
             }
             _ => self
@@ -335,9 +330,7 @@ impl<'a> RequestHandler<'a> {
         {
             self.failed_commit = Some(failure.clone());
         }
-        // A BEGIN succeeds if the cluster has ended the previous transaction.
-        let has_begun = result.is_ok() && starts_with(sql, &["BEGIN"]);
-        self.deletes_database &= !self.sqlite.is_autocommit() && !has_begun;
+        self.deletion.follow(sql, result.is_ok(), &self.sqlite);
         let result = result?;
         if result.changes_rows {
             self.counts.rows = result.affected;
@@ -372,12 +365,8 @@ fn first(sql: &str, takes_tail: bool) -> Result<&str, Failure> {
 }
 
 fn commits(sql: &str) -> bool {
-    starts_with(sql, &["COMMIT", "END"])
-}
-
-fn starts_with(sql: &str, keywords: &[&str]) -> bool {
     let first = tokens(sql).find(|token| *token != ";").unwrap_or_default();
-    keywords.iter().any(|word| word.eq_ignore_ascii_case(first))
+    first.eq_ignore_ascii_case("COMMIT") || first.eq_ignore_ascii_case("END")
 }
 
 fn parameters(sql: &str) -> usize {

@@ -32,6 +32,7 @@
 
 mod connection;
 mod databases;
+mod deletion;
 mod failure;
 mod handler;
 mod input;

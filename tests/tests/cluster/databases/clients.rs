@@ -186,6 +186,51 @@ fn dqlite_names_become_databases_without_hiding_existing_data() {
 }
 
 #[test]
+fn dqlite_deletes_a_database_only_if_a_write_transaction_commits_the_pragma() {
+    let (cluster, addresses) = start_cluster();
+    let (node, address) = (&cluster.nodes[0], leader(&addresses).1);
+    succeed(node, &["settings", "databases=true"]);
+    let cases = [
+        ("BEGIN; ?", "write transaction", true),
+        ("SAVEPOINT a; ?", "write transaction", true),
+        (
+            "BEGIN IMMEDIATE; COMMIT; BEGIN; ?",
+            "write transaction",
+            true,
+        ),
+        ("BEGIN; CREATE TABLE t (x); ?", "", true),
+        ("BEGIN IMMEDIATE; SAVEPOINT a; ?; ROLLBACK TO a", "", true),
+        ("BEGIN; ROLLBACK; begin exclusive; ?", "", false),
+        (
+            "BEGIN IMMEDIATE; ?; SAVEPOINT a; ?; ROLLBACK TO a",
+            "",
+            false,
+        ),
+        (
+            "BEGIN IMMEDIATE; SAVEPOINT a; ?; RELEASE a; SAVEPOINT b; ROLLBACK TO b",
+            "",
+            false,
+        ),
+    ];
+    let run = |client: &mut Dqlite, sql: &str| {
+        let (kind, code, message) = client.exec(&sql.replace('?', "PRAGMA delete_database"));
+        (kind == 0).then(|| format!("{code}: {message}"))
+    };
+    for (sql, error, stays) in cases {
+        let mut client = Dqlite::open_named(&address, "a").unwrap();
+        let failure = run(&mut client, sql);
+        client.execute_ok("COMMIT");
+        assert_eq!(names(node).len() == 2, stays, "{sql}");
+        assert_eq!(failure.is_none(), error.is_empty(), "{sql}");
+        assert!(failure.unwrap_or_default().contains(error), "{sql}");
+    }
+    let mut default = Dqlite::open_named(&address, "default").unwrap();
+    let failure = run(&mut default, "BEGIN IMMEDIATE; ?").unwrap();
+    assert!(failure.starts_with("23:"), "{failure}");
+    assert!(failure.contains("default database"), "{failure}");
+}
+
+#[test]
 fn a_name_that_could_reach_another_database_is_rejected() {
     let mut cluster = Cluster::with_flags(1, &["--databases"]);
     cluster.start_all();
