@@ -53,6 +53,11 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
     Ok(header)
 }
 
+/// Returns whether a move has begun to [retire](Original::retire) the file at `path`.
+pub(crate) fn has_tombstone(path: &Path) -> io::Result<bool> {
+    Ok(read_header(path)? == TOMBSTONE)
+}
+
 /// Derives the first byte of the change counter from the header's second copy of that counter. A
 /// connection discards its cache, and so sees the tombstone, only if the counter changes.
 fn set_change_counter(file: &File, is_inverted: bool) -> io::Result<()> {
@@ -216,10 +221,13 @@ impl<'a> Original<'a> {
             }
             replace()
         });
-        if replaced.is_err() {
-            self.revive()?;
-        }
-        replaced
+        replaced.map_err(|error| match self.revive() {
+            Ok(()) => error,
+            Err(cause) => io::Error::other(format!(
+                "{error}; it is unusable until the command runs again, because restoring its \
+                 header failed: {cause}"
+            )),
+        })
     }
 }
 
@@ -275,7 +283,7 @@ mod tests {
                 copy,
                 || Ok(()),
                 || {
-                    assert_eq!(read_header(&path)?, TOMBSTONE);
+                    assert!(has_tombstone(&path)?);
                     Err(ErrorKind::ResourceBusy.into())
                 },
             );

@@ -16,7 +16,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::error::MountError;
 use crate::names::{ENTRANCE, VIEWS};
-use crate::original::remove_if_exists;
+use crate::original::{has_tombstone, remove_if_exists};
 use crate::owner::Owner;
 
 const MOUNT_POINT: &str = "mount";
@@ -124,13 +124,25 @@ impl Place {
         fs::read_link(&self.path).is_ok_and(|target| target == self.target())
     }
 
-    /// Assigns the path to `owner`, unless its link stands for another database.
+    /// Assigns the path to `owner`, unless its link or an unfinished move is for another database.
     pub(crate) fn assign(&self, owner: &Owner) -> Result<(), MountError> {
         let record = self.home.join(OWNER);
         let failed = |error| MountError::path(&record, error);
         let is_linked = self.is_linked();
+        let is_moving = has_tombstone(&self.path).map_err(|it| MountError::path(&self.path, it))?;
         match Owner::load(&record).map_err(failed)? {
             Some(former) if former == *owner => Ok(()),
+            Some(former)
+                if is_moving && (former.database != owner.database || !owner.succeeds(&former)) =>
+            {
+                let why = format!(
+                    "the file's move was interrupted, and belongs to cluster {} and the marker of \
+                     that time; use that marker, or delete {} to move the file into this database",
+                    former.cluster,
+                    record.display()
+                );
+                Err(MountError::path(&self.path, why))
+            }
             Some(former) if is_linked && former.database != owner.database => {
                 let why = "the link belongs to another database than the marker; to give the \
                            program this one, delete the link";

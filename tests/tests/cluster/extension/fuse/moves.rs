@@ -48,7 +48,7 @@ fn a_database_does_not_move_in_if_its_writers_are_hidden() {
 #[test]
 #[ignore = "needs FUSE"]
 fn a_remaining_connection_fails_and_an_interrupted_move_keeps_its_file() {
-    let cluster = Mounted::start(&[]);
+    let [cluster, other] = [(); 2].map(|()| Mounted::start(&[]));
     for (node, setup) in [(0, ""), (1, "CREATE TABLE t AS SELECT 7 AS x")] {
         let path = path_on(&cluster, node);
         open(&path).unwrap().execute_batch(setup).unwrap();
@@ -63,6 +63,12 @@ fn a_remaining_connection_fails_and_an_interrupted_move_keeps_its_file() {
         // This is the state just before the link takes the file's place.
         fs::remove_file(&path).unwrap();
         std::io::copy(&mut original, &mut File::create_new(&path).unwrap()).unwrap();
+        let mut wrong = mount_command(&other.marker(0), &path);
+        wrong.args(["--", "true"]);
+        let wrong = run(wrong, "");
+        assert!(wrong.err.contains("belongs to cluster"), "{wrong:?}");
+        // The file may be the only one with the latest commit.
+        assert!(!wrong.err.contains("delete the link"), "{wrong:?}");
         if !setup.is_empty() {
             let rejected = run_under_mount(&cluster, node, "true");
             assert!(rejected.err.contains("already has data"), "{rejected:?}");
