@@ -116,7 +116,10 @@ impl MoveIn {
             kept: kept.to_owned(),
             record,
         });
-        Ok(sync_parent(kept)?)
+        sync_parent(kept)?;
+        // A program that ignores SQLite's locks may have come since the first check. It could
+        // commit to a WAL that has lost its name, which `check_original` doesn't see.
+        check_writers(kept)
     }
 
     /// Makes the move final. `is_loaded` is whether this process has loaded its seed.
@@ -211,10 +214,15 @@ fn locate(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<dyn Error>> {
-    if sqlrep_vfs::has_known_writer(&File::open(from)?)? {
-        return Err("the database is open for writing; stop the programs that use it".into());
+fn check_writers(path: &Path) -> Result<(), Box<dyn Error>> {
+    match sqlrep_vfs::has_known_writer(&File::open(path)?)? {
+        true => Err("the database is open for writing; stop the programs that use it".into()),
+        false => Ok(()),
     }
+}
+
+fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<dyn Error>> {
+    check_writers(from)?;
     let sqlite = Connection::open_with_flags(from, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     sqlite.busy_timeout(Duration::ZERO)?;
     let failed =

@@ -128,6 +128,30 @@ fn database_is_not_moved_in_while_an_idle_program_can_write_to_it() {
     });
 }
 
+/// A commit to the WAL wouldn't show in the renamed file.
+#[test]
+fn move_is_undone_if_a_program_without_locks_has_come_before_the_renaming() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, flags) = (directory.path(), rusqlite::OpenFlags::default());
+    let path = directory.join("app.db");
+    let application = rusqlite::Connection::open_with_flags_and_vfs(&path, flags, "unix-none");
+    let application = application.unwrap();
+    let sql = "PRAGMA locking_mode=EXCLUSIVE; CREATE TABLE t (v); PRAGMA journal_mode=WAL";
+    application.execute_batch(sql).unwrap();
+    // This is the state just after the renaming.
+    fs::create_dir(directory.join("data")).unwrap();
+    fs::write(directory.join("data/moving-in"), "").unwrap();
+    fs::rename(&path, directory.join("app.db.before-sqlrep")).unwrap();
+
+    let error = startup_error(moving_in(directory)).to_string();
+    assert!(error.contains("stop the programs that use it"), "{error}");
+    application.execute("INSERT INTO t VALUES (7)", []).unwrap();
+    drop(application);
+    with_server(moving_in(directory), async |server| {
+        assert_value(server, 7).await;
+    });
+}
+
 #[test]
 fn database_is_moved_in_with_its_wal_once_it_is_no_longer_open() {
     let (running, killed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
