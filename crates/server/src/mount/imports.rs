@@ -188,10 +188,8 @@ impl Importer {
         let Some(original) = self.open(name).await? else {
             return (!is_live).then_some(()).ok_or_else(|| rejected(NOT_SQLITE));
         };
-        let is_older = self.contents.with_name(name, |files, catalog, name| {
-            verdict::is_older_than_deletion(files, catalog, name)
-        });
-        let is_older = is_older.await?;
+        let catalog = self.contents.catalog().watch();
+        let is_older = verdict::is_older_than_deletion(original.version(), &catalog.borrow(), name);
         match self.refusal(name, &original) {
             // The deletion of a database must not bring back an old file that was in its way.
             Some(refusal) => Err(refusal.failure.clone()),

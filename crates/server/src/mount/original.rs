@@ -99,6 +99,11 @@ impl Original {
         }))
     }
 
+    /// Returns the version that the file itself had when it was opened.
+    pub(super) fn version(&self) -> Version {
+        self.versions[0]
+    }
+
     /// Returns whether a program has a lock on the file, or is known to have it open for writing.
     pub(super) fn is_in_use(&self) -> io::Result<bool> {
         let is_locked = fcntl_getlk(&self.file, &Flock::from(FlockType::WriteLock))?.is_some();

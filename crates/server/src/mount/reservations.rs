@@ -7,13 +7,14 @@
 use super::arrivals::INTERVAL;
 use super::contents::Contents;
 use super::placeholders::{Found, Placeholders};
+use super::reads::version;
 use super::verdict::{is_expected, is_older_than_deletion};
 use futures_util::{StreamExt, stream};
 use sqlrep_core::{DatabaseId, Retry};
 use sqlrep_service::catalog::{Catalog, DatabaseError, reservation};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
+use std::{fs, io};
 
 /// Number of changes that are made at once, to keep up with the extraction of an archive.
 const CHANGES_MAX: usize = 16;
@@ -71,7 +72,8 @@ fn take_wanted(
         // A reservation would outlast the purge, after which nothing shows that the file is older.
         let is_wanted = is_candidate
             && files.find(&name).is_ok_and(|it| it == Found::Other)
-            && is_older_than_deletion(files, catalog, &name).is_ok_and(|is_older| !is_older);
+            && fs::symlink_metadata(files.path(&name))
+                .is_ok_and(|file| !is_older_than_deletion(version(file), catalog, &name));
         match is_candidate && !is_wanted && files.arrivals.is_unfinished(&name) {
             // No event announces the first bytes.
             true => drop(undecided.insert(name)),

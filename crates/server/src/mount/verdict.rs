@@ -2,6 +2,7 @@
 
 use super::original;
 use super::placeholders::{Found, Placeholders, unsuitable};
+use super::reads::Version;
 use sqlrep_core::Catalog;
 use sqlrep_pages_wire::Marker;
 use sqlrep_service::catalog::is_reservation;
@@ -71,19 +72,13 @@ pub(super) fn is_expected(files: &Placeholders, catalog: &Catalog, name: &str) -
         && !Marker::guard_path(&files.path(name)).exists()
 }
 
-/// Returns whether the file was last written to or renamed before its name's last deletion.
-pub(super) fn is_older_than_deletion(
-    files: &Placeholders,
-    catalog: &Catalog,
-    name: &str,
-) -> io::Result<bool> {
+/// Returns whether a file was last written to or renamed before the last deletion of `name`.
+pub(super) fn is_older_than_deletion(file: Version, catalog: &Catalog, name: &str) -> bool {
+    let (.., seconds, nanoseconds) = file;
+    let changed_ms = i128::from(seconds) * 1000 + i128::from(nanoseconds / 1_000_000);
     let rows = (catalog.deleted()).filter(|row| row.name == name && !is_reservation(row));
-    let Some(deleted_ms) = rows.filter_map(|row| row.deleted_ms).max() else {
-        return Ok(false);
-    };
-    let file = fs::symlink_metadata(files.path(name))?;
-    let changed_ms = i128::from(file.ctime()) * 1000 + i128::from(file.ctime_nsec() / 1_000_000);
-    Ok(changed_ms + CLOCK_ERROR_MS < i128::from(deleted_ms))
+    rows.filter_map(|row| row.deleted_ms)
+        .any(|deleted_ms| changed_ms + CLOCK_ERROR_MS < i128::from(deleted_ms))
 }
 
 /// Returns whether a user other than `uid` is still writing a new file. The library sees only
