@@ -2,7 +2,7 @@
 
 use crate::failure::{Failure, code};
 use sqlrep_connection::Connection;
-use sqlrep_sql::tokens;
+use sqlrep_lexer::{StatementKind, classify};
 
 /// What the open transaction has done about deleting its database.
 #[derive(Default)]
@@ -30,20 +30,20 @@ impl Deletion {
 
     /// Follows a statement that has run on `sqlite`.
     pub(crate) fn follow(&mut self, sql: &str, has_succeeded: bool, sqlite: &Connection<'_>) {
-        let mut words = tokens(sql).skip_while(|token| *token == ";");
-        let first = words.next().filter(|_| has_succeeded).unwrap_or_default();
+        let (kind, mut words) = classify(sql);
+        let has_run = |expected| has_succeeded && kind == expected;
         if sqlite.is_autocommit() {
             *self = Self::default();
-        } else if first.eq_ignore_ascii_case("BEGIN") {
-            let kind = words.next().unwrap_or_default();
-            let is_kind = |word: &str| word.eq_ignore_ascii_case(kind);
-            self.is_immediate = is_kind("IMMEDIATE") || is_kind("EXCLUSIVE");
+        } else if has_run(StatementKind::Begin) {
+            let mode = words.next().unwrap_or_default();
+            let is_mode = |word: &str| word.eq_ignore_ascii_case(mode);
+            self.is_immediate = is_mode("IMMEDIATE") || is_mode("EXCLUSIVE");
             // A BEGIN also succeeds if the cluster has ended the previous transaction.
             self.requested = None;
         } else if let Some(older) = self.requested {
             // ROLLBACK TO leaves its savepoint as the newest one.
             let open = sqlite.savepoint_count();
-            let is_undone = first.eq_ignore_ascii_case("ROLLBACK") && open <= older;
+            let is_undone = has_run(StatementKind::Rollback) && open <= older;
             self.requested = (!is_undone).then_some(older.min(open));
         }
     }

@@ -11,8 +11,9 @@ use crate::response::{self, Counts, RowMessages};
 use crate::{Dqlite, names, pragmas};
 use sqlrep_connection::{Connection, Options, Output, Rows, State, parameter_names, statements};
 use sqlrep_env::Reservation;
+use sqlrep_lexer::StatementKind;
 use sqlrep_service::Backup;
-use sqlrep_sql::{Parameter, Statement, Value, tokens};
+use sqlrep_sql::{Parameter, Statement, Value};
 use std::sync::atomic::Ordering;
 
 /// A response to send to the client.
@@ -365,8 +366,7 @@ fn first(sql: &str, takes_tail: bool) -> Result<&str, Failure> {
 }
 
 fn commits(sql: &str) -> bool {
-    let first = tokens(sql).find(|token| *token != ";").unwrap_or_default();
-    first.eq_ignore_ascii_case("COMMIT") || first.eq_ignore_ascii_case("END")
+    StatementKind::of(sql) == StatementKind::Commit
 }
 
 fn parameters(sql: &str) -> usize {
