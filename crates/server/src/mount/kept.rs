@@ -1,9 +1,9 @@
 //! The files that placeholders have replaced, which are kept until their databases are purged.
 //!
 //! Invariant: an original that has been written to is reported, and never deleted. A program that
-//! the node didn't notice may still have it open, even if it was empty. The same holds for an
-//! imported file whose database is missing, empty or only reserved, as after a restore to an
-//! earlier time. The file's name has all that this check needs.
+//! the node didn't notice may still have it open, even if it was empty. An imported file is also
+//! reported if its database is missing, empty or only reserved, as after a restore to an earlier
+//! time, and stays until the node sees a purge. The file's name has all that this check needs.
 
 use super::contents::Contents;
 use super::inspect::{at, if_exists, remove_if_exists, with_suffix};
