@@ -5,7 +5,7 @@
 
 use crate::error::ServerError;
 use crate::local_file::LocalFile;
-use crate::mount::{admit_seed, marked_cluster, origin_of};
+use crate::mount::{MoveIn, admit_seed, marked_cluster, origin_of};
 use crate::options::{Seed, ServerOptions};
 use crate::server::LEAVE_TIMEOUT;
 use crate::succession::{self, RestoredBackup};
@@ -195,7 +195,7 @@ struct SeedSource<'a> {
     options: &'a ServerOptions,
     fetched: Option<Fetched<'a>>,
     origin: Option<ClusterId>,
-    is_loaded: bool,
+    moving: &'a mut MoveIn,
 }
 
 impl SeedSource<'_> {
@@ -272,7 +272,7 @@ impl Source for SeedSource<'_> {
     }
 
     async fn on_loaded(&mut self) {
-        self.is_loaded = true;
+        self.moving.commit();
         if let Some(fetched) = self.fetched.take() {
             tracing::info!(file = %fetched.path().display(), "loaded the initial database");
             fetched.inherit_destination(self.node, self.options).await;
@@ -343,11 +343,15 @@ fn remove_partial_restores(directory: &Path) -> io::Result<()> {
 }
 
 /// Returns once the cluster has its initial database. Returns immediately if there is no seed, or
-/// if this node already has the cluster's data. The result is whether this process has supplied
-/// that database.
-pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<bool, ServerError> {
+/// if this node already has the cluster's data. Commits `moving` if this process supplies that
+/// database.
+pub(crate) async fn load(
+    node: &Node,
+    options: &ServerOptions,
+    moving: &mut MoveIn,
+) -> Result<(), ServerError> {
     let Some(seed) = &options.seed else {
-        return Ok(false);
+        return Ok(());
     };
     if let Err(error) = remove_partial_restores(&options.node.directory) {
         tracing::warn!(%error, "failed to delete the files of an interrupted restore");
@@ -362,7 +366,7 @@ pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<bool, S
         options,
         fetched: None,
         origin: None,
-        is_loaded: false,
+        moving,
     };
     let loaded = tokio::select! {
         loaded = initial.load(&mut source) => loaded,
@@ -373,6 +377,5 @@ pub(crate) async fn load(node: &Node, options: &ServerOptions) -> Result<bool, S
         // A voter that has just joined and now exits could cost a working cluster its quorum.
         node.leave(LEAVE_TIMEOUT).await;
     }
-    loaded.map_err(|error| seed_error(seed, error))?;
-    Ok(source.is_loaded)
+    loaded.map_err(|error| seed_error(seed, error))
 }

@@ -233,8 +233,8 @@ async fn serve<E: From<ServerError>>(
     let server = Server::start(node, sockets, &mut options, clients);
     let node = &server.node;
     let load = async {
-        let is_loaded = seed::load(node, &options).await?;
-        moving.finish(node, is_loaded).await?;
+        seed::load(node, &options, &mut moving).await?;
+        moving.finish(node).await?;
         match import {
             Some(import) => import.finish(node, &options.node.directory).await,
             None => Ok(()),

@@ -52,7 +52,7 @@ mod watcher;
 pub(crate) use admission::{admit_seed, marked_cluster};
 #[cfg(unix)]
 pub(crate) use listener::Mounts;
-pub(crate) use move_in::move_in;
+pub(crate) use move_in::{MoveIn, move_in};
 pub(crate) use origin::origin_of;
 pub use sqlrep_pages_wire::{BeginMode, Level as MountReads};
 

@@ -2,11 +2,12 @@
 //! database of a new cluster.
 //!
 //! Invariant: the file is renamed, never deleted or overwritten, and it contains all transactions
-//! of its write-ahead log by then. It gets its name back unless the cluster has loaded it.
+//! of its write-ahead log by then. It gets its name back unless the cluster has loaded it. The path
+//! always exists, because a program would otherwise create a new database there.
 
 use super::Mount;
 use super::admission::named_cluster;
-use super::inspect::{read_start, remove_if_exists, with_suffix};
+use super::inspect::{at, read_start, remove_if_exists, with_suffix};
 use crate::local_file::is_database;
 use crate::rqlite_data::is_initialized;
 use crate::server::LEAVE_TIMEOUT;
@@ -23,14 +24,14 @@ use std::time::Duration;
 /// The suffix of the name under which the original file is kept.
 const SUFFIX: &str = ".before-sqlrep";
 
-/// The file in the data directory that exists from the start of a move until the node serves
-/// applications. It allows another attempt, although the node belongs to a cluster by then.
+/// The file in the data directory that exists from the start of a move until the cluster has the
+/// data. It allows another attempt, although the node belongs to a cluster by then.
 const RECORD: &str = "moving-in";
 
 /// The contents of the record if the database was in WAL mode. Otherwise the record is empty.
 const WAL: &[u8] = b"wal\n";
 
-/// A move that may be in progress. Dropping it before [`finish`](Self::finish) undoes the move.
+/// A move that may be in progress. Dropping it before [`commit`](Self::commit) undoes the move.
 #[must_use]
 pub(crate) struct MoveIn {
     record: PathBuf,
@@ -52,6 +53,9 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
         pending: None,
     };
     let Some(Seed::File(file)) = &options.seed else {
+        for mount in options.mounts.iter().filter(|_| options.seed.is_none()) {
+            (moving.check_interruption(&mount.path)).map_err(|error| mount.error(error))?;
+        }
         return Ok(moving);
     };
     let place = locate(file);
@@ -73,6 +77,20 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
 }
 
 impl MoveIn {
+    /// Fails if the applications would get an empty database in place of the one that was at `path`.
+    fn check_interruption(&self, path: &Path) -> Result<(), Box<dyn Error>> {
+        let kept = with_suffix(path, SUFFIX);
+        if self.record.exists() && kept.exists() && !has_cluster(path)? {
+            let (path, kept) = (path.display(), kept.display());
+            let why = format!(
+                "its move was interrupted, and the database is in {kept}; start the node with \
+                 --init-from {path} again, or move that file away to start without its data"
+            );
+            return Err(why.into());
+        }
+        Ok(())
+    }
+
     fn begin(
         &mut self,
         mount: &Mount,
@@ -80,7 +98,7 @@ impl MoveIn {
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
         let is_database = match File::open(&mount.path).and_then(|mut it| is_database(&mut it)) {
-            // The previous start was interrupted after the rename.
+            // An earlier release was interrupted before it wrote the marker.
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             result => result?,
         };
@@ -88,9 +106,7 @@ impl MoveIn {
         if !(is_database || is_retry && is_kept) {
             return Ok(());
         }
-        // An earlier release may have completed the move without deleting the record.
-        let marker = read_start(&mount.path)?.filter(|start| Marker::is_marker(start));
-        if marker.is_some_and(|marker| named_cluster(&String::from_utf8_lossy(&marker)).is_some()) {
+        if has_cluster(&mount.path)? {
             return Ok(());
         }
         if !is_retry && is_initialized(directory) {
@@ -101,7 +117,7 @@ impl MoveIn {
         }
         // SQLite would apply the log of an earlier file to this one.
         for file in ["", "-wal", "-journal"].map(|suffix| with_suffix(kept, suffix)) {
-            if is_database && file.symlink_metadata().is_ok() {
+            if is_database && file.symlink_metadata().is_ok() && !is_same_file(&file, &mount.path) {
                 return Err(format!("{} exists already; move it away", file.display()).into());
             }
         }
@@ -122,9 +138,20 @@ impl MoveIn {
         check_writers(kept)
     }
 
-    /// Makes the move final. `is_loaded` is whether this process has loaded its seed.
-    pub(crate) async fn finish(&mut self, node: &Node, is_loaded: bool) -> Result<(), ServerError> {
-        if let Some(pending) = self.pending.as_ref().filter(|_| !is_loaded) {
+    /// Makes the move final. It must be called as soon as the cluster has the seed, because a later
+    /// start can't tell that data from any other once the load has ended.
+    pub(crate) fn commit(&mut self) {
+        if let Some(Err(error)) = self.pending.take().map(|it| it.keep_wal_mode()) {
+            tracing::warn!(%error, "failed to store the journal mode of the mount");
+        }
+        if let Err(error) = self.remove_record() {
+            tracing::warn!(%error, "failed to end the move; retrying after the load");
+        }
+    }
+
+    /// Must be called after the load. Fails if the cluster has other data than the moved file's.
+    pub(crate) async fn finish(&self, node: &Node) -> Result<(), ServerError> {
+        if let Some(pending) = &self.pending {
             if node.initial_data().is_new_node() {
                 // The cluster must not depend on the vote of a node that is about to exit.
                 node.leave(LEAVE_TIMEOUT).await;
@@ -135,9 +162,10 @@ impl MoveIn {
                  replace the cluster's database",
             ));
         }
-        if let Some(Err(error)) = self.pending.as_ref().map(Pending::keep_wal_mode) {
-            tracing::warn!(%error, "failed to store the journal mode of the mount");
-        }
+        self.remove_record()
+    }
+
+    fn remove_record(&self) -> Result<(), ServerError> {
         if self.record.exists() {
             let removed = fs::remove_file(&self.record).and_then(|()| sync_parent(&self.record));
             removed.map_err(|error| {
@@ -145,7 +173,6 @@ impl MoveIn {
                 ServerError::Options(format!("failed to delete {record}: {error}"))
             })?;
         }
-        self.pending = None;
         Ok(())
     }
 }
@@ -214,6 +241,44 @@ fn locate(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
+/// Returns whether `path` is the marker of a cluster. An earlier release may have completed a move
+/// without deleting the record.
+fn has_cluster(path: &Path) -> io::Result<bool> {
+    let marker = read_start(path)?.filter(|start| Marker::is_marker(start));
+    Ok(marker.is_some_and(|marker| named_cluster(&String::from_utf8_lossy(&marker)).is_some()))
+}
+
+#[cfg(unix)]
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    let id = |path: &Path| path.symlink_metadata().map(|it| (it.dev(), it.ino())).ok();
+    id(one).is_some() && id(one) == id(other)
+}
+
+#[cfg(not(unix))]
+fn is_same_file(_: &Path, _: &Path) -> bool {
+    false
+}
+
+/// Gives the file the name `to`, and then puts a marker in its place in one step. The mount adds
+/// its options and permissions to that marker.
+fn replace_with_marker(from: &Path, to: &Path) -> Result<(), Box<dyn Error>> {
+    let path = locate(from).ok_or("its directory doesn't exist")?;
+    let text = Marker::new(&path, with_suffix(&path, "-socket")).to_text()?;
+    let mut builder = tempfile::Builder::new();
+    let mut marker = (builder.prefix(".sqlrep")).tempfile_in(path.with_file_name(""))?;
+    marker.write_all(text.as_bytes())?;
+    marker.as_file().sync_all()?;
+    // An interrupted move may have got this far.
+    if !is_same_file(from, to) {
+        fs::hard_link(from, to).map_err(at(to))?;
+    }
+    sync_parent(to)?;
+    marker.persist(from)?;
+    Ok(())
+}
+
 fn check_writers(path: &Path) -> Result<(), Box<dyn Error>> {
     match sqlrep_vfs::has_known_writer(&File::open(path)?)? {
         true => Err("the database is open for writing; stop the programs that use it".into()),
@@ -240,7 +305,7 @@ fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<
     let stamp = File::create_new(stamp)?;
     stamp.set_modified(from.metadata()?.modified()?)?;
     stamp.sync_all()?;
-    Ok(fs::rename(from, to)?)
+    replace_with_marker(from, to)
 }
 
 /// Returns the empty file that has the modification time of the database that was at `path`.

@@ -8,7 +8,7 @@ use sqlrep_server::{Mode, Mount, MountReads, Seed, ServerOptions};
 use std::fs;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tokio::net::UnixStream;
 
 fn mounting(directory: &Path, mount: Mount) -> ServerOptions {
@@ -126,6 +126,73 @@ fn database_is_not_moved_in_while_an_idle_program_can_write_to_it() {
     with_server(moving_in(directory.path()), async |server| {
         assert_value(server, 7).await;
     });
+}
+
+/// Creates `app.db` and a data directory without a node.
+fn prepare_move(directory: &Path) -> PathBuf {
+    let path = directory.join("app.db");
+    let application = rusqlite::Connection::open(&path).unwrap();
+    let sql = "CREATE TABLE t AS SELECT 7 v";
+    application.execute_batch(sql).unwrap();
+    fs::create_dir(directory.join("data")).unwrap();
+    path
+}
+
+/// Runs a move, and returns the names that have left `watched`, in order.
+fn names_removed_by_move(directory: &Path, watched: &Path) -> Vec<String> {
+    use rustix::fs::inotify::{CreateFlags, Reader, WatchFlags, add_watch, init};
+
+    let inotify = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+    let removals = WatchFlags::DELETE | WatchFlags::MOVED_FROM;
+    add_watch(&inotify, watched, removals).unwrap();
+    with_server(moving_in(directory), async |server| {
+        assert_value(server, 7).await;
+    });
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
+    let (mut events, mut names) = (Reader::new(&inotify, &mut buffer), Vec::new());
+    loop {
+        match events.next() {
+            Err(rustix::io::Errno::WOULDBLOCK) => return names,
+            event => names.push(event.unwrap().file_name().unwrap().to_string_lossy().into()),
+        }
+    }
+}
+
+/// A program that connects for each request would create a new database.
+#[test]
+fn path_is_never_missing_during_a_move() {
+    let directory = tempfile::tempdir().unwrap();
+    prepare_move(directory.path());
+    let removed = names_removed_by_move(directory.path(), directory.path());
+    assert!(!removed.iter().any(|name| name == "app.db"), "{removed:?}");
+}
+
+/// After the request has ended, a restarted node can't tell whose data the cluster has.
+#[test]
+fn move_is_final_before_the_request_for_initial_data_ends() {
+    let directory = tempfile::tempdir().unwrap();
+    prepare_move(directory.path());
+    let mut removed = names_removed_by_move(directory.path(), &directory.path().join("data"));
+    removed.retain(|name| name == "moving-in" || name == "initial-data");
+    assert_eq!(removed, ["moving-in", "initial-data"]);
+}
+
+#[test]
+fn interrupted_move_continues_and_never_yields_an_empty_database() {
+    for has_left_its_path in [true, false] {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, path) = (directory.path(), prepare_move(directory.path()));
+        fs::write(directory.join("data/moving-in"), "").unwrap();
+        fs::hard_link(&path, directory.join("app.db.before-sqlrep")).unwrap();
+        if has_left_its_path {
+            fs::remove_file(&path).unwrap();
+        }
+        let error = startup_error(mounting(directory, Mount::new(&path))).to_string();
+        assert!(error.contains("move was interrupted"), "{error}");
+        with_server(moving_in(directory), async |server| {
+            assert_value(server, 7).await;
+        });
+    }
 }
 
 /// A commit to the WAL wouldn't show in the renamed file.
