@@ -135,7 +135,7 @@ pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
     if crate::directory::is_placeholder(contents) {
         return Err(Error::Rejected(
             "the file is a copy of a placeholder in a mounted directory, and contains no data; use \
-             `sqlrep backup` or SQLite's backup API to copy the database"
+             `sqlrep backup --database` or SQLite's backup API to copy the database"
                 .into(),
         ));
     }
@@ -144,8 +144,8 @@ pub(crate) fn parse(path: &Path, contents: &[u8]) -> Result<Marker> {
     let elsewhere = elsewhere.filter(|path| *path != resolve(&marker.path));
     if (elsewhere.as_ref()).is_some_and(|path| !is_in_same_volume(path, &marker.path)) {
         return Err(Error::Rejected(format!(
-            "the file is a copy of the marker {}, and contains no data; use `sqlrep backup` or \
-             SQLite's backup API to copy the database",
+            "the file is a copy of the marker {}, and contains no data; use `sqlrep backup` \
+             (with --database for a named database) or SQLite's backup API to copy the database",
             marker.path.display()
         )));
     }

@@ -126,7 +126,9 @@ pub(crate) fn rename(from: &Path, to: &Path, replaces: bool) -> Result<bool> {
     };
     let name = to.file_name().and_then(|name| name.to_str());
     let Some(name) = name.filter(|_| from.parent() == to.parent()) else {
-        return rejected("a database can't leave its mounted directory; use `sqlrep backup`");
+        return rejected(
+            "a database can't leave its mounted directory; use `sqlrep backup --database`",
+        );
     };
     let (from, to) = (marker.database.clone(), name.to_owned());
     match Client::new(marker, 0).change_directory(&Request::Rename { from, to, replaces }) {

@@ -59,7 +59,7 @@ impl Mount {
         let mount = Self::serve(place, marker, &welcome, probe)?;
         if !mount.place.is_linked() {
             let mut pages = Connection::new(mount.marker.clone());
-            let moved = move_in(&mount.place, &mut pages, &welcome);
+            let moved = move_in(&mount.place, &mut pages, &welcome, &mount.marker.database);
             moved.map_err(|cause| MountError::MoveIn {
                 path: path.to_owned(),
                 cause: cause.to_string(),

@@ -22,16 +22,23 @@ use crate::place::{Place, sync_directory, with_suffix};
 /// The suffix of the name under which a copy of the file is kept, as for a node's own mount.
 const SUFFIX: &str = ".before-sqlrep";
 
-const LOAD: &str = "use `sqlrep load` to replace the cluster's database, then move the file away, \
-                    together with any -wal or -journal file";
+/// Returns the advice for a file that can't be moved into `database`, as a marker names it.
+fn load_advice(database: &str) -> String {
+    let load = match database {
+        "" => "`sqlrep load` to replace the cluster's database".to_owned(),
+        name => format!("`sqlrep load --database` to replace the database {name:?}"),
+    };
+    format!("use {load}, then move the file away, together with any -wal or -journal file")
+}
 
 /// Replaces any file at the path with the link. Its database becomes the cluster's database.
 pub(crate) fn move_in(
     place: &Place,
     pages: &mut Connection,
     welcome: &Welcome,
+    database: &str,
 ) -> Result<(), Box<dyn Error>> {
-    let path = place.path();
+    let (path, load) = (place.path(), load_advice(database));
     let found = match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         found => found?,
@@ -53,7 +60,7 @@ pub(crate) fn move_in(
     let state = pages.begin(Some(Level::Linearizable))?;
     if !is_empty(pages, &state)? {
         let why = "the cluster already has data; move the file away to use that data, or";
-        return Err(format!("{why} {LOAD}").into());
+        return Err(format!("{why} {load}").into());
     }
     let kept = with_suffix(path, SUFFIX);
     // SQLite would apply the log of an earlier copy to this one.
@@ -62,7 +69,7 @@ pub(crate) fn move_in(
             return Err(format!("{} exists already; move it away", file.display()).into());
         }
     }
-    check_size(&locked, size, welcome)?;
+    check_size(&locked, size, welcome, &load)?;
     let draft = original.copy_into(place.home());
     let draft = draft.map_err(|error| format!("failed to copy it: {error}"))?;
     commit(draft.as_file(), size, pages, welcome.page_size)?;
@@ -74,7 +81,7 @@ pub(crate) fn move_in(
     replaced.map_err(|error| {
         format!(
             "its data is now in the cluster, but replacing it with a link failed: {error}; if the \
-             file has changed since, {LOAD}"
+             file has changed since, {load}"
         )
     })?;
     tracing::warn!(file = %kept.display(), "moved the database into the cluster, and kept a copy");
@@ -134,14 +141,15 @@ fn check_size(
     sqlite: &rusqlite::Connection,
     size: u32,
     welcome: &Welcome,
+    load: &str,
 ) -> Result<(), Box<dyn Error>> {
     let page_size: u32 = sqlite.pragma_query_value(None, "page_size", |row| row.get(0))?;
     if page_size != welcome.page_size {
         let own = welcome.page_size;
-        return Err(format!("its page size is {page_size} bytes instead of {own}; {LOAD}").into());
+        return Err(format!("its page size is {page_size} bytes instead of {own}; {load}").into());
     }
     if size > welcome.transaction_pages_max {
-        return Err(format!("it is larger than transaction_pages_max; {LOAD}").into());
+        return Err(format!("it is larger than transaction_pages_max; {load}").into());
     }
     Ok(())
 }

@@ -47,8 +47,8 @@ const O_NOFOLLOW: c_int = match cfg!(any(
 const SQLITE_FLAGS: c_int = O_RDWR | O_CREAT | O_NOFOLLOW;
 
 const WARNING: &str = ": the program opened this marker as an ordinary file, but a copy of a \
-                       marker contains no data; use `sqlrep backup` or SQLite's backup API to \
-                       copy the database\n";
+                       marker contains no data; use `sqlrep backup` (with --database for a named \
+                       database) or SQLite's backup API to copy the database\n";
 
 const BYPASS_WARNING: &str = ": the program's SQLite opened this marker without libsqlrep; use \
                               `sqlrep mount`, or load the library in $SQLREP_LIBRARY as an \

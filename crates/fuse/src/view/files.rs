@@ -150,7 +150,9 @@ impl<I: Index> View<I> {
             .is_some_and(|it| !it.has_same_pages(&self.shape));
         if has_changed || self.told.is_some_and(|told| told < self.bytes()) {
             return Err(Error::Rejected(
-                "the database changed after a program began to copy it; use `sqlrep backup`".into(),
+                "the database changed after a program began to copy it; use `sqlrep backup` (with \
+                 --database for a named database)"
+                    .into(),
             ));
         }
         self.read_pinned(offset, length)

@@ -126,8 +126,9 @@ impl WatchedMarker {
             tracing::warn!(
                 path = %self.mount.path.display(),
                 "a program read a mount's marker as an ordinary file, but a copy of a marker \
-                 contains no data; use `sqlrep backup` or SQLite's backup API to copy the database, \
-                 and `sqlrep mount` for a program that can't load libsqlrep"
+                 contains no data; use `sqlrep backup` (with --database for a named database) or \
+                 SQLite's backup API to copy the database, and `sqlrep mount` for a program that \
+                 can't load libsqlrep"
             );
         }
     }

@@ -1,6 +1,6 @@
 //! Moves a database into a cluster with `sqlrep mount`, and out again.
 
-use super::{Mounted, code, mount_command, number, open, path_on, run_under_mount};
+use super::{Mounted, code, mount_command, named, number, open, path_on, run_under_mount};
 use crate::command::{is_root, run, sqlrep, without};
 use rusqlite::{Connection, OpenFlags, ffi};
 use serde_json::json;
@@ -80,6 +80,23 @@ fn a_remaining_connection_fails_and_an_interrupted_move_keeps_its_file() {
         assert_eq!(again.code, Some(0), "{again:?}");
     }
     assert_eq!(cluster.query_all("SELECT x FROM t"), json!([[7]]));
+}
+
+/// Without `--database`, the advice would replace the default database.
+#[test]
+#[ignore = "needs FUSE"]
+fn the_advice_after_a_rejected_move_names_the_database() {
+    let cluster = named::start();
+    let [marker, first, second] = ["cache", "a", "b"].map(|it| named::marker(&cluster, 0, it));
+    let [moved, rejected] = [first, second].map(|path| {
+        create(&path);
+        let mut command = mount_command(&marker, &path);
+        command.args(["--", "true"]);
+        run(command, "")
+    });
+    assert_eq!(moved.code, Some(0), "{moved:?}");
+    let advice = "`sqlrep load --database` to replace the database \"cache\"";
+    assert!(rejected.err.contains(advice), "{rejected:?}");
 }
 
 /// A program that connects for each request would create a new database.
