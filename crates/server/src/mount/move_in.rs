@@ -77,7 +77,7 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
 }
 
 impl MoveIn {
-    /// Fails if the applications would get an empty database in place of the one that was at `path`.
+    /// Fails if the applications would get an empty database instead of the one from `path`.
     fn check_interruption(&self, path: &Path) -> Result<(), Box<dyn Error>> {
         let kept = with_suffix(path, SUFFIX);
         if self.record.exists() && kept.exists() && !has_cluster(path)? {
