@@ -110,6 +110,12 @@ async fn restore_once(
     let selected = further::select(place, &arguments.address, before_ms).await?;
     let store = selected.store.clone();
     let goal = match (arguments.raft_index, arguments.txid, arguments.timestamp) {
+        (Some(_), ..) if !selected.is_default() => {
+            let what = "the backup doesn't record which database had a name at a log index; use \
+                        --timestamp, or replace --database by appending the path that `sqlrep \
+                        backups --list-databases` shows to the URL";
+            return Err(BackupError::Settings { what: what.into() });
+        }
         (Some(index), ..) => Goal::at_log_index(&*store, index).await?,
         (_, Some(txid), _) => Goal::Txid(txid),
         (.., Some(time)) => Goal::Before(time.as_millisecond()),

@@ -126,8 +126,8 @@ pub(super) struct LastKnown {
     pub(super) members: BTreeMap<NodeId, ClusterMember>,
 }
 
-/// Searches the log entries after the last checkpoint, newest first, and then the database
-/// metadata.
+/// Searches the log entries after the last checkpoint, newest first, and then the metadata of
+/// all databases.
 fn find_last_known(
     log: &RaftLog,
     identity: &Identity,
@@ -158,7 +158,10 @@ fn find_last_known(
             }
         });
     }
-    let stamp = last_stamp(mode, &durable.side.mode).map_err(NodeError::database)?;
+    let mut stamp = last_stamp(mode, &durable.side.mode).map_err(NodeError::database)?;
+    for tenant in store.tenant_states() {
+        stamp = stamp.max(last_stamp(mode, &tenant.mode).map_err(NodeError::database)?);
+    }
     let members = members.or_else(|| members_in_metadata(&durable.side.core).filter(has_node));
     Ok(LastKnown {
         written: written.or_else(|| (stamp.0 > 0).then_some(stamp)),

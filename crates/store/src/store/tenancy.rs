@@ -124,6 +124,13 @@ impl Store {
         self.shared.tenants.state().state_of(id)
     }
 
+    /// Returns the committed states of all tenants, without opening them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tenant_states(&self) -> Vec<TenantState> {
+        self.shared.tenants.state().states()
+    }
+
     /// Like [`checksum_at`](Self::checksum_at), for all databases together. Without tenants, both
     /// are equal.
     #[doc(hidden)]

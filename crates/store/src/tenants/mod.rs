@@ -253,6 +253,10 @@ impl State {
         row.map(|row| row.state.clone()).unwrap_or_default()
     }
 
+    pub(crate) fn states(&self) -> Vec<TenantState> {
+        Vec::from_iter(self.committed.values().map(|row| row.state.clone()))
+    }
+
     /// Returns the row of a tenant whose files contain its committed state.
     pub(crate) fn clean(&self, id: u64) -> Option<&Row> {
         let is_clean = !self.changed.contains_key(&id) && !self.dirty.contains_key(&id);

@@ -185,6 +185,30 @@ fn an_earlier_state_of_one_database_can_be_restored_forked_and_rewound_to() {
 }
 
 #[test]
+fn a_log_index_never_selects_the_database_that_took_the_name_later() {
+    let directory = tempfile::tempdir().unwrap();
+    let (destination, file) = (directory.path().join("backup"), directory.path().join("db"));
+    let cluster = start(1, &destination, &["--databases"]);
+    let node = &cluster.nodes[0];
+    for (name, x) in [("staging", 1), ("prod", 2)] {
+        create(node, name, x);
+        insert_durably(node, name, 0);
+    }
+    let index = &node.status()["store"]["raft"]["applied_index"];
+    let index = format!("--raft-index={}", index.as_u64().unwrap());
+    let path = format!("dbs/{}", live(node)[1]["id"].as_str().unwrap());
+    succeed(node, &["db", "rename", "prod", "old"]);
+    succeed(node, &["db", "rename", "staging", "prod"]);
+    insert_durably(node, "prod", 10);
+
+    let [from, to] = [&destination, &file].map(|path| path.to_str().unwrap());
+    let run = sqlrep(&["restore", "--database=prod", &index, "-o", to, from], "");
+    assert!(run.err.contains("--list-databases"), "{run:?}");
+    assert!(run.code != Some(0) && !file.exists(), "{run:?}");
+    assert_eq!(restored_sum(&destination.join(path), &[&index]), 2);
+}
+
+#[test]
 fn a_cluster_that_lacks_later_writes_to_a_further_database_does_not_take_the_backup() {
     let destination = tempfile::tempdir().unwrap();
     let destination = destination.path();
@@ -279,7 +303,25 @@ fn a_survivor_keeps_all_databases_and_continues_their_backups() {
     }
 }
 
+/// After a graceful shutdown, the write is in a checkpoint, so its log entry isn't read.
+fn a_recovery_reports_the_last_write_to_any_database() {
+    let mut cluster = Cluster::with_flags(1, &["--databases"]);
+    cluster.start_all();
+    let node = &mut cluster.nodes[0];
+    write(node, "default", "CREATE TABLE t (x)");
+    create(node, "a", 0);
+    let before: jiff::Timestamp = now().parse().unwrap();
+    write(node, "a", "INSERT INTO t (x) VALUES (1)");
+    assert!(node.stop().success());
+    let directory = node.directory.to_str().unwrap();
+    let run = sqlrep(&["recover", "--new-cluster", directory], "");
+    let (_, rest) = run.out.split_once("was made at ").unwrap();
+    let reported: jiff::Timestamp = rest.split_once(".\n").unwrap().0.parse().unwrap();
+    assert!(reported >= before, "{before}: {run:?}");
+}
+
 test_in_both_modes!(
+    a_recovery_reports_the_last_write_to_any_database,
     a_new_cluster_restores_all_databases_and_continues_their_backups,
     a_survivor_keeps_all_databases_and_continues_their_backups,
 );
