@@ -18,7 +18,7 @@ mod upkeep;
 
 pub use manifest::{Listed, Manifest, Upload, digest};
 pub use manifest_writer::ManifestWriter;
-pub use upkeep::{Need, Upkeep, delete_all, maintain, resume};
+pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 
 use crate::error::BackupError;
 use crate::owner::Provenance;

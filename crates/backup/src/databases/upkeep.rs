@@ -60,7 +60,7 @@ pub async fn maintain(
     stored: Txid,
     now_ms: i64,
 ) -> Result<Upkeep, BackupError> {
-    let (files, damage) = inspect(store, stored).await?;
+    let (files, damage) = inspect(store, stored, 1).await?;
     let last = |level| {
         let files = files.iter().filter(|file| file.id.level == level);
         files.max_by_key(|file| file.id.max)
@@ -100,13 +100,28 @@ pub async fn maintain(
     })
 }
 
-/// Lists a backup and checks its newest file. The default database's backup has shown that the key
+/// Checks that a backup has a base and no gap, and reaches the transaction `stored`. Also verifies
+/// the newest `depth` files that a restore needs.
+///
+/// # Errors
+///
+/// Fails if the destination can't be read.
+pub async fn find_damage(
+    store: &Arc<dyn Store>,
+    stored: Txid,
+    depth: usize,
+) -> Result<Option<Damage>, BackupError> {
+    Ok(inspect(store, stored, depth).await?.1)
+}
+
+/// Lists a backup and checks its newest files. The default database's backup has shown that the key
 /// is right, so a file for another key, as a key rotation leaves it, counts as damage.
 async fn inspect(
     store: &Arc<dyn Store>,
     stored: Txid,
+    depth: usize,
 ) -> Result<(Vec<crate::StoredFile>, Option<Damage>), BackupError> {
-    match Monitor::new(store.clone()).inspect(stored, 1).await {
+    match Monitor::new(store.clone()).inspect(stored, depth).await {
         Err(error @ BackupError::Key { .. }) => {
             let files = list_files(&**store).await?;
             let newest = files.iter().map(|file| file.id.max).max();
@@ -127,7 +142,7 @@ async fn inspect(
 pub async fn resume(store: Arc<dyn Store>) -> Result<Writer, BackupError> {
     match Writer::resume(store.clone()).await {
         Err(error @ BackupError::Key { .. }) => {
-            let damage = inspect(&store, Txid(0)).await?.1.ok_or(error)?;
+            let damage = inspect(&store, Txid(0), 1).await?.1.ok_or(error)?;
             let mut writer = Writer::after(store, None);
             writer.set_damage(damage);
             Ok(writer)

@@ -3,7 +3,7 @@
 //! ```text
 //!   a leader uploads what it has applied ─► leadership transfer, Raft stops
 //!     ├─► another node is the leader: it continues the backup
-//!     └─► otherwise: append the last changes ─► release the lease ─► report the result
+//!     └─► otherwise: append the last changes ─► check the further databases ─► release the lease
 //! ```
 //!
 //! The last node to stop usually has no majority. It may still append to its cluster's chain,
@@ -14,15 +14,16 @@ use super::BACKOFF_MIN;
 use super::authority::Authority;
 use super::backups::{Backups, LastNode};
 use super::chain::BackupChain;
+use super::databases::Damaged;
 use super::history::History;
 use super::manager::BackupManager;
-use sqlrep_backup::databases::manifest_stamp;
-use sqlrep_backup::{BackupError, Provenance, Writer};
+use sqlrep_backup::databases::{manifest_stamp, read_manifest};
+use sqlrep_backup::{BackupError, Provenance, Stamp, Writer};
 use sqlrep_core::{Role, Term};
 use sqlrep_env::Retry;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Maximum time that a leader spends on uploads before it transfers its leadership.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
@@ -33,6 +34,9 @@ const SOLE_VOTER_MAX: Duration = Duration::from_secs(35);
 /// Timeouts for the steps after Raft has stopped.
 const APPEND_MAX: Duration = Duration::from_secs(8);
 const RELEASE_MAX: Duration = Duration::from_secs(2);
+
+/// The part of [`APPEND_MAX`] that the check of the further databases may take.
+const CHECK_MAX: Duration = Duration::from_secs(3);
 
 /// Number of retries of the last upload, which can collide with a cancelled upload.
 const APPEND_RETRIES: u32 = 2;
@@ -77,28 +81,56 @@ impl Backups {
 impl BackupManager {
     /// Stores the last changes and releases the lease.
     pub(super) async fn finish(&self, last: LastNode) -> Result<(), BackupError> {
+        let deadline = Instant::now() + APPEND_MAX;
+        let finished = match self.append(last, None, deadline).await {
+            Ok(()) => Box::pin(self.check_and_repair(last, deadline)).await,
+            // An outage doesn't matter if everything was stored before it.
+            Err(error) if error.retry() == Retry::Safe && self.was_complete() => Ok(()),
+            Err(error) => Err(error),
+        };
+        let lease = self.lease_file(self.member.cluster(), last.ended_term);
+        let deadline = Instant::now() + RELEASE_MAX;
+        if let Err(error) = self.before(deadline, lease.release()).await {
+            tracing::warn!(%error, "failed to release the backup lease; it will expire");
+        }
+        finished
+    }
+
+    async fn check_and_repair(&self, last: LastNode, deadline: Instant) -> Result<(), BackupError> {
+        let check_deadline = deadline.min(Instant::now() + CHECK_MAX);
+        let Some(damaged) = self.check_databases(check_deadline).await else {
+            return Ok(());
+        };
+        tracing::error!(error = %damaged.what, "the backup can't be restored");
+        let repaired = self.append(last, Some(&damaged), deadline).await;
+        repaired.map_err(|error| BackupError::Unknown {
+            what: format!("{}; the repair failed: {error}", damaged.what),
+        })
+    }
+
+    async fn append(
+        &self,
+        last: LastNode,
+        damaged: Option<&Damaged>,
+        deadline: Instant,
+    ) -> Result<(), BackupError> {
         let append = async {
             for _ in 0..APPEND_RETRIES {
-                match self.append_last_changes(last).await {
+                match self.append_last_changes(last, damaged).await {
                     Ok(()) => return Ok(()),
                     Err(_) => sleep(BACKOFF_MIN).await,
                 }
             }
-            self.append_last_changes(last).await
+            self.append_last_changes(last, damaged).await
         };
-        let appended = self.within(APPEND_MAX, Box::pin(append)).await;
-        let lease = self.lease_file(self.member.cluster(), last.ended_term);
-        if let Err(error) = self.within(RELEASE_MAX, lease.release()).await {
-            tracing::warn!(%error, "failed to release the backup lease; it will expire");
-        }
-        match appended {
-            // An outage doesn't matter if everything was stored before it.
-            Err(error) if error.retry() == Retry::Safe && self.was_complete() => Ok(()),
-            appended => appended,
-        }
+        self.before(deadline, Box::pin(append)).await
     }
 
-    async fn append_last_changes(&self, last: LastNode) -> Result<(), BackupError> {
+    async fn append_last_changes(
+        &self,
+        last: LastNode,
+        damaged: Option<&Damaged>,
+    ) -> Result<(), BackupError> {
         if self.is_empty() {
             return Ok(());
         }
@@ -112,13 +144,18 @@ impl BackupManager {
         }
         let provenance = Provenance::read(store).await?;
         if let Some((_, stamp)) = provenance.stamp {
-            let applied = self.tracker.newest().index;
+            let manifest = manifest_stamp(&**store).await?.map(|(_, stamp)| stamp);
+            let is_after = |stamp: Stamp, index| stamp.cluster == cluster.0 && stamp.index > index;
+            let is_behind = is_after(stamp, self.tracker.newest().index)
+                || manifest.is_some_and(|stamp| is_after(stamp, self.applied_index()));
+            let stored = manifest.map_or(0, |stamp| stamp.checksum) ^ stamp.checksum;
             // A leader that is behind its backup may have been set back to an older directory.
-            let is_behind = !last.was_leader && stamp.cluster == cluster.0 && stamp.index > applied;
-            let manifest = manifest_stamp(&**store).await?;
-            let stored = manifest.map_or(0, |(_, stamp)| stamp.checksum) ^ stamp.checksum;
-            if is_behind || stored == self.checksum() {
+            if (is_behind && !last.was_leader) || (stored == self.checksum() && damaged.is_none()) {
                 return Ok(());
+            }
+            if manifest.is_none() && !last.was_leader {
+                // This fails if the manifest is lost, because a follower's may be outdated.
+                read_manifest(&**store, None, self.env.clock.clone()).await?;
             }
         }
         let authority = self.authorize(cluster, &provenance).await?;
@@ -147,7 +184,8 @@ impl BackupManager {
             self.finish_new_chain(cluster, authority.predecessor())
                 .await;
         }
-        self.finish_databases(cluster, last).await
+        let damaged = damaged.map_or(&[][..], |damaged| &damaged.ids);
+        self.finish_databases(cluster, last, damaged).await
     }
 
     fn was_complete(&self) -> bool {
@@ -157,14 +195,16 @@ impl BackupManager {
         stored >= Some(state.index) || (is_unchanged && !self.settings.get().databases)
     }
 
-    async fn within(
+    async fn before(
         &self,
-        limit: Duration,
+        deadline: Instant,
         work: impl Future<Output = Result<(), BackupError>>,
     ) -> Result<(), BackupError> {
-        timeout(limit, work).await.map_err(|_| BackupError::Store {
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let result = timeout_at(deadline, work).await;
+        result.map_err(|_| BackupError::Store {
             place: self.backup.store.name(),
-            source: format!("timed out after {limit:?}").into(),
+            source: format!("timed out after {limit:.1?}").into(),
         })?
     }
 }

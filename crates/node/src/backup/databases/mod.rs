@@ -15,12 +15,14 @@
 //! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
 
 mod backlog;
+mod check;
 mod further;
 mod rows;
 mod upkeep;
 mod upload;
 mod uploader;
 
+pub(super) use check::Damaged;
 pub(super) use further::Further;
 
 use super::backups::LastNode;
@@ -85,18 +87,19 @@ impl BackupManager {
         Ok(())
     }
 
-    /// Stores the last changes after Raft has stopped.
+    /// Stores the last changes after Raft has stopped, and repairs the `damaged` databases.
     pub(super) async fn finish_databases(
         &self,
         cluster: ClusterId,
         last: LastNode,
+        damaged: &[u64],
     ) -> Result<(), BackupError> {
         if !self.needs_manifest().await? {
             return Ok(());
         }
         let mut uploader = Uploader::open(self, cluster, Raft::Stopped).await?;
         match uploader.is_behind_manifest() {
-            false => uploader.finish().await,
+            false => uploader.finish(damaged).await,
             true if !last.was_leader => Ok(()),
             true => Err(BackupError::Unknown {
                 what: format!("{} has newer data than this node", self.backup.store.name()),

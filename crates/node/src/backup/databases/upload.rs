@@ -6,8 +6,8 @@ use crate::backup::chain::BackupChain;
 use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
-use sqlrep_backup::databases::{Upload, database_store, resume};
-use sqlrep_backup::{BackupError, Owner, Provenance, Writer};
+use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
+use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer};
 use sqlrep_core::{ClusterId, ReadLevel};
 use std::sync::Arc;
 
@@ -49,9 +49,18 @@ impl TenantBackup {
     /// Stores the current state. Returns the newest file, or `None` for an empty database.
     pub(super) async fn upload(
         &self,
-        care: Care,
+        mut care: Care,
         raft: Raft,
     ) -> Result<Option<Upload>, BackupError> {
+        if (care, raft) == (Care::Snapshot, Raft::Stopped) {
+            // Another node or an earlier attempt may have repaired the backup.
+            let store = database_store(&*self.manager.backup.store, self.id)?;
+            let stored = self.listed.map(|upload| upload.txid).unwrap_or_default();
+            match find_damage(&store, stored, usize::MAX).await? {
+                Some(damage) => return self.repair_in_place(&damage, &self.view()?).await,
+                None => care = Care::Inspect,
+            }
+        }
         let (member, mut writer) = (&self.manager.member, self.listed_writer()?);
         if care > Care::Trust {
             writer = resume(database_store(&*self.manager.backup.store, self.id)?).await?;
@@ -72,11 +81,10 @@ impl TenantBackup {
             }
         }
         if let Some(damage) = writer.damage() {
-            if raft == Raft::Stopped {
-                let what = damage.to_string();
-                return Err(BackupError::Unknown { what });
-            }
             tracing::error!(error = %damage, "a backup can't be restored; storing a new snapshot");
+            if raft == Raft::Stopped {
+                return self.repair_in_place(damage, &view).await;
+            }
         }
         let mut chain = self.chain(writer, &view);
         if care == Care::Snapshot {
@@ -87,6 +95,24 @@ impl TenantBackup {
             view = self.view()?;
         }
         chain.upload_changes(&view, self.manager.now_ms()).await?;
+        Ok(chain.last_upload())
+    }
+
+    /// Adds a snapshot to the listed chain. Without a majority, a node must not start a new chain,
+    /// whose higher TXIDs could hide the later state that another node stores.
+    async fn repair_in_place(
+        &self,
+        damage: &Damage,
+        view: &TenantView,
+    ) -> Result<Option<Upload>, BackupError> {
+        let mut writer = self.listed_writer()?;
+        writer.set_damage(damage.clone());
+        let (mut chain, now_ms) = (self.chain(writer, view), self.manager.now_ms());
+        if !(self.listed).is_some_and(|last| chain.contains(last.txid, last.stamp, view)) {
+            let what = damage.to_string();
+            return Err(BackupError::Unknown { what });
+        }
+        chain.put_whole(view, view.newest(), now_ms).await?;
         Ok(chain.last_upload())
     }
 

@@ -20,7 +20,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Maximum number of concurrent uploads.
-const UPLOADS_MAX: usize = 16;
+pub(super) const UPLOADS_MAX: usize = 16;
 
 /// Maximum time for which the manifest waits for uploads in progress.
 const ROUND_MAX: Duration = Duration::from_secs(1);
@@ -172,9 +172,18 @@ impl Uploader {
         }
     }
 
-    /// Stores everything once.
-    pub(super) async fn finish(&mut self) -> Result<(), BackupError> {
+    /// Stores everything once, and repairs the `damaged` databases.
+    pub(super) async fn finish(&mut self, damaged: &[u64]) -> Result<(), BackupError> {
         self.collect();
+        for &id in damaged {
+            // If the repair fails, this visit makes the next leader repeat it.
+            self.rows.schedule(id, Some(self.manager.now_ms()));
+            let (first, care) = (u64::MAX, Care::Snapshot);
+            self.backlog.add(id, Pending { first, care });
+        }
+        if !damaged.is_empty() {
+            self.store_manifest().await?;
+        }
         loop {
             self.upload_until(Instant::now() + ROUND_MAX).await?;
             if let Some(what) = self.store_manifest().await?.failing {

@@ -22,6 +22,7 @@ pub(crate) struct Contents {
     /// If not 0, every upload with a multiple of this number is stored, but reported as failed.
     pub(crate) lost_responses: u32,
     pub(crate) upload_time: Duration,
+    pub(crate) list_time: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -65,6 +66,10 @@ impl Store for MemoryStore {
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {
+        let list_time = self.contents().list_time;
+        if !list_time.is_zero() {
+            sleep(list_time).await;
+        }
         let contents = self.bill();
         let files = contents.files.iter();
         let files = files.filter(|((path, id), _)| *path == self.path && id.level == level);

@@ -65,7 +65,7 @@ pub(super) async fn restore_all(store: &Arc<MemoryStore>) -> Vec<(String, u64, b
 }
 
 /// Returns the sum of `x` in each live further database, in the order of their names.
-async fn sums(store: &Arc<MemoryStore>) -> Vec<(String, i64)> {
+pub(super) async fn sums(store: &Arc<MemoryStore>) -> Vec<(String, i64)> {
     let live = restore_all(store)
         .await
         .into_iter()
@@ -77,7 +77,7 @@ async fn sums(store: &Arc<MemoryStore>) -> Vec<(String, i64)> {
     sums.into_iter().collect()
 }
 
-fn named<const N: usize>(sums: [(&str, i64); N]) -> Vec<(String, i64)> {
+pub(super) fn named<const N: usize>(sums: [(&str, i64); N]) -> Vec<(String, i64)> {
     sums.map(|(name, sum)| (name.to_owned(), sum)).into()
 }
 
@@ -91,13 +91,13 @@ pub(super) async fn back_up(node: &Node) {
         .unwrap();
 }
 
-fn world_with_backup(size: u64) -> (World, Arc<MemoryStore>) {
+pub(super) fn world_with_backup(size: u64) -> (World, Arc<MemoryStore>) {
     let (mut world, store) = (World::with_size(3, size), Arc::new(MemoryStore::default()));
     world.backup = Some(default_backup(store.clone()));
     (world, store)
 }
 
-async fn path_of(node: &Node, name: &str) -> String {
+pub(super) async fn path_of(node: &Node, name: &str) -> String {
     database_path(catalog(node).describe(name).await.unwrap().id.0)
 }
 

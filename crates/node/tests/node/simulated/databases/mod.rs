@@ -6,6 +6,7 @@ mod feed;
 mod limits;
 mod lookahead;
 mod races;
+mod shutdown;
 pub(super) mod storage;
 mod writers;
 
