@@ -2,14 +2,14 @@
 //! is maintained as a mirror, so each update is atomic for readers and for a crash.
 
 use super::arguments::RestoreArguments;
+use super::followed::Followed;
 use super::local_error;
 use super::restore::check;
-use sqlrep_backup::{BackupError, Follower, Header, Pages, Restored, Store};
+use sqlrep_backup::{BackupError, Follower, Header, Pages, Restored};
 use sqlrep_mirror::{Mirror, MirrorError, Source, SourceError};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The default of `--follow-interval`, as in Litestream.
@@ -21,29 +21,29 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Restores the newest state to `to`, and then applies new transactions for as long as the future
 /// is polled. Returns only if the first restore fails, or if `to` can no longer be used.
 pub(super) async fn run(
-    store: Arc<dyn Store>,
+    mut followed: Followed,
     to: &Path,
     arguments: &RestoreArguments,
 ) -> Result<(), BackupError> {
     let mut output = Output {
         path: to,
         arguments,
-        owner: format!("backup {}", store.name()),
+        owner: followed.identity(),
         may_replace: arguments.force,
         mirror: None,
         first_page: Vec::new(),
     };
     // Reject another database before anything is downloaded.
     output.is_followed()?;
-    let mut follower = Follower::new(store, to.to_owned());
-    output.update(&mut follower).await?;
     let interval = arguments
         .follow_interval
         .map_or(INTERVAL, |period| period.0);
+    output.update(followed.follower(interval).await?).await?;
     let mut delay = interval;
     loop {
         tokio::time::sleep(delay).await;
-        delay = match output.update(&mut follower).await {
+        let update = async { output.update(followed.follower(interval).await?).await };
+        delay = match update.await {
             Ok(()) => interval,
             Err(error @ BackupError::Settings { .. }) => return Err(error),
             Err(error) => {

@@ -21,6 +21,11 @@ pub(super) struct Selected {
     listed: Option<Listed>,
 }
 
+/// Returns the name of the further database that `address` selects, if any.
+pub(super) fn name(address: &ReplicaAddress) -> Option<&str> {
+    (address.database.as_deref()).filter(|name| *name != DEFAULT_DATABASE)
+}
+
 /// Returns the backup of the database that `address` names, as of a time in Unix milliseconds.
 pub(super) async fn select(
     place: &Destination,
@@ -28,11 +33,7 @@ pub(super) async fn select(
     before_ms: Option<i64>,
 ) -> Result<Selected, BackupError> {
     let root = place.open()?;
-    let Some(name) = address
-        .database
-        .as_ref()
-        .filter(|name| *name != DEFAULT_DATABASE)
-    else {
+    let Some(name) = name(address) else {
         let (store, listed) = (root.clone(), None);
         return Ok(Selected {
             root,

@@ -7,6 +7,7 @@ mod arguments;
 mod databases;
 mod discovery;
 mod follow;
+mod followed;
 mod further;
 mod health;
 mod key;

@@ -1,6 +1,7 @@
 //! `sqlrep restore`: restores a database file from a continuous backup.
 
 use super::arguments::{Check, RestoreArguments};
+use super::followed::Followed;
 use super::{block_on, follow, further, list, local_error, os_error, report_error, resolve};
 use crate::exit::Exit;
 use crate::logging::{self, LogFormat};
@@ -85,14 +86,12 @@ async fn follow_until_signal(
 ) -> Result<(), BackupError> {
     let started = logging::start(LogFormat::Text, logging::LEVEL_DEFAULT);
     started.map_err(|what| BackupError::Settings { what })?;
-    let store = further::select(place, &arguments.address, None)
-        .await?
-        .store;
+    let followed = Followed::open(place, &arguments.address, to).await?;
     let mut signals = Signals::listen().map_err(os_error)?;
     create_parent(to)?;
     tokio::select! {
         () = signals.stop() => Ok(()),
-        done = follow::run(store, to, arguments) => done,
+        done = follow::run(followed, to, arguments) => done,
     }
 }
 

@@ -3,12 +3,14 @@
 use super::{SUM, create, fail, live, succeed, sum, write, write_with};
 use crate::backups::restore;
 use crate::cluster::Cluster;
-use crate::command::sqlrep;
+use crate::command::{program, sqlrep};
 use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rusqlite::Connection;
 use serde_json::Value;
+use sqlrep_launcher::Process;
+use std::fs::{self, File};
 use std::path::Path;
 
 fn start(size: usize, destination: &Path, more: &[&str]) -> Cluster {
@@ -109,7 +111,7 @@ fn a_new_cluster_restores_all_databases_and_continues_their_backups() {
 fn an_earlier_state_of_one_database_can_be_restored_forked_and_rewound_to() {
     let (destination, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (destination, key) = (destination.path(), keys.path().join("key"));
-    std::fs::write(&key, sqlrep_backup::generate_age_key()).unwrap();
+    fs::write(&key, sqlrep_backup::generate_age_key()).unwrap();
     let key = format!("--backup-key={}", key.display());
     let cluster = start(1, destination, &["--databases", &key]);
     let node = &cluster.nodes[0];
@@ -209,6 +211,51 @@ fn a_log_index_never_selects_the_database_that_took_the_name_later() {
 }
 
 #[test]
+fn a_followed_copy_moves_with_its_name() {
+    let directory = tempfile::tempdir().unwrap();
+    let [destination, file, log] = ["backup", "db", "log"].map(|it| directory.path().join(it));
+    let cluster = start(1, &destination, &["--databases"]);
+    let node = &cluster.nodes[0];
+    for (name, x) in [("prod", 1), ("staging", 10), ("third", 100)] {
+        create(node, name, x);
+        insert_durably(node, name, 0);
+    }
+    let follow = || {
+        let mut command = program();
+        command.args(["restore", "-f", "--follow-interval=10ms", "--database=prod"]);
+        command.arg("-o").args([&file, &destination]);
+        Process::spawn(command.stderr(File::create(&log).unwrap())).unwrap()
+    };
+    let mut follower = follow();
+    until("the copy exists", || file.exists().then_some(()));
+    let reader = Connection::open(&file).unwrap();
+    let expect_sum = |expected: i64| {
+        until("the copy is current", || {
+            (reader.query_row(SUM, [], |row| row.get(0)) == Ok(expected)).then_some(())
+        });
+    };
+    expect_sum(1);
+
+    succeed(node, &["db", "rename", "prod", "old"]);
+    until("the follower reports that the name is free", || {
+        let log = fs::read_to_string(&log).unwrap();
+        log.contains("no database named").then_some(())
+    });
+    insert_durably(node, "old", 1);
+    expect_sum(1);
+    succeed(node, &["db", "rename", "staging", "prod"]);
+    insert_durably(node, "prod", 10);
+    expect_sum(20);
+
+    follower.kill().unwrap();
+    succeed(node, &["db", "delete", "prod"]);
+    succeed(node, &["db", "rename", "third", "prod"]);
+    insert_durably(node, "prod", 100);
+    let _follower = follow();
+    expect_sum(200);
+}
+
+#[test]
 fn a_cluster_that_lacks_later_writes_to_a_further_database_does_not_take_the_backup() {
     let destination = tempfile::tempdir().unwrap();
     let destination = destination.path();
@@ -259,7 +306,7 @@ fn a_lost_manifest_is_an_error() {
     create(&cluster.nodes[0], "a", 1);
     insert_durably(&cluster.nodes[0], "a", 2);
     cluster.nodes[0].kill();
-    std::fs::remove_dir_all(destination.path().join("dbs/catalog")).unwrap();
+    fs::remove_dir_all(destination.path().join("dbs/catalog")).unwrap();
     let (url, says) = (
         destination.path().to_str().unwrap(),
         "dbs/catalog is missing",
