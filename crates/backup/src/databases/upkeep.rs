@@ -5,8 +5,8 @@ use crate::compactor::{is_outdated, is_snapshot_overdue};
 use crate::error::BackupError;
 use crate::levels::{Levels, compact, delete_expired};
 use crate::monitor::{Damage, Monitor};
-use crate::plan::list_files;
-use crate::store::{Level, Store};
+use crate::plan::{Plan, header, list_files};
+use crate::store::{Level, Store, StoredFile};
 use crate::writer::Writer;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
@@ -114,24 +114,41 @@ pub async fn find_damage(
     Ok(inspect(store, stored, depth).await?.1)
 }
 
-/// Lists a backup and checks its newest files. The default database's backup has shown that the key
-/// is right, so a file for another key, as a key rotation leaves it, counts as damage.
+/// Lists a backup, and checks its newest files and the header of its base. The default database's
+/// backup has shown that the key is right, so a file for another key, as a key rotation leaves it,
+/// counts as damage.
 async fn inspect(
     store: &Arc<dyn Store>,
     stored: Txid,
     depth: usize,
-) -> Result<(Vec<crate::StoredFile>, Option<Damage>), BackupError> {
-    match Monitor::new(store.clone()).inspect(stored, depth).await {
-        Err(error @ BackupError::Key { .. }) => {
-            let files = list_files(&**store).await?;
-            let newest = files.iter().map(|file| file.id.max).max();
-            Ok((
-                files,
-                Some(Damage::new(None, newest.unwrap_or_default(), &error)),
-            ))
+) -> Result<(Vec<StoredFile>, Option<Damage>), BackupError> {
+    let inspected = async {
+        let (files, damage) = Monitor::new(store.clone()).inspect(stored, depth).await?;
+        if damage.is_none() && !files.is_empty() {
+            // The base has the oldest key.
+            let plan = Plan::newest(&**store, &files)?;
+            if plan.files.len() > depth {
+                header(&**store, plan.files[0].id).await?;
+            }
+        }
+        Ok((files, damage))
+    };
+    match inspected.await {
+        Err(error @ (BackupError::Key { .. } | BackupError::Damaged { .. })) => {
+            let (files, damage) = as_damage(&**store, &error).await?;
+            Ok((files, Some(damage)))
         }
         inspected => inspected,
     }
+}
+
+async fn as_damage(
+    store: &dyn Store,
+    error: &BackupError,
+) -> Result<(Vec<StoredFile>, Damage), BackupError> {
+    let files = list_files(store).await?;
+    let newest = files.iter().map(|file| file.id.max).max();
+    Ok((files, Damage::new(None, newest.unwrap_or_default(), error)))
 }
 
 /// Like [`Writer::resume`], for a backup below the default database's.
@@ -142,7 +159,7 @@ async fn inspect(
 pub async fn resume(store: Arc<dyn Store>) -> Result<Writer, BackupError> {
     match Writer::resume(store.clone()).await {
         Err(error @ BackupError::Key { .. }) => {
-            let damage = inspect(&store, Txid(0), 1).await?.1.ok_or(error)?;
+            let damage = as_damage(&*store, &error).await?.1;
             let mut writer = Writer::after(store, None);
             writer.set_damage(damage);
             Ok(writer)

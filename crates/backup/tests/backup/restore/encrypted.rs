@@ -3,6 +3,7 @@
 use super::*;
 use crate::faulty_store::{Call, Fault, faulty};
 use bytes::Bytes;
+use sqlrep_backup::databases::{Need, maintain, resume};
 use sqlrep_backup::{
     BackupKey, Compactor, Config, Content, Follower, FullBackup, Monitor, Provenance,
     decrypt_if_encrypted, generate_age_key,
@@ -218,6 +219,28 @@ async fn an_old_key_is_needed_only_for_old_files() {
     assert!(damage.file.is_none() && damage.to_string().contains("another key"));
     backup.snapshot().await;
     backup.assert_complete().await;
+}
+
+#[tokio::test]
+async fn a_further_database_gets_a_new_snapshot_when_its_old_key_is_gone() {
+    let (old, new) = (generate_age_key(), generate_age_key());
+    let both = format!("{new}{old}");
+    let mut backup = TestBackup::encrypted(&old).await;
+    backup.use_key(&both).await;
+    backup.change(5, &[(1, 9)]).await;
+    backup.use_key(&new).await;
+    let (levels, newest) = (Levels::default(), backup.writer.newest());
+    let visit = maintain(&backup.store, &levels, newest, 0).await.unwrap();
+    assert!(matches!(visit.need, Need::Repair(_)), "{visit:?}");
+
+    // A restore doesn't need the last changes, but a writer can't continue from them.
+    let mut backup = TestBackup::encrypted(&old).await;
+    backup.use_key(&both).await;
+    backup.snapshot().await;
+    let store = key(&new).wrap(open_store(backup.directory.path()));
+    let writer = resume(store).await.unwrap();
+    assert!(writer.damage().is_some());
+    assert_eq!(writer.newest(), backup.writer.newest());
 }
 
 #[tokio::test]
