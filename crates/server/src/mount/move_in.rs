@@ -35,6 +35,8 @@ const WAL: &[u8] = b"wal\n";
 #[must_use]
 pub(crate) struct MoveIn {
     record: PathBuf,
+    /// Whether no node has been started on the data directory.
+    is_new: bool,
     pending: Option<Pending>,
 }
 
@@ -50,6 +52,7 @@ struct Pending {
 pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError> {
     let mut moving = MoveIn {
         record: options.node.directory.join(RECORD),
+        is_new: !is_initialized(&options.node.directory),
         pending: None,
     };
     let Some(Seed::File(file)) = &options.seed else {
@@ -77,10 +80,20 @@ pub(crate) fn move_in(options: &mut ServerOptions) -> Result<MoveIn, ServerError
 }
 
 impl MoveIn {
+    /// Returns whether an earlier move from `path` may be unfinished. If the record was lost with
+    /// the data directory, the files at the mount show that one has begun.
+    fn has_begun(&self, path: &Path) -> io::Result<bool> {
+        let has_marker = || read_start(path).map(|it| it.is_some_and(|it| Marker::is_marker(&it)));
+        Ok(
+            self.record.try_exists()?
+                || (self.is_new && stamp_path(path).exists() && has_marker()?),
+        )
+    }
+
     /// Fails if the applications would get an empty database instead of the one from `path`.
     fn check_interruption(&self, path: &Path) -> Result<(), Box<dyn Error>> {
         let kept = with_suffix(path, SUFFIX);
-        if self.record.exists() && kept.exists() && !has_cluster(path)? {
+        if kept.exists() && self.has_begun(path)? && !has_cluster(path)? {
             let (path, kept) = (path.display(), kept.display());
             let why = format!(
                 "its move was interrupted, and the database is in {kept}; start the node with \
@@ -102,14 +115,17 @@ impl MoveIn {
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             result => result?,
         };
-        let (is_retry, is_kept) = (self.record.try_exists()?, kept.symlink_metadata().is_ok());
+        let (is_retry, is_kept) = (
+            self.has_begun(&mount.path)?,
+            kept.symlink_metadata().is_ok(),
+        );
         if !(is_database || is_retry && is_kept) {
             return Ok(());
         }
         if has_cluster(&mount.path)? {
             return Ok(());
         }
-        if !is_retry && is_initialized(directory) {
+        if !is_retry && !self.is_new {
             let why = "the file is a SQLite database, but this node already belongs to a cluster; \
                        move the file away, and use sqlrep load if it should replace the cluster's \
                        database";
@@ -215,7 +231,7 @@ impl Pending {
         {
             tracing::warn!(%error, "failed to return the database to WAL mode");
         }
-        Ok(())
+        Ok(self.record.set_len(0)?)
     }
 }
 
@@ -293,13 +309,17 @@ fn rename_database(from: &Path, to: &Path, record: &mut File) -> Result<(), Box<
     let failed =
         |error| format!("failed to lock the database: {error}; stop the programs that use it");
     let mode = sqlite.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
-    record.set_len(0)?;
+    // In any other mode, the record stays as it is: an interrupted move may have ended WAL mode.
     if mode.map_err(failed)? == "wal" {
+        record.set_len(0)?;
         record.write_all(WAL)?;
+        // This checkpoints the log, and fails while any other connection is open.
+        if let Err(error) = sqlite.execute_batch("PRAGMA journal_mode = DELETE") {
+            record.set_len(0)?;
+            return Err(failed(error).into());
+        }
     }
-    // Leaving WAL mode checkpoints the log, and fails while any other connection is open.
-    let locked = sqlite.execute_batch("PRAGMA journal_mode = DELETE; BEGIN EXCLUSIVE");
-    locked.map_err(failed)?;
+    sqlite.execute_batch("BEGIN EXCLUSIVE").map_err(failed)?;
     let stamp = stamp_path(from);
     remove_if_exists(&stamp)?;
     let stamp = File::create_new(stamp)?;

@@ -195,6 +195,36 @@ fn interrupted_move_continues_and_never_yields_an_empty_database() {
     }
 }
 
+#[test]
+fn interrupted_move_is_noticed_without_its_data_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let (directory, path) = (directory.path(), prepare_move(directory.path()));
+    with_server(moving_in(directory), async |_| {});
+    // The marker has no cluster until the load has ended.
+    let mut marker = Marker::parse(&fs::read(&path).unwrap()).unwrap();
+    marker.cluster.clear();
+    fs::write(&path, marker.to_text().unwrap()).unwrap();
+    fs::remove_dir_all(directory.join("data")).unwrap();
+
+    let error = startup_error(mounting(directory, Mount::new(&path))).to_string();
+    assert!(error.contains("move was interrupted"), "{error}");
+    with_server(moving_in(directory), async |server| {
+        assert_value(server, 7).await;
+    });
+}
+
+#[test]
+fn interrupted_move_remembers_the_wal_mode_that_it_has_ended() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    prepare_move(directory);
+    fs::write(directory.join("data/moving-in"), "wal\n").unwrap();
+    with_server(moving_in(directory), async |server| {
+        assert_value(server, 7).await;
+    });
+    assert!(directory.join("app.db-socket.wal-mode").exists());
+}
+
 /// A commit to the WAL wouldn't show in the renamed file.
 #[test]
 fn move_is_undone_if_a_program_without_locks_has_come_before_the_renaming() {
