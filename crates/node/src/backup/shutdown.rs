@@ -97,15 +97,22 @@ impl BackupManager {
     }
 
     async fn check_and_repair(&self, last: LastNode, deadline: Instant) -> Result<(), BackupError> {
-        let check_deadline = deadline.min(Instant::now() + CHECK_MAX);
-        let Some(damaged) = self.check_databases(check_deadline).await else {
-            return Ok(());
-        };
-        tracing::error!(error = %damaged.what, "the backup can't be restored");
-        let repaired = self.append(last, Some(&damaged), deadline).await;
-        repaired.map_err(|error| BackupError::Unknown {
-            what: format!("{}; the repair failed: {error}", damaged.what),
-        })
+        // A damaged manifest hides the databases, so their turn comes after its repair.
+        for _ in 0..2 {
+            let check_deadline = deadline.min(Instant::now() + CHECK_MAX);
+            let Some(damaged) = self.check_databases(check_deadline).await else {
+                break;
+            };
+            tracing::error!(error = %damaged.what, "the backup can't be restored");
+            let repaired = self.append(last, Some(&damaged), deadline).await;
+            repaired.map_err(|error| BackupError::Unknown {
+                what: format!("{}; the repair failed: {error}", damaged.what),
+            })?;
+            if !damaged.ids.is_empty() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn append(

@@ -83,11 +83,10 @@ impl MoveIn {
     /// Returns whether an earlier move from `path` may be unfinished. If the record was lost with
     /// the data directory, the files at the mount show that one has begun.
     fn has_begun(&self, path: &Path) -> io::Result<bool> {
-        let has_marker = || read_start(path).map(|it| it.is_some_and(|it| Marker::is_marker(&it)));
-        Ok(
-            self.record.try_exists()?
-                || (self.is_new && stamp_path(path).exists() && has_marker()?),
-        )
+        let has_files = self.is_new
+            && stamp_path(path).exists()
+            && read_start(path)?.is_some_and(|start| Marker::is_marker(&start));
+        Ok(has_files || self.record.try_exists()?)
     }
 
     /// Fails if the applications would get an empty database instead of the one from `path`.
@@ -115,10 +114,8 @@ impl MoveIn {
             Err(error) if error.kind() == ErrorKind::NotFound => false,
             result => result?,
         };
-        let (is_retry, is_kept) = (
-            self.has_begun(&mount.path)?,
-            kept.symlink_metadata().is_ok(),
-        );
+        let is_retry = self.has_begun(&mount.path)?;
+        let is_kept = kept.symlink_metadata().is_ok();
         if !(is_database || is_retry && is_kept) {
             return Ok(());
         }
