@@ -44,6 +44,7 @@ mod heartbeat;
 mod lease;
 mod levels;
 mod log_index;
+mod losses;
 mod monitor;
 mod owner;
 mod plan;
@@ -82,6 +83,8 @@ pub use lease::{Lease, LeaseGuard};
 pub use lease::{LeaseFile, LeaseRecord};
 pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
+#[doc(hidden)]
+pub use losses::record_if_lost;
 pub use monitor::{Damage, Monitor};
 pub use owner::{Grant, Owner, Provenance};
 #[doc(hidden)]

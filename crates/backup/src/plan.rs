@@ -10,6 +10,7 @@
 
 use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
+use crate::losses;
 use crate::point_in_time::files_before;
 use crate::restore::check_name;
 use crate::stamp::Stamp;
@@ -220,7 +221,14 @@ async fn check_continued(
     }
     // A cluster's transactions are log indexes, so its snapshots may skip numbers.
     let is_cluster = Stamp::of(&listed_header(store, first).await?).is_some();
-    if is_cluster || first.id.max == last.next() {
+    if is_cluster {
+        let lost = losses::read(store).await?;
+        return match lost.range(last.next().0..=first.id.max.0).next() {
+            Some(lost) => Err(missing(store, last, Txid(*lost).next())),
+            None => Ok(()),
+        };
+    }
+    if first.id.max == last.next() {
         return Ok(());
     }
     Err(missing(store, last, first.id.max))

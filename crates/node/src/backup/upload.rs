@@ -9,7 +9,9 @@ use super::manager::BackupManager;
 use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer};
+use sqlrep_backup::{
+    BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer, record_if_lost,
+};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use sqlrep_service::{Task, TaskOutcome};
@@ -112,6 +114,7 @@ impl BackupManager {
             applied.borrow_and_update();
             let was_current = chain.index().is_some();
             if let Some(damage) = self.shared.damage().filter(|_| was_current) {
+                record_if_lost(&*self.backup.store, chain.newest()).await?;
                 return Err(BackupError::Unknown {
                     what: damage.message,
                 });

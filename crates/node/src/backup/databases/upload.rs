@@ -7,7 +7,7 @@ use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
 use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
-use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer};
+use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer, record_if_lost};
 use sqlrep_core::{ClusterId, ReadLevel};
 use std::sync::Arc;
 
@@ -52,18 +52,21 @@ impl TenantBackup {
         mut care: Care,
         raft: Raft,
     ) -> Result<Option<Upload>, BackupError> {
-        if (care, raft) == (Care::Snapshot, Raft::Stopped) {
-            // Another node or an earlier attempt may have repaired the backup.
-            let store = database_store(&*self.manager.backup.store, self.id)?;
-            let stored = self.listed.map(|upload| upload.txid).unwrap_or_default();
-            match find_damage(&store, stored, usize::MAX).await? {
-                Some(damage) => return self.repair_in_place(&damage, &self.view()?).await,
-                None => care = Care::Inspect,
-            }
-        }
         let (member, mut writer) = (&self.manager.member, self.listed_writer()?);
         if care > Care::Trust {
-            writer = resume(database_store(&*self.manager.backup.store, self.id)?).await?;
+            let store = database_store(&*self.manager.backup.store, self.id)?;
+            let stored = writer.newest();
+            writer = resume(store.clone()).await?;
+            if writer.newest() < stored {
+                record_if_lost(&*store, stored).await?;
+            }
+            if (care, raft) == (Care::Snapshot, Raft::Stopped) {
+                match find_damage(&store, stored, usize::MAX).await? {
+                    Some(damage) => return self.repair_in_place(writer, damage).await,
+                    // Another node or an earlier attempt has repaired the backup.
+                    None => care = Care::Inspect,
+                }
+            }
         }
         // As for the default database, a listed file can then not be from a newer leader.
         if care > Care::Trust && raft == Raft::Running {
@@ -80,10 +83,10 @@ impl TenantBackup {
                 return Ok(Some(last));
             }
         }
-        if let Some(damage) = writer.damage() {
+        if let Some(damage) = writer.damage().cloned() {
             tracing::error!(error = %damage, "a backup can't be restored; storing a new snapshot");
             if raft == Raft::Stopped {
-                return self.repair_in_place(damage, &view).await;
+                return self.repair_in_place(writer, damage).await;
             }
         }
         let mut chain = self.chain(writer, &view);
@@ -98,21 +101,26 @@ impl TenantBackup {
         Ok(chain.last_upload())
     }
 
-    /// Adds a snapshot to the listed chain. Without a majority, a node must not start a new chain,
-    /// whose higher TXIDs could hide the later state that another node stores.
+    /// Adds a snapshot to the existing chain. Without a majority, a node must not start a new
+    /// chain, whose higher TXIDs could hide the later state that another node stores.
     async fn repair_in_place(
         &self,
-        damage: &Damage,
-        view: &TenantView,
+        found: Writer,
+        damage: Damage,
     ) -> Result<Option<Upload>, BackupError> {
-        let mut writer = self.listed_writer()?;
-        writer.set_damage(damage.clone());
-        let (mut chain, now_ms) = (self.chain(writer, view), self.manager.now_ms());
-        if !(self.listed).is_some_and(|last| chain.contains(last.txid, last.stamp, view)) {
-            let what = damage.to_string();
+        // A manifest that replaces a damaged one doesn't list the database yet.
+        let mut writer = match self.listed {
+            Some(_) => self.listed_writer()?,
+            None => found,
+        };
+        let (view, last) = (self.view()?, writer.last().and_then(Upload::of));
+        let what = damage.to_string();
+        writer.set_damage(damage);
+        let (mut chain, now_ms) = (self.chain(writer, &view), self.manager.now_ms());
+        if !last.is_some_and(|last| chain.contains(last.txid, last.stamp, &view)) {
             return Err(BackupError::Unknown { what });
         }
-        chain.put_whole(view, view.newest(), now_ms).await?;
+        chain.put_whole(&view, view.newest(), now_ms).await?;
         Ok(chain.last_upload())
     }
 

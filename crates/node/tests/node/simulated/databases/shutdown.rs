@@ -6,7 +6,7 @@ use crate::simulated::memory_store::MemoryStore;
 use crate::simulated::mode::{select, test_in_both_modes};
 use crate::simulated::sessions::leader;
 use crate::simulated::world::{LIMIT, simulated};
-use sqlrep_backup::Level;
+use sqlrep_backup::{BackupError, Goal, Level, Plan, Store};
 use sqlrep_node::{Mode, Node};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -30,6 +30,14 @@ fn delete_all(store: &MemoryStore, path: &str) {
 fn truncate_all(store: &MemoryStore, path: &str) {
     for (key, (_, bytes)) in &mut store.contents().files {
         if key.0 == path {
+            bytes.truncate(bytes.len() - 1);
+        }
+    }
+}
+
+fn truncate_base(store: &MemoryStore, path: &str) {
+    for (key, (_, bytes)) in &mut store.contents().files {
+        if key.0 == path && key.1.level == Level::SNAPSHOTS {
             bytes.truncate(bytes.len() - 1);
         }
     }
@@ -94,6 +102,61 @@ fn a_snapshot_is_repaired_although_no_entry_has_followed_it() {
         nodes[0].finish_backup().await.unwrap();
         assert_eq!(sums(&store).await, named([("a", 1), ("b", 1)]));
     });
+}
+
+#[test]
+fn a_damaged_manifest_hides_no_damage_of_the_databases() {
+    select(Mode::Page);
+    for harm in [delete_base, truncate_base] {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(1);
+            let mut node = start(&mut world, &["a"]).await.remove(0);
+            back_up(&node).await;
+            insert(&node, "a", 1).await;
+            back_up(&node).await;
+            harm(&store, &path_of(&node, "a").await);
+            truncate_all(&store, "dbs/catalog");
+            node.finish_backup().await.unwrap();
+            assert_eq!(sums(&store).await, named([("a", 1)]));
+        });
+    }
+}
+
+#[test]
+fn a_repair_does_not_hide_that_the_last_changes_were_lost() {
+    select(Mode::Page);
+    for (name, stops) in [("a", true), ("a", false), ("default", false)] {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(1);
+            world.backup.as_mut().unwrap().levels.merge = vec![Duration::from_secs(3600)];
+            world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(60));
+            let mut node = start(&mut world, &["default", "a"]).await.remove(0);
+            back_up(&node).await;
+            let path = match name {
+                "default" => String::new(),
+                name => path_of(&node, name).await,
+            };
+            let backup = store.below(&path).unwrap();
+            let kept = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
+            insert(&node, name, 1).await;
+            back_up(&node).await;
+            let lost = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
+            (store.contents().files).retain(|key, _| key.0 != path || key.1.max <= kept);
+            catalog(&node).create("later").await.unwrap();
+            match stops {
+                true => node.finish_backup().await.unwrap(),
+                false => sleep(Duration::from_secs(300)).await,
+            }
+            assert!(Plan::find(&backup, Goal::Newest).await.unwrap().txid > lost);
+            let planned = Plan::find(&backup, Goal::Until(lost)).await;
+            let is_reported = matches!(planned, Err(BackupError::Missing { .. }));
+            assert!(is_reported, "{name}, {stops}: {planned:?}");
+            let note = backup.note("sqlrep-lost").await.unwrap().unwrap();
+            assert_eq!(note, format!("[{}]", lost.0));
+            let before = Plan::find(&backup, Goal::Txid(kept)).await;
+            assert_eq!(before.unwrap().txid, kept);
+        });
+    }
 }
 
 #[test]
