@@ -5,7 +5,7 @@ use crate::compactor::{is_outdated, is_snapshot_overdue};
 use crate::error::BackupError;
 use crate::levels::{Levels, compact, delete_expired};
 use crate::monitor::{Damage, Monitor};
-use crate::plan::{Plan, header, list_files};
+use crate::plan::{Plan, list_files, listed_header};
 use crate::store::{Level, Store, StoredFile};
 use crate::writer::Writer;
 use sqlrep_ltx::Txid;
@@ -128,7 +128,7 @@ async fn inspect(
             // The base has the oldest key.
             let plan = Plan::newest(&**store, &files)?;
             if plan.files.len() > depth {
-                header(&**store, plan.files[0].id).await?;
+                listed_header(&**store, &plan.files[0]).await?;
             }
         }
         Ok((files, damage))

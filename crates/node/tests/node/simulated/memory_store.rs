@@ -14,7 +14,7 @@ use tokio::time::sleep;
 pub(crate) struct Contents {
     /// The files with their times, by the path of their backup and their ID.
     pub(crate) files: BTreeMap<(String, FileId), (i64, Bytes)>,
-    notes: BTreeMap<String, Option<Bytes>>,
+    pub(crate) notes: BTreeMap<String, Option<Bytes>>,
     /// Number of listings and uploads.
     pub(crate) billed: u32,
     /// Uploads below this path fail.
@@ -88,6 +88,10 @@ impl Store for MemoryStore {
             .get(&(self.path.clone(), file))
             .cloned();
         let (_, bytes) = found.ok_or_else(|| self.error("no such file"))?;
+        if bytes.is_empty() && !range.is_empty() {
+            // An object store rejects every range of an empty file.
+            return Err(self.error("range not satisfiable"));
+        }
         let clamp = |at| usize::try_from(at).unwrap().min(bytes.len());
         Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
     }
