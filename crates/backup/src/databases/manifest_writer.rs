@@ -96,10 +96,14 @@ impl ManifestWriter {
     /// Returns the stamp of the stored manifest, or `None` if there is no usable one.
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
-        self.stored
-            .as_ref()
-            .and(self.writer.last())
-            .and_then(Stamp::of)
+        self.stored.as_ref().and(self.newest_stamp())
+    }
+
+    /// Returns the stamp of the newest file, if its header is intact.
+    #[must_use]
+    pub fn newest_stamp(&self) -> Option<Stamp> {
+        let last = self.writer.last().filter(|last| last.max == self.newest());
+        last.and_then(Stamp::of)
     }
 
     /// Returns whether a row differs from the stored manifest.

@@ -80,6 +80,15 @@ pub async fn require_manifest(root: &dyn Store) -> Result<(), BackupError> {
     root.set_note(MANIFEST_NOTE, Some(text.into())).await
 }
 
+/// Returns whether a manifest has ever been stored at the destination `root`.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn is_manifest_required(root: &dyn Store) -> Result<bool, BackupError> {
+    Ok(root.note(MANIFEST_NOTE).await?.is_some())
+}
+
 /// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
 /// of the live databases.
 ///
@@ -106,9 +115,9 @@ pub async fn read_manifest(
 ) -> Result<Option<Manifest>, BackupError> {
     let Some(store) = find_manifest(root).await? else {
         // The manifest may have been stored since it was looked for, which a retry finds.
-        return match root.note(MANIFEST_NOTE).await? {
-            None => Ok(None),
-            Some(_) => Err(BackupError::Unknown {
+        return match is_manifest_required(root).await? {
+            false => Ok(None),
+            true => Err(BackupError::Unknown {
                 what: format!(
                     "{}: {MANIFEST_PATH} is missing, so only the default database can be restored; \
                      delete the file {MANIFEST_NOTE} to accept that",

@@ -17,7 +17,7 @@ use super::chain::BackupChain;
 use super::databases::Damaged;
 use super::history::History;
 use super::manager::BackupManager;
-use sqlrep_backup::databases::{manifest_stamp, read_manifest};
+use sqlrep_backup::databases::manifest_stamp;
 use sqlrep_backup::{BackupError, Provenance, Stamp, Writer};
 use sqlrep_core::{Role, Term};
 use sqlrep_env::Retry;
@@ -156,13 +156,11 @@ impl BackupManager {
             let is_behind = is_after(stamp, self.tracker.newest().index)
                 || manifest.is_some_and(|stamp| is_after(stamp, self.applied_index()));
             let stored = manifest.map_or(0, |stamp| stamp.checksum) ^ stamp.checksum;
-            // A leader that is behind its backup may have been set back to an older directory.
-            if (is_behind && !last.was_leader) || (stored == self.checksum() && damaged.is_none()) {
+            if stored == self.checksum() && damaged.is_none() {
                 return Ok(());
             }
-            if manifest.is_none() && !last.was_leader {
-                // This fails if the manifest is lost, because a follower's may be outdated.
-                read_manifest(&**store, None, self.env.clock.clone()).await?;
+            if is_behind {
+                return self.leave_to_newer_node(last, damaged);
             }
         }
         let authority = self.authorize(cluster, &provenance).await?;
@@ -191,8 +189,21 @@ impl BackupManager {
             self.finish_new_chain(cluster, authority.predecessor())
                 .await;
         }
-        let damaged = damaged.map_or(&[][..], |damaged| &damaged.ids);
         self.finish_databases(cluster, last, damaged).await
+    }
+
+    /// Returns the result for a node that is behind its backup, and therefore stores nothing.
+    pub(super) fn leave_to_newer_node(
+        &self,
+        last: LastNode,
+        damaged: Option<&Damaged>,
+    ) -> Result<(), BackupError> {
+        // A leader may have been set back to an older directory, and then have writes of its own.
+        if last.was_leader || damaged.is_some() {
+            let what = format!("{} has newer data than this node", self.backup.store.name());
+            return Err(BackupError::Unknown { what });
+        }
+        Ok(())
     }
 
     fn was_complete(&self) -> bool {

@@ -13,6 +13,7 @@
 //! 3. The manifest never lists a live database as empty because its first upload is outstanding.
 //! 4. A database that is unchanged, and whose files are all compacted, causes no request.
 //! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
+//! 6. Without a majority, a node replaces a manifest only if it is known not to be newer.
 
 mod backlog;
 mod check;
@@ -92,18 +93,26 @@ impl BackupManager {
         &self,
         cluster: ClusterId,
         last: LastNode,
-        damaged: &[u64],
+        damaged: Option<&Damaged>,
     ) -> Result<(), BackupError> {
         if !self.needs_manifest().await? {
             return Ok(());
         }
         let mut uploader = Uploader::open(self, cluster, Raft::Stopped).await?;
-        match uploader.is_behind_manifest() {
-            false => uploader.finish(damaged).await,
-            true if !last.was_leader => Ok(()),
-            true => Err(BackupError::Unknown {
-                what: format!("{} has newer data than this node", self.backup.store.name()),
-            }),
+        if uploader.is_behind_manifest() {
+            return self.leave_to_newer_node(last, damaged);
         }
+        if !last.is_sole_voter && uploader.may_hide_newer_manifest().await? {
+            return Err(BackupError::Unknown {
+                what: format!(
+                    "{}: the list of databases is damaged or missing, and this node's may be \
+                     outdated; start a majority of the nodes to repair it",
+                    self.backup.store.name()
+                ),
+            });
+        }
+        uploader
+            .finish(damaged.map_or(&[], |damaged| &damaged.ids))
+            .await
     }
 }

@@ -53,15 +53,15 @@ impl TenantBackup {
         raft: Raft,
     ) -> Result<Option<Upload>, BackupError> {
         let (member, mut writer) = (&self.manager.member, self.listed_writer()?);
+        let listed = writer.newest();
         if care > Care::Trust {
             let store = database_store(&*self.manager.backup.store, self.id)?;
-            let stored = writer.newest();
             writer = resume(store.clone()).await?;
-            if writer.newest() < stored {
-                record_if_lost(&*store, stored).await?;
+            if writer.newest() < listed {
+                record_if_lost(&*store, listed).await?;
             }
             if (care, raft) == (Care::Snapshot, Raft::Stopped) {
-                match find_damage(&store, stored, usize::MAX).await? {
+                match find_damage(&store, listed, usize::MAX).await? {
                     Some(damage) => return self.repair_in_place(writer, damage).await,
                     // Another node or an earlier attempt has repaired the backup.
                     None => care = Care::Inspect,
@@ -74,20 +74,31 @@ impl TenantBackup {
         }
         let (mut view, last) = (self.view()?, writer.last().and_then(Upload::of));
         let (state, is_intact) = (view.newest(), writer.damage().is_none());
+        let is_ahead = |it: &Upload| {
+            let is_own = it.stamp.cluster == self.cluster.0;
+            raft == Raft::Stopped && is_own && it.stamp.index > state.index
+        };
+        // A row can be newer than the names in its manifest. If its file is lost, that must show.
+        if self.listed.as_ref().is_some_and(is_ahead) {
+            return Ok(self.listed);
+        }
         if state.pages() == 0 {
             return Ok(None);
         }
-        if let Some(last) = last.filter(|_| is_intact && care < Care::Snapshot) {
-            let is_ahead = last.stamp.cluster == self.cluster.0 && last.stamp.index > state.index;
-            if last.stamp.checksum == state.checksum() || (is_ahead && raft == Raft::Stopped) {
-                return Ok(Some(last));
-            }
+        if let Some(last) = last.filter(|_| is_intact && care < Care::Snapshot)
+            && (last.stamp.checksum == state.checksum() || is_ahead(&last))
+        {
+            return Ok(Some(last));
         }
         if let Some(damage) = writer.damage().cloned() {
             tracing::error!(error = %damage, "a backup can't be restored; storing a new snapshot");
             if raft == Raft::Stopped {
                 return self.repair_in_place(writer, damage).await;
             }
+        }
+        if raft == Raft::Stopped && last.is_none() && writer.newest() > listed {
+            let what = "the backup's newest file may have newer data than this node".to_owned();
+            return Err(BackupError::Unknown { what });
         }
         let mut chain = self.chain(writer, &view);
         if care == Care::Snapshot {

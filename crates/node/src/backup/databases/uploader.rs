@@ -9,8 +9,8 @@ use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::status::Progress;
 use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::databases::{ManifestWriter, Upload};
-use sqlrep_backup::{BackupError, Compactor};
+use sqlrep_backup::databases::{ManifestWriter, Upload, is_manifest_required};
+use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -96,6 +96,24 @@ impl Uploader {
         let is_own =
             (self.rows.writer.stamp()).is_some_and(|stamp| stamp.cluster == self.cluster.0);
         is_own && self.rows.stored_catalog_index() > Some(self.manager.applied_index())
+    }
+
+    /// Returns whether the stored manifest is unusable, and may have had changes that this node
+    /// lacks. Only the header of its newest file can rule that out.
+    pub(super) async fn may_hide_newer_manifest(&self) -> Result<bool, BackupError> {
+        let (manager, writer) = (&self.manager, &self.rows.writer);
+        if writer.stamp().is_some() {
+            return Ok(false);
+        }
+        if writer.newest() == Txid(0) {
+            return is_manifest_required(&*manager.backup.store).await;
+        }
+        let catalog = manager.member.catalog().borrow().clone();
+        Ok(writer.newest_stamp().is_none_or(|stamp| {
+            // The checksum doesn't cover deleted databases.
+            let is_later = stamp.cluster == self.cluster.0 && stamp.index > manager.applied_index();
+            is_later || stamp.checksum != manager.tenants.digest(&catalog)
+        }))
     }
 
     /// Queues the databases whose backups may differ from their rows or from their states.

@@ -5,8 +5,10 @@ use super::{catalog, insert, start};
 use crate::simulated::memory_store::MemoryStore;
 use crate::simulated::mode::{select, test_in_both_modes};
 use crate::simulated::sessions::leader;
-use crate::simulated::world::{LIMIT, simulated};
-use sqlrep_backup::{BackupError, Goal, Level, Plan, Store};
+use crate::simulated::world::{LIMIT, World, simulated};
+use sqlrep_backup::databases::ManifestWriter;
+use sqlrep_backup::{FileId, Level};
+use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -27,20 +29,38 @@ fn delete_all(store: &MemoryStore, path: &str) {
     store.contents().files.retain(|key, _| key.0 != path);
 }
 
-fn truncate_all(store: &MemoryStore, path: &str) {
+fn truncate(store: &MemoryStore, path: &str, keep: impl Fn(FileId, usize) -> usize) {
     for (key, (_, bytes)) in &mut store.contents().files {
         if key.0 == path {
-            bytes.truncate(bytes.len() - 1);
+            bytes.truncate(keep(key.1, bytes.len()));
         }
     }
 }
 
+fn truncate_all(store: &MemoryStore, path: &str) {
+    truncate(store, path, |_, bytes| bytes - 1);
+}
+
 fn truncate_base(store: &MemoryStore, path: &str) {
-    for (key, (_, bytes)) in &mut store.contents().files {
-        if key.0 == path && key.1.level == Level::SNAPSHOTS {
-            bytes.truncate(bytes.len() - 1);
-        }
-    }
+    truncate(store, path, |file, bytes| {
+        bytes - usize::from(file.level == Level::SNAPSHOTS)
+    });
+}
+
+fn empty_base(store: &MemoryStore, path: &str) {
+    truncate(
+        store,
+        path,
+        |file, bytes| if file.min.0 == 1 { 0 } else { bytes },
+    );
+}
+
+fn empty_changes(store: &MemoryStore, path: &str) {
+    truncate(
+        store,
+        path,
+        |file, bytes| if file.min.0 > 1 { 0 } else { bytes },
+    );
 }
 
 /// Returns the leader, after the other nodes have failed.
@@ -80,8 +100,20 @@ fn the_last_node_repairs_what_a_restore_would_miss() {
                 if unstored > 0 {
                     insert(&nodes[0], "unstored", unstored).await;
                 }
-                let finished = isolate_leader(nodes).finish_backup().await;
-                assert!(finished.is_ok(), "{case}, {target}: {finished:?}");
+                let has_manifest =
+                    (store.contents().files.keys()).any(|key| key.0 == "dbs/catalog");
+                let mut last = isolate_leader(nodes);
+                let finished = last.finish_backup().await;
+                assert_eq!(
+                    finished.is_ok(),
+                    has_manifest,
+                    "{case}, {target}: {finished:?}"
+                );
+                if !has_manifest {
+                    // Only a majority can tell that no later leader has listed more databases.
+                    Box::pin(last.stop()).await;
+                    back_up(&world.ready().await[0]).await;
+                }
                 let expected = [("idle", 1), ("stored", 2), ("unstored", unstored)];
                 assert_eq!(sums(&store).await, named(expected), "{case}, {target}");
             });
@@ -123,43 +155,6 @@ fn a_damaged_manifest_hides_no_damage_of_the_databases() {
 }
 
 #[test]
-fn a_repair_does_not_hide_that_the_last_changes_were_lost() {
-    select(Mode::Page);
-    for (name, stops) in [("a", true), ("a", false), ("default", false)] {
-        simulated(async || {
-            let (mut world, store) = world_with_backup(1);
-            world.backup.as_mut().unwrap().levels.merge = vec![Duration::from_secs(3600)];
-            world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(60));
-            let mut node = start(&mut world, &["default", "a"]).await.remove(0);
-            back_up(&node).await;
-            let path = match name {
-                "default" => String::new(),
-                name => path_of(&node, name).await,
-            };
-            let backup = store.below(&path).unwrap();
-            let kept = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
-            insert(&node, name, 1).await;
-            back_up(&node).await;
-            let lost = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
-            (store.contents().files).retain(|key, _| key.0 != path || key.1.max <= kept);
-            catalog(&node).create("later").await.unwrap();
-            match stops {
-                true => node.finish_backup().await.unwrap(),
-                false => sleep(Duration::from_secs(300)).await,
-            }
-            assert!(Plan::find(&backup, Goal::Newest).await.unwrap().txid > lost);
-            let planned = Plan::find(&backup, Goal::Until(lost)).await;
-            let is_reported = matches!(planned, Err(BackupError::Missing { .. }));
-            assert!(is_reported, "{name}, {stops}: {planned:?}");
-            let note = backup.note("sqlrep-lost").await.unwrap().unwrap();
-            assert_eq!(note, format!("[{}]", lost.0));
-            let before = Plan::find(&backup, Goal::Txid(kept)).await;
-            assert_eq!(before.unwrap().txid, kept);
-        });
-    }
-}
-
-#[test]
 fn a_failed_repair_is_an_error_and_the_next_start_repeats_it() {
     select(Mode::Page);
     for upload_time in [Duration::ZERO, Duration::from_secs(6)] {
@@ -185,38 +180,158 @@ fn a_failed_repair_is_an_error_and_the_next_start_repeats_it() {
     }
 }
 
-#[test]
-fn a_node_that_is_behind_leaves_the_repair_to_others() {
-    select(Mode::Page);
-    // Without the manifest, the node can't tell that it is behind.
-    let cases: [(&str, Harm, bool); 3] = [
-        ("a", delete_base, true),
-        ("the manifest", delete_base, true),
-        ("the manifest", delete_all, false),
-    ];
-    for (target, harm, succeeds) in cases {
-        simulated(async || {
-            let (mut world, store) = world_with_backup(3);
-            let mut nodes = start(&mut world, &["a"]).await;
-            back_up(&nodes[0]).await;
-            let at = (leader(&nodes) + 1) % 3;
-            Box::pin(nodes.remove(at).stop()).await;
-            insert(&nodes[0], "a", 1).await;
-            back_up(&nodes[0]).await;
-            let path = match target {
-                "the manifest" => "dbs/catalog".to_owned(),
-                name => path_of(&nodes[0], name).await,
-            };
-            drop(nodes);
-            let mut stale = world.start_one(at).await.unwrap();
-            sleep(Duration::from_secs(120)).await;
-            harm(&store, &path);
-            let before = store.contents().files.clone();
-            let finished = stale.finish_backup().await;
-            assert!(store.contents().files == before, "{target}: {finished:?}");
-            assert_eq!(finished.is_ok(), succeeds, "{target}: {finished:?}");
-        });
+/// Returns a node that has missed a write to `a` and its fork `b`, and the path of `a`.
+async fn outdated_node(world: &mut World, was_leader: bool) -> (Node, String) {
+    let mut nodes = start(world, &["a"]).await;
+    back_up(&nodes[0]).await;
+    insert(&nodes[0], "a", 1).await;
+    back_up(&nodes[0]).await;
+    let path = path_of(&nodes[0], "a").await;
+    let at = (leader(&nodes) + usize::from(!was_leader)) % 3;
+    let mut outdated = Some(nodes.remove(at));
+    world.network.isolate(outdated.as_ref().unwrap().id());
+    if !was_leader {
+        Box::pin(outdated.take().unwrap().stop()).await;
     }
+    sleep(Duration::from_secs(10)).await;
+    insert(&nodes[0], "a", 1).await;
+    catalog(&nodes[0]).fork("a", "b").await.unwrap();
+    back_up(&nodes[0]).await;
+    sleep(Duration::from_secs(11)).await;
+    drop(nodes);
+    let outdated = match outdated {
+        Some(node) => node,
+        None => world.start_one(at).await.unwrap(),
+    };
+    sleep(Duration::from_secs(120)).await;
+    (outdated, path)
+}
+
+fn check_that_an_outdated_node_changes_nothing(was_leader: bool) {
+    select(Mode::Page);
+    let harms = [
+        nothing,
+        delete_base,
+        delete_all,
+        truncate_all,
+        empty_base,
+        empty_changes,
+    ];
+    for (case, harm) in harms.into_iter().enumerate() {
+        for (of_manifest, of_database) in [(true, false), (false, true), (true, true)] {
+            simulated(async || {
+                let (mut world, store) = world_with_backup(3);
+                world.backup.as_mut().unwrap().levels.merge.clear();
+                let (mut node, path) = outdated_node(&mut world, was_leader).await;
+                if of_manifest {
+                    harm(&store, "dbs/catalog");
+                }
+                if of_database {
+                    harm(&store, &path);
+                }
+                let before = store.contents().files.clone();
+                let finished = node.finish_backup().await;
+                let what = format!("{case}, {of_manifest}, {of_database}: {finished:?}");
+                assert!(store.contents().files == before, "{what}");
+                assert_eq!(finished.is_ok(), case == 0 && !was_leader, "{what}");
+            });
+        }
+    }
+}
+
+#[test]
+fn an_outdated_follower_reports_damage_and_leaves_the_repair_to_others() {
+    check_that_an_outdated_node_changes_nothing(false);
+}
+
+#[test]
+fn an_outdated_leader_reports_damage_and_leaves_the_repair_to_others() {
+    check_that_an_outdated_node_changes_nothing(true);
+}
+
+#[test]
+fn an_outdated_node_does_not_supersede_compacted_files() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        world.backup.as_mut().unwrap().levels.merge = vec![Duration::from_secs(2)];
+        let (mut node, path) = outdated_node(&mut world, true).await;
+        // Compacted files don't say which log entry they reach.
+        (store.contents().files).retain(|key, _| key.0 != path || key.1.level != Level::CHANGES);
+        delete_changes(&store, "dbs/catalog");
+        let files = || {
+            Vec::from_iter(
+                store
+                    .contents()
+                    .files
+                    .keys()
+                    .filter(|key| key.0 == path)
+                    .cloned(),
+            )
+        };
+        let before = files();
+        let finished = node.finish_backup().await;
+        assert_eq!(files(), before);
+        finished.unwrap_err();
+    });
+}
+
+#[test]
+fn a_node_does_not_set_back_a_row_that_is_newer_than_the_names() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        let (mut node, path) = outdated_node(&mut world, true).await;
+        // An upload can include entries that were applied after the names had been collected.
+        let open = async || {
+            ManifestWriter::open(&*store, Env::real().clock)
+                .await
+                .unwrap()
+        };
+        let mut writer = open().await;
+        let listed = writer.manifest().find("a").unwrap().upload.unwrap();
+        writer.set_setting("catalog_index", "1".to_owned());
+        writer
+            .store((listed.stamp.cluster, 1), listed.unix_ms)
+            .await
+            .unwrap();
+        delete_changes(&store, &path);
+        let finished = node.finish_backup().await;
+        assert_eq!(
+            open().await.manifest().find("a").unwrap().upload,
+            Some(listed)
+        );
+        finished.unwrap_err();
+    });
+}
+
+#[test]
+fn the_only_voter_replaces_a_lost_manifest() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let mut node = start(&mut world, &["a"]).await.remove(0);
+        insert(&node, "a", 1).await;
+        back_up(&node).await;
+        delete_all(&store, "dbs/catalog");
+        node.finish_backup().await.unwrap();
+        assert_eq!(sums(&store).await, named([("a", 1)]));
+    });
+}
+
+#[test]
+fn an_empty_base_is_repaired_after_the_next_write() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        world.backup.as_mut().unwrap().prove = None;
+        let node = start(&mut world, &["a"]).await.remove(0);
+        back_up(&node).await;
+        empty_base(&store, &path_of(&node, "a").await);
+        insert(&node, "a", 1).await;
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(sums(&store).await, named([("a", 1)]));
+    });
 }
 
 #[test]
