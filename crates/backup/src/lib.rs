@@ -44,7 +44,8 @@ mod heartbeat;
 mod lease;
 mod levels;
 mod log_index;
-mod losses;
+#[doc(hidden)]
+pub mod losses;
 mod monitor;
 mod owner;
 mod plan;
@@ -83,8 +84,6 @@ pub use lease::{Lease, LeaseGuard};
 pub use lease::{LeaseFile, LeaseRecord};
 pub use levels::{Levels, compact, expire, is_due};
 pub use log_index::log_index_warning;
-#[doc(hidden)]
-pub use losses::record_if_lost;
 pub use monitor::{Damage, Monitor};
 pub use owner::{Grant, Owner, Provenance};
 #[doc(hidden)]

@@ -1,11 +1,12 @@
 //! Records that the newest files of a cluster's backup were lost.
 //!
-//! A cluster's snapshots skip transaction numbers, so the one that repairs such a loss would also
-//! hide it, and a restore to a lost point would return an earlier state.
+//! A cluster's files skip or span transaction numbers, so the next one after such a loss would hide
+//! it, and a restore to a lost point would return an earlier state. This module is internal to
+//! sqlrep.
 
 use crate::error::BackupError;
-use crate::plan::newest;
-use crate::store::Store;
+use crate::plan::{list_files, newest};
+use crate::store::{FileId, Level, Store};
 use sqlrep_ltx::Txid;
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ const NOTE: &str = "sqlrep-lost";
 /// Maximum number of losses in the note. The oldest are dropped first.
 const LOSSES_MAX: usize = 1024;
 
-/// Returns the last transaction of each recorded loss.
+/// Returns a transaction of each recorded loss.
 pub(crate) async fn read(store: &dyn Store) -> Result<BTreeSet<u64>, BackupError> {
     let Some(note) = store.note(NOTE).await? else {
         return Ok(BTreeSet::new());
@@ -28,19 +29,48 @@ pub(crate) async fn read(store: &dyn Store) -> Result<BTreeSet<u64>, BackupError
     })
 }
 
-/// Records a loss if the backup no longer reaches the transaction `stored`. It must be called
-/// before the repair.
+/// Records a loss if the backup no longer reaches the transaction `stored`.
 ///
 /// # Errors
 ///
 /// Fails if a request to the destination fails.
 pub async fn record_if_lost(store: &dyn Store, stored: Txid) -> Result<(), BackupError> {
-    if newest(store)
-        .await?
-        .map(|file| file.max)
-        .unwrap_or_default()
-        >= stored
+    if stored > Txid(0)
+        && let Some(kept) = newest(store).await?.filter(|file| file.max < stored)
     {
+        record(store, kept.max).await?;
+    }
+    Ok(())
+}
+
+/// Deletes a damaged file, which is a loss unless another file has its last changes.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn delete_damaged(store: &dyn Store, file: FileId) -> Result<(), BackupError> {
+    let others = list_files(store).await?.into_iter().map(|other| other.id);
+    let is_later = |other: &FileId| match other.level {
+        Level::SNAPSHOTS => other.max > file.max,
+        _ => other.min > file.max,
+    };
+    let others = others.filter(|other| *other != file && !is_later(other));
+    let kept = others.map(|other| other.max).max();
+    if let Some(kept) = kept.filter(|kept| *kept < file.max) {
+        record(store, kept).await?;
+    }
+    store.delete(file).await
+}
+
+/// Records that the files after the transaction `kept` are lost. It must be called before the
+/// backup is continued.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn record(store: &dyn Store, kept: Txid) -> Result<(), BackupError> {
+    if kept == Txid(0) {
+        // There is no earlier state that a restore could select.
         return Ok(());
     }
     let mut losses = match read(store).await {
@@ -48,7 +78,9 @@ pub async fn record_if_lost(store: &dyn Store, stored: Txid) -> Result<(), Backu
         Err(BackupError::Unknown { .. }) => return Ok(()),
         losses => losses?,
     };
-    losses.insert(stored.0);
+    if !losses.insert(kept.next().0) {
+        return Ok(());
+    }
     if losses.len() > LOSSES_MAX {
         losses.pop_first();
     }

@@ -124,6 +124,7 @@ impl Plan {
         let has_base = files.iter().any(|file| file.id.min == Txid(1));
         if !usable.is_empty() || !has_base {
             check_continued(store, &files, plan.txid).await?;
+            check_recorded_losses(store, &files, plan.txid).await?;
         }
         let what = match limit {
             None if plan.files.is_empty() => {
@@ -221,17 +222,27 @@ async fn check_continued(
     }
     // A cluster's transactions are log indexes, so its snapshots may skip numbers.
     let is_cluster = Stamp::of(&listed_header(store, first).await?).is_some();
-    if is_cluster {
-        let lost = losses::read(store).await?;
-        return match lost.range(last.next().0..=first.id.max.0).next() {
-            Some(lost) => Err(missing(store, last, Txid(*lost).next())),
-            None => Ok(()),
-        };
-    }
-    if first.id.max == last.next() {
+    if is_cluster || first.id.max == last.next() {
         return Ok(());
     }
     Err(missing(store, last, first.id.max))
+}
+
+/// Verifies that the file after transaction `last` doesn't take the place of lost files.
+async fn check_recorded_losses(
+    store: &dyn Store,
+    files: &[StoredFile],
+    last: Txid,
+) -> Result<(), BackupError> {
+    let ends = files.iter().map(|file| file.id.max);
+    let Some(next) = ends.filter(|end| *end > last).min() else {
+        return Ok(());
+    };
+    let losses = losses::read(store).await?;
+    match losses.range(last.next().0..=next.0).next() {
+        Some(_) => Err(missing(store, last, next)),
+        None => Ok(()),
+    }
 }
 
 /// Reads the header of a listed file. Object stores reject a range request for an empty file,

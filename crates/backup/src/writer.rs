@@ -138,6 +138,13 @@ impl Writer {
         })
     }
 
+    /// Returns the backup that this writer appends to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn destination(&self) -> &dyn Store {
+        &*self.store
+    }
+
     /// Returns the damage that [`put_whole`](Self::put_whole) must repair before changes can be
     /// appended.
     #[must_use]

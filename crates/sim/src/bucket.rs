@@ -388,6 +388,10 @@ impl Store for Connection {
 
     async fn set_note(&self, name: &str, text: Option<Bytes>) -> Result<(), BackupError> {
         self.request(|bucket| {
+            if name == "sqlrep-lost" && !bucket.was_damaged(&self.path) {
+                let path = &self.path;
+                (bucket.world).problem(format!("a loss was recorded in the intact backup {path}/"));
+            }
             let notes = &mut bucket.state().contents.notes;
             let key = (self.path.clone(), name.to_owned());
             match text {

@@ -11,7 +11,7 @@
 
 use super::history::{Ancestry, History, Pages, State};
 use sqlrep_backup::databases::Upload;
-use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer};
+use sqlrep_backup::{BackupError, Owner, PageSize, Provenance, Stamp, Txid, Writer, losses};
 use sqlrep_core::{ClusterId, LogIndex};
 
 /// The backup chain of one cluster.
@@ -153,6 +153,8 @@ impl BackupChain {
     ) -> Result<(), BackupError> {
         let (now, size, stamp) = (state.index, size(&state)?, self.stamp(&state));
         history.remember(&state);
+        // Unlike a file of changes, a snapshot leaves no gap if its predecessors are gone.
+        self.record_lost_uploads().await?;
         let pages = Pages::all(state.pin, size);
         let max = self.txid(now);
         self.writer
@@ -160,6 +162,33 @@ impl BackupChain {
             .await?;
         self.index = Some(now);
         Ok(())
+    }
+
+    /// Records a loss if the destination no longer has the newest file of this chain.
+    pub(super) async fn record_lost_uploads(&self) -> Result<(), BackupError> {
+        losses::record_if_lost(self.writer.destination(), self.newest()).await
+    }
+
+    /// Records a loss if a resumed chain lacks a state that was `reported` as backed up before the
+    /// destination was inspected. `last` is the newest known stamp, with its transaction.
+    pub(super) async fn record_loss(
+        &self,
+        last: Option<(Txid, Stamp)>,
+        reported: Option<(u64, u64)>,
+    ) -> Result<(), BackupError> {
+        let is_lost = match last.filter(|(txid, _)| *txid >= self.newest()) {
+            // The newest upload never expires, and nothing shows that no other one followed it.
+            None => true,
+            Some((_, stamp)) => reported.is_some_and(|(index, checksum)| {
+                // Entries that change nothing have no file, and neither has an empty database.
+                let has_file = ![stamp.checksum, 0].contains(&checksum);
+                stamp.cluster == self.cluster.0 && stamp.index < index && has_file
+            }),
+        };
+        match is_lost {
+            true => losses::record(self.writer.destination(), self.newest()).await,
+            false => Ok(()),
+        }
     }
 
     fn txid(&self, index: u64) -> Txid {

@@ -179,6 +179,10 @@ impl BackupManager {
         if !self.is_trusted() {
             return Err(failure(&"this node's data is suspected of divergence"));
         }
+        if authority.predecessor().is_none() {
+            let reported = self.tracker.state_up_to(self.shared.highest_index());
+            chain.record_loss(provenance.stamp, reported).await?;
+        }
         if !may_start_chain && !chain.can_append(&*self.tracker) {
             return Err(failure(
                 &"the cluster stopped before it had stored a snapshot",

@@ -4,7 +4,7 @@ use sqlrep_backup::FileId;
 use sqlrep_core::LogIndex;
 use sqlrep_service::BackupStatus;
 use std::fmt::Display;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -48,6 +48,8 @@ impl Progress {
 /// The state shared between the upload task and the callers that wait for it or report on it.
 pub(crate) struct BackupState {
     status: watch::Sender<BackupStatus>,
+    /// The highest backed-up index that the status has had.
+    highest_index: AtomicU64,
     applied: Mutex<Applied>,
     urgent: Notify,
     urgent_databases: Notify,
@@ -70,6 +72,7 @@ impl BackupState {
         };
         Self {
             status: watch::Sender::new(status),
+            highest_index: AtomicU64::new(0),
             applied: Mutex::default(),
             urgent: Notify::new(),
             urgent_databases: Notify::new(),
@@ -138,6 +141,11 @@ impl BackupState {
 
     pub(crate) fn index(&self) -> Option<LogIndex> {
         self.status.borrow().index
+    }
+
+    /// Returns the last entry that this node has seen backed up, even if files were lost since.
+    pub(super) fn highest_index(&self) -> u64 {
+        self.highest_index.load(Ordering::Relaxed)
     }
 
     pub(super) fn proven_unix_ms(&self) -> Option<u64> {
@@ -251,6 +259,8 @@ impl BackupState {
         self.status.send_if_modified(|status| {
             let before = status.clone();
             change(status);
+            let index = status.index.map_or(0, |index| index.0);
+            self.highest_index.fetch_max(index, Ordering::Relaxed);
             *status != before
         });
     }

@@ -128,6 +128,20 @@ impl TenantTracker {
         self.store.tenant_state(id)
     }
 
+    /// Returns the log index and checksum of a database's newest known state up to the entry
+    /// `index`.
+    pub(super) fn state_up_to(&self, id: u64, index: u64) -> Option<(u64, u64)> {
+        let current = self.state(id);
+        let current = current.position.map(|at| (at.index, current.checksum.0));
+        let records = self.observer.lock();
+        let earlier = records.by_id.get(&id).into_iter().flat_map(|it| &it.states);
+        earlier
+            .copied()
+            .chain(current)
+            .filter(|state| state.0 <= index)
+            .max()
+    }
+
     /// Returns the checksum that a manifest of the current states would have.
     pub(super) fn digest(&self, catalog: &Catalog) -> u64 {
         let share = |row: &DatabaseRow| {

@@ -72,6 +72,17 @@ impl Tracker {
         }
     }
 
+    /// Returns the log index and checksum of the newest known state up to the entry `index`.
+    pub(super) fn state_up_to(&self, index: u64) -> Option<(u64, u64)> {
+        let index = index.min(self.newest().index);
+        let exact = self.store.checksum_at(index).map(|sum| (index, sum.0));
+        exact.or_else(|| {
+            let history = self.history();
+            let milestones = history.milestones.iter().copied();
+            milestones.filter(|state| state.0 <= index).max()
+        })
+    }
+
     /// Returns whether the database has this checksum now, or had it at a milestone such as a load.
     pub(super) fn had_checksum(&self, checksum: u64) -> bool {
         let state = self.newest();

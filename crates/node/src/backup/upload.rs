@@ -9,9 +9,7 @@ use super::manager::BackupManager;
 use super::status::Progress;
 use super::verify::{VerificationSchedule, Verifier};
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::{
-    BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer, record_if_lost,
-};
+use sqlrep_backup::{BackupError, Compactor, Grant, Owner, Provenance, Txid, Writer, losses};
 use sqlrep_core::{ClusterId, ReadLevel};
 use sqlrep_env::Moment;
 use sqlrep_service::{Task, TaskOutcome};
@@ -73,6 +71,7 @@ impl BackupManager {
     /// owner that the first upload replaces.
     async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Option<Owner>), BackupError> {
         let store = &self.backup.store;
+        let reported = self.shared.highest_index();
         let writer = Writer::resume(store.clone()).await?;
         let provenance = Provenance::read(store).await?;
         let predecessor = self.authorize(cluster, &provenance).await?.predecessor();
@@ -83,6 +82,10 @@ impl BackupManager {
             self.shared.report_damage(damage, None);
         }
         let mut chain = BackupChain::resume(writer, cluster, &provenance, &*self.tracker);
+        if predecessor.is_none() {
+            let reported = self.tracker.state_up_to(reported);
+            chain.record_loss(provenance.stamp, reported).await?;
+        }
         if self.shared.damage().is_some() {
             chain.require_snapshot();
         }
@@ -114,7 +117,7 @@ impl BackupManager {
             applied.borrow_and_update();
             let was_current = chain.index().is_some();
             if let Some(damage) = self.shared.damage().filter(|_| was_current) {
-                record_if_lost(&*self.backup.store, chain.newest()).await?;
+                chain.record_lost_uploads().await?;
                 return Err(BackupError::Unknown {
                     what: damage.message,
                 });
@@ -212,7 +215,7 @@ impl BackupManager {
     pub(super) async fn finish_new_chain(&self, cluster: ClusterId, predecessor: Option<Owner>) {
         let store = &*self.backup.store;
         if let Some(file) = self.shared.take_damage().and_then(|damage| damage.file)
-            && let Err(error) = store.delete(file).await
+            && let Err(error) = losses::delete_damaged(store, file).await
         {
             tracing::warn!(%error, %file, "failed to delete a damaged backup file");
         }

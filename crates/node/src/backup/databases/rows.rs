@@ -2,9 +2,9 @@
 
 use crate::backup::manager::BackupManager;
 use crate::settings::{DATABASES, DEFAULT_ALIASES};
-use sqlrep_backup::BackupError;
 use sqlrep_backup::databases::{Listed, ManifestWriter, Upload, require_manifest};
-use sqlrep_core::{Catalog, ClusterId, DatabaseId};
+use sqlrep_backup::{BackupError, losses};
+use sqlrep_core::{Catalog, ClusterId, DatabaseId, DatabaseRow};
 use std::sync::Arc;
 
 /// The manifest's setting with the last entry that its names and limits reflect.
@@ -19,6 +19,8 @@ pub(super) struct Rows {
     pub(super) writer: ManifestWriter,
     /// The catalog that the rows follow, and an entry up to which it has all changes.
     catalog: Option<(Catalog, u64)>,
+    /// The last entry of that catalog that gave or took a name.
+    last_named: u64,
     /// Whether a restore would notice the changes that aren't stored yet.
     is_outdated: bool,
     pub(super) stored_ms: Option<i64>,
@@ -37,6 +39,7 @@ impl Rows {
             manager,
             writer,
             catalog: None,
+            last_named: 0,
             stored_ms: None,
         }
     }
@@ -66,6 +69,35 @@ impl Rows {
             .ok()
     }
 
+    /// Records a loss if the stored manifest lacks a name or a database's first data, although they
+    /// were `reported` as backed up before it was read. Other lost changes don't mislead a restore.
+    pub(super) async fn record_loss(
+        &self,
+        cluster: ClusterId,
+        reported: u64,
+    ) -> Result<(), BackupError> {
+        let stamp = self.writer.stamp();
+        let is_foreign = stamp.is_some_and(|it| it.cluster != cluster.0);
+        let Some(named) = self.stored_catalog_index().filter(|_| !is_foreign) else {
+            return Ok(());
+        };
+        let complete = stamp.map_or(0, |it| it.index);
+        let is_lost = |row: &DatabaseRow| {
+            let (id, since) = (row.binding.id.0, row.binding.since.0);
+            let had_data = || {
+                let state = self.manager.tenants.state_up_to(id, reported);
+                state.is_some_and(|(index, checksum)| index > complete && checksum != 0)
+            };
+            let is_empty = self.get(id).is_none_or(|row| row.upload.is_none());
+            (named < since && since <= reported) || (is_empty && had_data())
+        };
+        let catalog = self.manager.member.catalog().borrow().clone();
+        if !catalog.live().chain(catalog.deleted()).any(is_lost) {
+            return Ok(());
+        }
+        losses::record(&**self.writer.destination(), self.writer.newest()).await
+    }
+
     /// Copies the catalog as of the entry `applied`, or of a later one.
     pub(super) fn follow_catalog(&mut self, applied: u64) {
         let catalog = self.manager.member.catalog().borrow().clone();
@@ -79,10 +111,11 @@ impl Rows {
         if old.is_some_and(|(old, _)| old.is_same(&catalog)) {
             return;
         }
-        let rows = catalog.live().chain(catalog.deleted());
+        let rows = || catalog.live().chain(catalog.deleted());
+        self.last_named = rows().map(|row| row.binding.since.0).max().unwrap_or(0);
         let listed = self.writer.manifest().databases.keys().copied();
         let purged = listed.filter(|id| catalog.get(DatabaseId(*id)).is_none());
-        let ids: Vec<u64> = rows.map(|row| row.binding.id.0).chain(purged).collect();
+        let ids: Vec<u64> = rows().map(|row| row.binding.id.0).chain(purged).collect();
         for id in ids {
             self.update(id, self.get(id).and_then(|row| row.upload));
         }
@@ -160,8 +193,10 @@ impl Rows {
         let now_ms = self.manager.now_ms();
         let is_recent = |then: i64| then.abs_diff(now_ms) < SCHEDULE_DELAY_MS;
         let is_due = self.writer.has_changed_rows() && !self.stored_ms.is_some_and(is_recent);
-        if self.is_outdated || is_due {
-            let applied = self.catalog.as_ref().map_or(0, |it| it.1);
+        let applied = self.catalog.as_ref().map_or(0, |it| it.1);
+        // Even if renamings cancel each other, `record_loss` expects the stored index to pass them.
+        let is_renamed = self.stored_catalog_index() < Some(self.last_named.min(applied));
+        if self.is_outdated || is_due || is_renamed {
             self.writer.set_setting(CATALOG_INDEX, applied.to_string());
             self.writer.store((cluster.0, complete), now_ms).await?;
             if self.stored_ms.is_none() {

@@ -7,7 +7,7 @@ use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
 use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
-use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer, record_if_lost};
+use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer, losses};
 use sqlrep_core::{ClusterId, ReadLevel};
 use std::sync::Arc;
 
@@ -53,12 +53,12 @@ impl TenantBackup {
         raft: Raft,
     ) -> Result<Option<Upload>, BackupError> {
         let (member, mut writer) = (&self.manager.member, self.listed_writer()?);
-        let listed = writer.newest();
+        let (listed, reported) = (writer.newest(), self.manager.shared.highest_index());
         if care > Care::Trust {
             let store = database_store(&*self.manager.backup.store, self.id)?;
             writer = resume(store.clone()).await?;
             if writer.newest() < listed {
-                record_if_lost(&*store, listed).await?;
+                losses::record(&*store, writer.newest()).await?;
             }
             if (care, raft) == (Care::Snapshot, Raft::Stopped) {
                 match find_damage(&store, listed, usize::MAX).await? {
@@ -101,6 +101,13 @@ impl TenantBackup {
             return Err(BackupError::Unknown { what });
         }
         let mut chain = self.chain(writer, &view);
+        if care > Care::Trust {
+            // The manifest may have lost its newest files too.
+            let reported = self.manager.tenants.state_up_to(self.id, reported);
+            let known = last.into_iter().chain(self.listed).max_by_key(|it| it.txid);
+            let known = known.map(|it| (it.txid, it.stamp));
+            chain.record_loss(known, reported).await?;
+        }
         if care == Care::Snapshot {
             chain.require_snapshot();
         }

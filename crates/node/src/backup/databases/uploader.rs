@@ -68,6 +68,7 @@ impl Uploader {
         cluster: ClusterId,
         raft: Raft,
     ) -> Result<Self, BackupError> {
+        let reported = manager.shared.highest_index();
         let writer =
             ManifestWriter::open(&*manager.backup.store, manager.env.clock.clone()).await?;
         if raft == Raft::Running {
@@ -85,6 +86,7 @@ impl Uploader {
             failures: 0,
             retry: (Instant::now(), BACKOFF_MIN),
         };
+        uploader.rows.record_loss(cluster, reported).await?;
         // The comparison covers these changes.
         uploader.manager.tenants.take_changed();
         uploader.compare();

@@ -5,6 +5,7 @@ mod catalog;
 mod feed;
 mod limits;
 mod lookahead;
+mod losses;
 mod races;
 mod shutdown;
 pub(super) mod storage;

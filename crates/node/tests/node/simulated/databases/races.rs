@@ -175,6 +175,11 @@ impl Race {
         stored.sort();
         expected.sort();
         assert_eq!(stored, expected);
+        let notes = &self.backup.contents().notes;
+        assert_eq!(
+            notes.keys().find(|name| name.ends_with("sqlrep-lost")),
+            None
+        );
     }
 
     async fn run_faults(&self, world: &mut World, nodes: &mut Vec<Node>) {

@@ -1,0 +1,232 @@
+//! A restore reports the loss of a backup's newest files, also after later files were stored.
+
+use super::backups::{back_up, path_of, world_with_backup};
+use super::{catalog, fill, insert, start, write};
+use crate::simulated::memory_store::MemoryStore;
+use crate::simulated::mode::select;
+use crate::simulated::sessions::leader;
+use crate::simulated::world::simulated;
+use sqlrep_backup::databases::find_database;
+use sqlrep_backup::{BackupError, FileId, Goal, Level, Plan, Store, Txid};
+use sqlrep_env::Env;
+use sqlrep_node::{Mode, Node};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const MANIFEST: &str = "dbs/catalog";
+
+async fn newest(store: &MemoryStore, path: &str) -> Txid {
+    let backup = store.below(path).unwrap();
+    Plan::find(&backup, Goal::Newest).await.unwrap().txid
+}
+
+fn delete_after(store: &MemoryStore, path: &str, kept: Txid) {
+    (store.contents().files).retain(|key, _| key.0 != path || key.1.max <= kept);
+}
+
+/// Returns a time just after the last upload, once the followers know of that upload.
+async fn time_after_backup(node: &Node, store: &MemoryStore) -> i64 {
+    back_up(node).await;
+    sleep(Duration::from_millis(1500)).await;
+    store
+        .contents()
+        .files
+        .values()
+        .map(|file| file.0)
+        .max()
+        .unwrap()
+        + 1
+}
+
+/// What follows a loss.
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Nothing,
+    Failover,
+    Shutdown,
+}
+
+async fn run(event: Event, mut nodes: Vec<Node>) {
+    match event {
+        Event::Nothing => {}
+        Event::Failover => drop(nodes.remove(leader(&nodes))),
+        Event::Shutdown => {
+            let mut last = nodes.swap_remove(leader(&nodes));
+            drop(nodes);
+            return last.finish_backup().await.unwrap();
+        }
+    }
+    sleep(Duration::from_secs(300)).await;
+}
+
+#[test]
+fn a_repair_does_not_hide_that_the_last_changes_were_lost() {
+    select(Mode::Page);
+    for (name, stops) in [("a", true), ("a", false), ("default", false)] {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(1);
+            world.backup.as_mut().unwrap().levels.merge = vec![Duration::from_secs(3600)];
+            world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(60));
+            let mut node = start(&mut world, &["default", "a"]).await.remove(0);
+            back_up(&node).await;
+            let path = match name {
+                "default" => String::new(),
+                name => path_of(&node, name).await,
+            };
+            let backup = store.below(&path).unwrap();
+            let kept = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
+            insert(&node, name, 1).await;
+            back_up(&node).await;
+            let lost = Plan::find(&backup, Goal::Newest).await.unwrap().txid;
+            (store.contents().files).retain(|key, _| key.0 != path || key.1.max <= kept);
+            catalog(&node).create("later").await.unwrap();
+            match stops {
+                true => node.finish_backup().await.unwrap(),
+                false => sleep(Duration::from_secs(300)).await,
+            }
+            assert!(Plan::find(&backup, Goal::Newest).await.unwrap().txid > lost);
+            let planned = Plan::find(&backup, Goal::Until(lost)).await;
+            let is_reported = matches!(planned, Err(BackupError::Missing { .. }));
+            assert!(is_reported, "{name}, {stops}: {planned:?}");
+            let note = backup.note("sqlrep-lost").await.unwrap().unwrap();
+            assert_eq!(note, format!("[{}]", kept.next().0));
+            let before = Plan::find(&backup, Goal::Txid(kept)).await;
+            assert_eq!(before.unwrap().txid, kept);
+        });
+    }
+}
+
+#[test]
+fn no_later_upload_hides_a_loss() {
+    select(Mode::Page);
+    let mut hidden = Vec::new();
+    for (name, with_manifest) in [("default", false), ("a", false), ("a", true)] {
+        for event in [Event::Nothing, Event::Failover, Event::Shutdown] {
+            simulated(async || {
+                let (mut world, store) = world_with_backup(3);
+                world.backup.as_mut().unwrap().levels.merge.clear();
+                world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(60));
+                let nodes = start(&mut world, &["default", "a"]).await;
+                back_up(&nodes[0]).await;
+                let path = match name {
+                    "default" => String::new(),
+                    name => path_of(&nodes[0], name).await,
+                };
+                let (kept, listed) = (newest(&store, &path).await, newest(&store, MANIFEST).await);
+                insert(&nodes[0], name, 1).await;
+                let time = time_after_backup(&nodes[0], &store).await;
+                delete_after(&store, &path, kept);
+                if with_manifest {
+                    delete_after(&store, MANIFEST, listed);
+                }
+                run(event, nodes).await;
+                assert!(newest(&store, &path).await > kept, "{name}, {event:?}");
+                let planned = Plan::find(&store.below(&path).unwrap(), Goal::Before(time)).await;
+                let planned = planned.map(|plan| plan.txid);
+                // A repair of an unchanged database may restore the lost state with its time.
+                if planned
+                    .as_ref()
+                    .map_or_else(|it| !is_gap(it), |txid| *txid == kept)
+                {
+                    hidden.push((name, with_manifest, event, planned));
+                }
+            });
+        }
+    }
+    assert!(hidden.is_empty(), "{hidden:?}");
+}
+
+#[test]
+fn a_loss_after_a_compacted_file_is_noticed_even_after_a_restart() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let node = start(&mut world, &["default"]).await.remove(0);
+        back_up(&node).await;
+        insert(&node, "default", 1).await;
+        sleep(Duration::from_secs(100)).await;
+        let kept = newest(&store, "").await;
+        insert(&node, "default", 1).await;
+        let time = time_after_backup(&node, &store).await;
+        drop(node);
+        delete_after(&store, "", kept);
+        (store.contents().files).retain(|key, _| key.1.level != Level::CHANGES);
+        assert_eq!(newest(&store, "").await, kept);
+        back_up(&world.ready().await[0]).await;
+        let planned = Plan::find(&store.below("").unwrap(), Goal::Before(time)).await;
+        assert!(planned.as_ref().is_err_and(is_gap), "{planned:?}");
+    });
+}
+
+fn is_gap(error: &BackupError) -> bool {
+    matches!(error, BackupError::Missing { .. })
+}
+
+#[test]
+fn a_name_is_not_resolved_by_the_manifest_from_before_a_loss() {
+    select(Mode::Page);
+    for change in ["the name", "the first write", "a later write"] {
+        for event in [Event::Nothing, Event::Failover, Event::Shutdown] {
+            simulated(async || {
+                let (mut world, store) = world_with_backup(3);
+                world.backup.as_mut().unwrap().levels.merge.clear();
+                let nodes = start(&mut world, &["b"]).await;
+                catalog(&nodes[0]).create("a").await.unwrap();
+                back_up(&nodes[0]).await;
+                let kept = newest(&store, MANIFEST).await;
+                match change {
+                    "the name" => {
+                        catalog(&nodes[0]).rename("a", "c").await.unwrap();
+                        catalog(&nodes[0]).rename("b", "a").await.unwrap();
+                    }
+                    "the first write" => write(&nodes[0], "a", "CREATE TABLE t (x)").await,
+                    _ => insert(&nodes[0], "b", 1).await,
+                }
+                let time = time_after_backup(&nodes[0], &store).await;
+                delete_after(&store, MANIFEST, kept);
+                run(event, nodes).await;
+                let find = async |time| find_database(&*store, "a", time, Env::real().clock).await;
+                let (then, now) = (find(Some(time)).await, find(Some(i64::MAX)).await.unwrap());
+                match change {
+                    "a later write" => assert_eq!(then.unwrap().id, now.id),
+                    _ => assert!(
+                        then.as_ref().is_err_and(is_gap),
+                        "{change}, {event:?}: {then:?}"
+                    ),
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn the_deletion_of_a_damaged_file_leaves_a_gap() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        world.backup.as_mut().unwrap().levels.merge.clear();
+        world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(1));
+        let node = start(&mut world, &["default"]).await.remove(0);
+        back_up(&node).await;
+        // A file of this size is read again only by the verification, which has it deleted.
+        fill(&node, "default", 12).await;
+        let time = time_after_backup(&node, &store).await;
+        sleep(Duration::from_secs(60)).await;
+        let damaged = newest(&store, "").await;
+        let is_damaged = |key: &(String, FileId)| key.0.is_empty() && key.1.max == damaged;
+        for (_, (_, bytes)) in store
+            .contents()
+            .files
+            .iter_mut()
+            .filter(|it| is_damaged(it.0))
+        {
+            let mut changed = bytes.to_vec();
+            changed[bytes.len() / 2] ^= 1;
+            *bytes = changed.into();
+        }
+        sleep(Duration::from_secs(60)).await;
+        assert!(!store.contents().files.keys().any(is_damaged));
+        let planned = Plan::find(&store.below("").unwrap(), Goal::Before(time)).await;
+        assert!(planned.as_ref().is_err_and(is_gap), "{planned:?}");
+    });
+}
