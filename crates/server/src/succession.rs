@@ -78,10 +78,15 @@ pub(crate) struct RestoredBackup {
 impl RestoredBackup {
     pub(crate) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let provenance = Provenance::read(&store).await?;
+        // A manifest that is stored in between only makes the restore count as stale.
+        let manifest_stamp = manifest_stamp(&*store).await?;
+        let manifest = read_manifest(&*store, None, Env::real().clock).await?;
+        if let Some(manifest) = &manifest {
+            manifest.check_complete(&*store)?;
+        }
         Ok(Self {
-            // A manifest that is stored in between only makes the restore count as stale.
-            manifest_stamp: manifest_stamp(&*store).await?,
-            manifest: read_manifest(&*store, None, Env::real().clock).await?,
+            manifest_stamp,
+            manifest,
             store,
             provenance,
             txid: Txid(0),

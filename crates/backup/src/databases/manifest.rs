@@ -1,6 +1,8 @@
 //! The contents of the manifest.
 
+use crate::error::BackupError;
 use crate::stamp::Stamp;
+use crate::store::Store;
 use sqlrep_ltx::{Header, PageSize, Txid};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::Xxh3;
@@ -15,6 +17,36 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// The setting that is `true` while a new manifest doesn't list all databases yet.
+    pub const PARTIAL: &str = "partial";
+
+    /// Returns whether the cluster had databases that this manifest doesn't list yet.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.settings
+            .get(Self::PARTIAL)
+            .is_some_and(|it| it == "true")
+    }
+
+    /// Checks that this manifest of the destination `root` lists all databases.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is partial.
+    pub fn check_complete(&self, root: &dyn Store) -> Result<(), BackupError> {
+        if !self.is_partial() {
+            return Ok(());
+        }
+        Err(BackupError::Unknown {
+            what: format!(
+                "{}: the list of databases is incomplete, because the cluster hadn't finished \
+                 building it; `sqlrep restore` can restore a listed database with --database, and \
+                 any other from its path below dbs/",
+                root.name()
+            ),
+        })
+    }
+
     /// Returns the databases that are neither deleted nor purged.
     pub fn live(&self) -> impl Iterator<Item = &Listed> {
         self.databases.values().filter(|row| row.is_live())

@@ -70,7 +70,7 @@ pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, B
     }
 }
 
-/// Records that the destination `root` has a manifest, so that a restore notices its loss.
+/// Records that the destination `root` needs a manifest, so that a restore notices its absence.
 ///
 /// # Errors
 ///
@@ -80,7 +80,7 @@ pub async fn require_manifest(root: &dyn Store) -> Result<(), BackupError> {
     root.set_note(MANIFEST_NOTE, Some(text.into())).await
 }
 
-/// Returns whether a manifest has ever been stored at the destination `root`.
+/// Returns whether the destination `root` is incomplete without a manifest.
 ///
 /// # Errors
 ///
@@ -151,12 +151,20 @@ pub async fn find_database(
     let newest = read_manifest(root, None, clock.clone()).await?;
     let newest =
         newest.ok_or_else(|| unknown("the backup has only the default database".to_owned()))?;
+    let check = |manifest: &Manifest| match manifest.find(name) {
+        Some(_) => Ok(()),
+        None => manifest.check_complete(root),
+    };
     let found = match before_ms {
-        None => newest.find(name).cloned(),
+        None => {
+            check(&newest)?;
+            newest.find(name).cloned()
+        }
         Some(_) => {
             let then = read_manifest(root, before_ms, clock)
                 .await?
                 .unwrap_or_default();
+            check(&then)?;
             let renamed = || then.databases.get(&newest.find(name)?.id);
             let had_name = then.databases.values().filter(|row| row.name == name);
             let deleted = || had_name.max_by_key(|row| row.deleted_ms.or(row.purged_ms));

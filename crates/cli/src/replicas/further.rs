@@ -81,8 +81,13 @@ impl Selected {
 
 /// Describes the databases of the newest manifest.
 pub(super) async fn list(place: &Destination, as_json: bool) -> Result<String, BackupError> {
-    let manifest = read_manifest(&*place.open()?, None, Env::real().clock).await?;
-    let mut rows = Vec::from_iter(manifest.unwrap_or_default().databases.into_values());
+    let root = place.open()?;
+    let manifest = read_manifest(&*root, None, Env::real().clock).await?;
+    let manifest = manifest.unwrap_or_default();
+    if let Err(error) = manifest.check_complete(&*root) {
+        terminal::note(&format!("warning: {error}\n"));
+    }
+    let mut rows = Vec::from_iter(manifest.databases.into_values());
     rows.sort_by_cached_key(|row| (!row.is_live(), row.name.clone(), row.deleted_ms));
     let bytes = |row: &Listed| {
         row.upload.map_or(0, |it| {

@@ -123,6 +123,9 @@ impl BackupManager {
                 });
             }
             if self.is_trusted() {
+                if chain.newest() == Txid(0) {
+                    self.announce_databases().await?;
+                }
                 let has_stored = chain.upload_changes(&*self.tracker, self.now_ms()).await?;
                 if has_stored {
                     stored = clock.now();

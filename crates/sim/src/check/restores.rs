@@ -9,7 +9,7 @@ use crate::client::journal::SELECT;
 use crate::history::{CallResult, JournalOp, Operation};
 use crate::random::Random;
 use crate::world::{Lineage, World};
-use sqlrep_backup::databases::{Manifest, database_path, read_manifest};
+use sqlrep_backup::databases::{Manifest, database_path, find_manifest, read_manifest};
 use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
 use sqlrep_env::Env;
@@ -214,6 +214,8 @@ impl Restores {
             return Ok((root, plan));
         }
         let empty = || BackupError::Empty { place: root.name() };
+        // Before the first manifest, a restore fails. No durable write may be acknowledged by then.
+        (self.runtime.block_on(find_manifest(&*root))?).ok_or_else(empty)?;
         let manifest = (self.runtime).block_on(read_manifest(&*root, None, Env::real().clock))?;
         let mut live = manifest.iter().flat_map(Manifest::live);
         let row = live.find(|row| row.name == self.world.name());

@@ -300,6 +300,40 @@ fn the_last_state_of_a_purged_database_can_be_restored() {
 }
 
 #[test]
+fn a_load_does_not_hide_that_the_last_changes_were_lost() {
+    let destination = tempfile::tempdir().unwrap();
+    let destination = destination.path();
+    let url = destination.to_str().unwrap();
+    let cluster = start(1, destination, &["--databases"]);
+    let node = &cluster.nodes[0];
+    create(node, "a", 1);
+    insert_durably(node, "a", 2);
+    let (directory, file) = restore(destination, &["--database=a"]);
+    let listed = sqlrep(&["backups", "--list-databases", "--json", url], "").out;
+    let listed: Value = serde_json::from_str(&listed).unwrap();
+    insert_durably(node, "a", 4);
+    let (time, backup) = (now(), destination.join(listed[0]["path"].as_str().unwrap()));
+    let changes = fs::read_dir(backup.join("ltx/0")).unwrap();
+    fs::remove_file(changes.map(|file| file.unwrap().path()).max().unwrap()).unwrap();
+    succeed(node, &["load", "--database=a", file.to_str().unwrap()]);
+    insert_durably(node, "a", 8);
+    assert_eq!(restored_sum(destination, &["--database=a"]), 11);
+    let (options, out) = (
+        ["--database=a", "--timestamp", &time],
+        directory.path().join("out"),
+    );
+    let run = sqlrep(
+        &[&["restore", "-o", out.to_str().unwrap(), url], &options[..]].concat(),
+        "",
+    );
+    match run.code {
+        // A compaction may have copied the file before it was removed.
+        Some(0) => assert_eq!(restored_sum(destination, &options), 7),
+        _ => assert!(run.err.contains("are missing"), "{run:?}"),
+    }
+}
+
+#[test]
 fn a_lost_manifest_is_an_error() {
     let destination = tempfile::tempdir().unwrap();
     let mut cluster = start(1, destination.path(), &["--databases"]);
@@ -313,6 +347,37 @@ fn a_lost_manifest_is_an_error() {
     );
     let run = sqlrep(&["backups", "--list-databases", url], "");
     assert!(run.code == Some(1) && run.err.contains(says), "{run:?}");
+    assert_restore_fails(url, says);
+}
+
+#[test]
+fn a_cluster_is_not_restored_from_a_partial_manifest() {
+    let destination = tempfile::tempdir().unwrap();
+    let (destination, says) = (destination.path(), "list of databases is incomplete");
+    let url = destination.to_str().unwrap();
+    let list = || sqlrep(&["backups", "--list-databases", "--json", url], "");
+    let mut cluster = start(1, destination, &["--databases"]);
+    let node = &mut cluster.nodes[0];
+    create(node, "blocked", 1);
+    create(node, "intact", 1);
+    insert_durably(node, "intact", 2);
+    let listed: Value = serde_json::from_str(&list().out).unwrap();
+    node.kill();
+    let blocked = destination.join(listed[0]["path"].as_str().unwrap());
+    fs::remove_dir_all(&blocked).unwrap();
+    fs::write(&blocked, "not a directory").unwrap();
+    fs::remove_dir_all(destination.join("dbs/catalog")).unwrap();
+    cluster.start_all();
+    let run = until("a new manifest", || {
+        Some(list()).filter(|run| run.out.contains("intact"))
+    });
+    cluster.nodes[0].kill();
+    assert_restore_fails(url, says);
+    assert!(run.err.contains(says), "{run:?}");
+    assert_eq!(restored_sum(destination, &["--database=intact"]), 3);
+}
+
+fn assert_restore_fails(url: &str, says: &str) {
     let mut restored = Cluster::new(1);
     let node = &mut restored.nodes[0];
     node.spawn(&[format!("--restore-from={url}")]);

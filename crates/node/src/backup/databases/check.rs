@@ -27,10 +27,15 @@ impl BackupManager {
         if self.is_empty() || !self.settings.get().databases {
             return None;
         }
-        let read = read_manifest(&*self.backup.store, None, self.env.clock.clone());
+        let root = &*self.backup.store;
+        let read = async {
+            let manifest = read_manifest(root, None, self.env.clock.clone()).await?;
+            let manifest = manifest.unwrap_or_default();
+            manifest.check_complete(root).map(|()| manifest)
+        };
         let error = match timeout_at(deadline, read).await {
             Ok(Ok(manifest)) => {
-                let rows = manifest?.databases.into_values();
+                let rows = manifest.databases.into_values();
                 return self.check_rows(rows.collect(), deadline).await;
             }
             Ok(Err(error)) if error.retry() != Retry::Safe => {

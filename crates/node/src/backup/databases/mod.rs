@@ -11,6 +11,7 @@
 //!    further databases therefore never has an empty default database.
 //! 2. An entry counts as backed up only when a stored manifest reflects it.
 //! 3. The manifest never lists a live database as empty because its first upload is outstanding.
+//!    A new manifest is marked as partial until it lists the databases that preceded it.
 //! 4. A database that is unchanged, and whose files are all compacted, causes no request.
 //! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
 //! 6. Without a majority, a node replaces a manifest only if it is known not to be newer.
@@ -31,7 +32,7 @@ use super::manager::BackupManager;
 use super::status::Progress;
 use super::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::BackupError;
-use sqlrep_backup::databases::find_manifest;
+use sqlrep_backup::databases::{find_manifest, require_manifest};
 use sqlrep_core::ClusterId;
 use std::convert::Infallible;
 use tokio::time::sleep;
@@ -73,6 +74,18 @@ impl BackupManager {
     /// too, or a restore would add its databases to this cluster's.
     async fn needs_manifest(&self) -> Result<bool, BackupError> {
         Ok(self.settings.get().databases || find_manifest(&*self.backup.store).await?.is_some())
+    }
+
+    /// Keeps the first snapshot at a destination from passing for the backup of the whole cluster.
+    pub(super) async fn announce_databases(&self) -> Result<(), BackupError> {
+        let catalog = self.member.catalog().borrow().clone();
+        let has_data = catalog
+            .live()
+            .any(|row| self.tenants.state(row.binding.id.0).pages.0 > 0);
+        match has_data {
+            true => require_manifest(&*self.backup.store).await,
+            false => Ok(()),
+        }
     }
 
     async fn wait_for_databases(&self) -> Result<(), BackupError> {

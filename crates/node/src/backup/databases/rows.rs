@@ -2,7 +2,7 @@
 
 use crate::backup::manager::BackupManager;
 use crate::settings::{DATABASES, DEFAULT_ALIASES};
-use sqlrep_backup::databases::{Listed, ManifestWriter, Upload, require_manifest};
+use sqlrep_backup::databases::{Listed, Manifest, ManifestWriter, Upload, require_manifest};
 use sqlrep_backup::{BackupError, losses};
 use sqlrep_core::{Catalog, ClusterId, DatabaseId, DatabaseRow};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub(super) struct Rows {
     catalog: Option<(Catalog, u64)>,
     /// The last entry of that catalog that gave or took a name.
     last_named: u64,
+    /// The last applied entry when the manifest was read.
+    opened: u64,
     /// Whether a restore would notice the changes that aren't stored yet.
     is_outdated: bool,
     pub(super) stored_ms: Option<i64>,
@@ -29,13 +31,19 @@ pub(super) struct Rows {
 impl Rows {
     pub(super) fn new(
         manager: Arc<BackupManager>,
-        writer: ManifestWriter,
+        mut writer: ManifestWriter,
         cluster: ClusterId,
     ) -> Self {
+        let is_own = writer.stamp().is_some_and(|it| it.cluster == cluster.0);
+        let catalog = manager.member.catalog().borrow().clone();
+        // A restored cluster continues the rows of its predecessor.
+        let is_known = |id: &u64| catalog.get(DatabaseId(*id)).is_some();
+        if !is_own && !writer.manifest().databases.keys().any(is_known) {
+            writer.set_setting(Manifest::PARTIAL, true.to_string());
+        }
         Self {
-            is_outdated: writer
-                .stamp()
-                .is_none_or(|stamp| stamp.cluster != cluster.0),
+            is_outdated: !is_own,
+            opened: manager.applied_index(),
             manager,
             writer,
             catalog: None,
@@ -72,7 +80,7 @@ impl Rows {
     /// Records a loss if the stored manifest lacks a name or a database's first data, although they
     /// were `reported` as backed up before it was read. Other lost changes don't mislead a restore.
     pub(super) async fn record_loss(
-        &self,
+        &mut self,
         cluster: ClusterId,
         reported: u64,
     ) -> Result<(), BackupError> {
@@ -95,6 +103,7 @@ impl Rows {
         if !catalog.live().chain(catalog.deleted()).any(is_lost) {
             return Ok(());
         }
+        self.writer.set_setting(Manifest::PARTIAL, true.to_string());
         losses::record(&**self.writer.destination(), self.writer.newest()).await
     }
 
@@ -184,12 +193,22 @@ impl Rows {
         }
     }
 
+    fn lists_all(&self) -> bool {
+        let is_listed = |row: &DatabaseRow| self.get(row.binding.id.0).is_some();
+        (self.catalog.as_ref()).is_some_and(|it| it.0.live().all(is_listed))
+    }
+
     /// Stores the manifest if that is needed. All changes up to `complete` must be in its rows.
     pub(super) async fn store(
         &mut self,
         cluster: ClusterId,
         complete: u64,
     ) -> Result<(), BackupError> {
+        if self.writer.manifest().is_partial() && (complete >= self.opened || self.lists_all()) {
+            self.is_outdated |= self
+                .writer
+                .set_setting(Manifest::PARTIAL, false.to_string());
+        }
         let now_ms = self.manager.now_ms();
         let is_recent = |then: i64| then.abs_diff(now_ms) < SCHEDULE_DELAY_MS;
         let is_due = self.writer.has_changed_rows() && !self.stored_ms.is_some_and(is_recent);

@@ -193,6 +193,60 @@ fn a_fork_is_not_listed_before_its_pages_are_stored() {
 }
 
 #[test]
+fn a_new_manifest_says_that_it_is_partial_until_it_lists_every_database() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let mut node = start(&mut world, &["a", "b"]).await.remove(0);
+        back_up(&node).await;
+        store.contents().failing = Some(path_of(&node, "a").await);
+        insert(&node, "a", 1).await;
+        (store.contents().files).retain(|key, _| key.0 != "dbs/catalog");
+        let find = async |name, time| find_database(&*store, name, time, Env::real().clock).await;
+        for _ in 0..2 {
+            sleep(Duration::from_secs(120)).await;
+            for time in [None, Some(i64::MAX)] {
+                let error = find("a", time).await.unwrap_err().to_string();
+                assert!(error.contains("list of databases is incomplete"), "{error}");
+                find("b", time).await.unwrap();
+            }
+            assert_eq!(manifest(&store).await.settings["partial"], "true");
+            drop(node);
+            node = world.ready().await.remove(0);
+        }
+        store.contents().failing = None;
+        back_up(&node).await;
+        assert_eq!(manifest(&store).await.settings["partial"], "false");
+        assert_eq!(sums(&store).await, named([("a", 1), ("b", 0)]));
+    });
+}
+
+#[test]
+fn the_first_snapshot_does_not_pass_for_the_whole_cluster() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let backup = world.backup.take();
+        drop(start(&mut world, &["a"]).await);
+        world.backup = backup;
+        store.contents().failing = Some("dbs".to_owned());
+        let nodes = world.ready().await;
+        sleep(LIMIT).await;
+        assert_eq!(count(&store, "", Level::SNAPSHOTS), 1);
+        let error = read_manifest(&*store, None, Env::real().clock)
+            .await
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("dbs/catalog is missing"),
+            "{error}"
+        );
+        store.contents().failing = None;
+        back_up(&nodes[0]).await;
+        assert_eq!(sums(&store).await, named([("a", 0)]));
+    });
+}
+
+#[test]
 fn the_last_node_to_stop_stores_the_last_changes() {
     select(Mode::Page);
     simulated(async || {
