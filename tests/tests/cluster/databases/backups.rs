@@ -405,6 +405,13 @@ fn a_survivor_keeps_all_databases_and_continues_their_backups() {
     until("the survivor is ready", || {
         survivor.is_ready().then_some(())
     });
+    // The former cluster's lease lasts as long as a write waits for the backup.
+    until("the survivor has taken over", || {
+        let has_taken = survivor
+            .stderr()
+            .contains("took over the backup destination");
+        has_taken.then_some(())
+    });
     insert_durably(survivor, "a", 1);
     for (name, expected) in [("a", 3), ("b", 20)] {
         assert_eq!(sum(survivor, name), expected);

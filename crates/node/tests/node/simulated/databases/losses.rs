@@ -56,7 +56,7 @@ async fn run(event: Event, mut nodes: Vec<Node>) {
             return last.finish_backup().await.unwrap();
         }
     }
-    sleep(Duration::from_secs(300)).await;
+    sleep(Duration::from_secs(150)).await;
 }
 
 #[test]
