@@ -119,8 +119,9 @@ pub async fn read_manifest(
             false => Ok(None),
             true => Err(BackupError::Unknown {
                 what: format!(
-                    "{}: {MANIFEST_PATH} is missing, so only the default database can be restored; \
-                     delete the file {MANIFEST_NOTE} to accept that",
+                    "{}: {MANIFEST_PATH} is missing; start the cluster that wrote the backup to \
+                     repair it, restore each database from its path below dbs/, or delete the file \
+                     {MANIFEST_NOTE} to restore only the default database",
                     root.name()
                 ),
             }),

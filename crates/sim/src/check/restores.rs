@@ -10,7 +10,7 @@ use crate::history::{CallResult, JournalOp, Operation};
 use crate::random::Random;
 use crate::world::{Lineage, World};
 use sqlrep_backup::databases::{Manifest, database_path, find_manifest, read_manifest};
-use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, restore};
+use sqlrep_backup::{BackupError, Goal, Plan, Store, Txid, list_files, restore};
 use sqlrep_disk::{Disk, DiskError, OpenMode, RealDisk};
 use sqlrep_env::Env;
 use sqlrep_store::{PageNumber, page_hash};
@@ -209,12 +209,15 @@ impl Restores {
     /// Finds a further database through the manifest.
     fn plan(&mut self, goal: Goal) -> Result<(Arc<dyn Store>, Plan), BackupError> {
         let root: Arc<dyn Store> = Arc::new(self.bucket.contents());
+        // Before the first upload, a restore fails. No durable write may be acknowledged by then.
+        let empty = || BackupError::Empty { place: root.name() };
         if self.world.database == 0 {
+            if self.runtime.block_on(list_files(&*root))?.is_empty() {
+                return Err(empty());
+            }
             let plan = self.runtime.block_on(Plan::find(&root, goal))?;
             return Ok((root, plan));
         }
-        let empty = || BackupError::Empty { place: root.name() };
-        // Before the first manifest, a restore fails. No durable write may be acknowledged by then.
         (self.runtime.block_on(find_manifest(&*root))?).ok_or_else(empty)?;
         let manifest = (self.runtime).block_on(read_manifest(&*root, None, Env::real().clock))?;
         let mut live = manifest.iter().flat_map(Manifest::live);

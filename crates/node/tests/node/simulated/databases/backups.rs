@@ -247,6 +247,31 @@ fn the_first_snapshot_does_not_pass_for_the_whole_cluster() {
 }
 
 #[test]
+fn a_backup_that_has_lost_its_default_database_is_not_empty_and_keeps_its_owner() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let mut node = start(&mut world, &["a"]).await.remove(0);
+        insert(&node, "a", 1).await;
+        node.finish_backup().await.unwrap();
+        Box::pin(node.stop()).await;
+        store.contents().files.retain(|key, _| !key.0.is_empty());
+        let before = store.contents().files.clone();
+        let mut other = World::with_size(4, 1);
+        other.backup.clone_from(&world.backup);
+        let unrelated = start(&mut other, &["default"]).await;
+        sleep(LIMIT).await;
+        assert!(store.contents().files == before);
+        drop(unrelated);
+        let planned = Plan::find(&store.below("").unwrap(), Goal::Newest).await;
+        let error = planned.unwrap_err().to_string();
+        assert!(error.contains("default database are missing"), "{error}");
+        back_up(&world.ready().await[0]).await;
+        assert_eq!(sums(&store).await, named([("a", 1)]));
+    });
+}
+
+#[test]
 fn the_last_node_to_stop_stores_the_last_changes() {
     select(Mode::Page);
     simulated(async || {
