@@ -3,7 +3,7 @@
 //! ```text
 //!   a leader uploads what it has applied ─► leadership transfer, Raft stops
 //!     ├─► another node is the leader: it continues the backup
-//!     └─► otherwise: append the last changes ─► check the further databases ─► release the lease
+//!     └─► otherwise: append the last changes ─► check the stored files ─► release the lease
 //! ```
 //!
 //! The last node to stop usually has no majority. It may still append to its cluster's chain,
@@ -17,8 +17,8 @@ use super::chain::BackupChain;
 use super::databases::Damaged;
 use super::history::History;
 use super::manager::BackupManager;
-use sqlrep_backup::databases::manifest_stamp;
-use sqlrep_backup::{BackupError, Provenance, Stamp, Writer};
+use sqlrep_backup::databases::{find_damage, manifest_stamp};
+use sqlrep_backup::{BackupError, Provenance, Stamp, Txid, Writer};
 use sqlrep_core::{Role, Term};
 use sqlrep_env::Retry;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,7 @@ const SOLE_VOTER_MAX: Duration = Duration::from_secs(35);
 const APPEND_MAX: Duration = Duration::from_secs(8);
 const RELEASE_MAX: Duration = Duration::from_secs(2);
 
-/// The part of [`APPEND_MAX`] that the check of the further databases may take.
+/// The part of [`APPEND_MAX`] that one check of the stored files may take.
 const CHECK_MAX: Duration = Duration::from_secs(3);
 
 /// Number of retries of the last upload, which can collide with a cancelled upload.
@@ -81,7 +81,11 @@ impl Backups {
 impl BackupManager {
     /// Stores the last changes and releases the lease.
     pub(super) async fn finish(&self, last: LastNode) -> Result<(), BackupError> {
-        let deadline = Instant::now() + APPEND_MAX;
+        let mut deadline = Instant::now() + APPEND_MAX;
+        if self.settings.get().databases && !last.is_sole_voter {
+            // Each database needs its own requests, so they get the time that wasn't used so far.
+            deadline += SOLE_VOTER_MAX.saturating_sub(HANDOVER_MAX);
+        }
         let finished = match self.append(last, None, deadline).await {
             Ok(()) => Box::pin(self.check_and_repair(last, deadline)).await,
             // An outage doesn't matter if everything was stored before it.
@@ -112,7 +116,27 @@ impl BackupManager {
                 break;
             }
         }
-        Ok(())
+        self.check_default(deadline.min(Instant::now() + CHECK_MAX))
+            .await
+    }
+
+    /// Reads the default database's older files, which only a running leader can replace.
+    async fn check_default(&self, deadline: Instant) -> Result<(), BackupError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let found = find_damage(&self.backup.store, Txid(0), usize::MAX);
+        match self.before(deadline, found).await {
+            Ok(None) => Ok(()),
+            Ok(Some(damage)) => Err(BackupError::Unknown {
+                what: format!("{damage}; start a majority of the nodes to repair the backup"),
+            }),
+            Err(error) => {
+                // This is usual for a large database, and the newest file has been checked.
+                tracing::info!(%error, "not all older backup files were checked");
+                Ok(())
+            }
+        }
     }
 
     async fn append(
@@ -217,11 +241,11 @@ impl BackupManager {
         stored >= Some(state.index) || (is_unchanged && !self.settings.get().databases)
     }
 
-    async fn before(
+    async fn before<T>(
         &self,
         deadline: Instant,
-        work: impl Future<Output = Result<(), BackupError>>,
-    ) -> Result<(), BackupError> {
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
         let limit = deadline.saturating_duration_since(Instant::now());
         let result = timeout_at(deadline, work).await;
         result.map_err(|_| BackupError::Store {

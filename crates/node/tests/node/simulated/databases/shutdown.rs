@@ -306,6 +306,44 @@ fn a_node_does_not_set_back_a_row_that_is_newer_than_the_names() {
 }
 
 #[test]
+fn a_damaged_older_file_of_the_default_database_is_an_error() {
+    select(Mode::Page);
+    for harm in [empty_base, truncate_base] {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(3);
+            let nodes = start(&mut world, &["default"]).await;
+            back_up(&nodes[0]).await;
+            insert(&nodes[0], "default", 1).await;
+            back_up(&nodes[0]).await;
+            let mut last = isolate_leader(nodes);
+            harm(&store, "");
+            let error = last.finish_backup().await.unwrap_err().to_string();
+            assert!(error.contains("level 9"), "{error}");
+        });
+    }
+}
+
+#[test]
+fn the_last_uploads_of_many_databases_can_use_the_whole_time_limit() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        world.backup.as_mut().unwrap().interval = Duration::from_secs(3600);
+        let nodes = start(&mut world, &["a"]).await;
+        back_up(&nodes[0]).await;
+        store.contents().upload_time = Duration::from_secs(2);
+        for number in 0..100 {
+            catalog(&nodes[0])
+                .fork("a", &number.to_string())
+                .await
+                .unwrap();
+        }
+        isolate_leader(nodes).finish_backup().await.unwrap();
+        assert_eq!(sums(&store).await.len(), 101);
+    });
+}
+
+#[test]
 fn the_only_voter_replaces_a_lost_manifest() {
     select(Mode::Page);
     simulated(async || {
