@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a leader uploads what it has applied ─► leadership transfer, Raft stops
-//!     ├─► another node is the leader: it continues the backup
+//!     ├─► another node is the leader, and has responded: it continues the backup
 //!     └─► otherwise: append the last changes ─► check the stored files ─► release the lease
 //! ```
 //!
@@ -17,13 +17,17 @@ use super::chain::BackupChain;
 use super::databases::Damaged;
 use super::history::History;
 use super::manager::BackupManager;
+use crate::peer::{self, PeerRequest};
 use sqlrep_backup::databases::{find_damage, manifest_stamp};
 use sqlrep_backup::{BackupError, Provenance, Stamp, Txid, Writer};
-use sqlrep_core::{Role, Term};
+use sqlrep_core::{LogIndex, Role, Term};
 use sqlrep_env::Retry;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
+
+/// Timeout for one request that checks whether the leader is running.
+const RESPONSE_MAX: Duration = Duration::from_millis(500);
 
 /// Maximum time that a leader spends on uploads before it transfers its leadership.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
@@ -46,6 +50,13 @@ impl Backups {
     /// only in memory. `left` is whether the node has left its cluster.
     pub(crate) async fn stop_member(&self, left: &AtomicBool) {
         let member = &self.member;
+        // A leader doesn't wait for its read replicas, which would then race its scheduled upload.
+        let is_voter = member.role() != Role::Learner;
+        let has_backup =
+            self.continuous.is_some() || (is_voter && self.scheduled.borrow().is_some());
+        if has_backup && self.last_node.get().is_none() && !left.load(Ordering::Acquire) {
+            Box::pin(self.wait_until_leader_responds()).await;
+        }
         let before = member.status();
         let leads = before.role == Role::Leader;
         let voters = before.members.values().filter(|member| member.voter);
@@ -75,6 +86,35 @@ impl Backups {
                 ended_term: Term(after.term.0.saturating_sub(u64::from(!was_leader))),
             })
         });
+    }
+
+    /// Returns once the leader has shown that it is running, or this node no longer follows one.
+    /// The status names a crashed leader for up to two election timeouts.
+    async fn wait_until_leader_responds(&self) {
+        let began = Instant::now();
+        // Unlike a read, this needs neither a majority nor a follower that is up to date.
+        let request = PeerRequest::BackedUp {
+            index: LogIndex(0),
+            urgent: false,
+            wait_max: Duration::ZERO,
+        };
+        loop {
+            let (waited, status) = (began.elapsed(), self.member.status());
+            let Some(leader) = status.leader.filter(|leader| *leader != status.node) else {
+                return;
+            };
+            // A heartbeat from just after the beginning may have been sent before it.
+            if status
+                .contact
+                .is_some_and(|age| age + RESPONSE_MAX < waited)
+                || peer::call(&self.member, leader, &request, RESPONSE_MAX)
+                    .await
+                    .is_ok()
+            {
+                return;
+            }
+            sleep(BACKOFF_MIN).await;
+        }
     }
 }
 

@@ -344,6 +344,28 @@ fn the_last_uploads_of_many_databases_can_use_the_whole_time_limit() {
 }
 
 #[test]
+fn a_follower_leaves_the_backup_only_to_a_leader_that_is_running() {
+    select(Mode::Page);
+    for running in 0..=2 {
+        simulated(async || {
+            let (mut world, store) = world_with_backup(5);
+            world.backup.as_mut().unwrap().interval = Duration::from_secs(3600);
+            let mut nodes = start(&mut world, &["a"]).await;
+            back_up(&nodes[0]).await;
+            insert(&nodes[0], "a", 1).await;
+            sleep(Duration::from_secs(1)).await;
+            let at = leader(&nodes);
+            nodes.swap(0, at);
+            let mut follower = nodes.pop().unwrap();
+            nodes.truncate(running);
+            follower.finish_backup().await.unwrap();
+            assert_eq!(follower.last_node().is_some(), running == 0);
+            assert_eq!(sums(&store).await, named([("a", i64::from(running == 0))]));
+        });
+    }
+}
+
+#[test]
 fn the_only_voter_replaces_a_lost_manifest() {
     select(Mode::Page);
     simulated(async || {
