@@ -8,7 +8,7 @@ use std::time::Duration;
 pub enum RewindTarget {
     /// The newest state before this time, in milliseconds since 1970.
     Before(i64),
-    /// The state after exactly this transaction.
+    /// The state after exactly this transaction. For a further database, 0 is the empty state.
     Txid(u64),
 }
 
@@ -30,7 +30,7 @@ pub struct RewindOptions {
 pub struct Rewound {
     /// The last transaction of the restored state.
     pub txid: u64,
-    /// The time of that state, in milliseconds since 1970.
+    /// The time of that state, in milliseconds since 1970, or 0 for the empty state.
     pub unix_ms: i64,
     /// The reason why that state may not be the one from the requested time.
     pub warning: Option<String>,

@@ -13,6 +13,16 @@ use serde_json::{Value, json};
 use sqlrep_backup::Txid;
 use std::io::{self, IsTerminal};
 
+/// The transaction that stands for the state of a further database before its first write.
+const EMPTY: &str = "0000000000000000";
+
+fn txid_or_empty(text: &str) -> Result<Txid, String> {
+    match text {
+        EMPTY => Ok(Txid(0)),
+        text => txid(text),
+    }
+}
+
 /// Flags of `sqlrep rewind`.
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("state").required(true).args(["to", "txid"])))]
@@ -22,7 +32,7 @@ pub(crate) struct RewindArguments {
     to: Option<Timestamp>,
 
     /// Return to the state after this transaction, as listed by `sqlrep backups`
-    #[arg(long, value_name = "TXID", value_parser = txid)]
+    #[arg(long, value_name = "TXID", value_parser = txid_or_empty)]
     txid: Option<Txid>,
 
     /// Don't ask for confirmation
@@ -57,10 +67,13 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
         terminal::note(&format!("warning: {warning}\n"));
     }
     let (txid, target) = (field(&plan, "txid")?, client.target());
-    let state = format!(
-        "its state from {} (transaction {txid})",
-        field(&plan, "timestamp")?
-    );
+    let state = match txid.as_str() {
+        EMPTY => "its empty state".to_owned(),
+        _ => format!(
+            "its state from {} (transaction {txid})",
+            field(&plan, "timestamp")?
+        ),
+    };
     let subject = match &arguments.node.database {
         Some(name) => format!("database {name:?}"),
         None => "cluster".to_owned(),

@@ -30,7 +30,7 @@ pub(crate) async fn handle(
     let time = Timestamp::from_millisecond(rewound.unix_ms).ok();
     let mut result = json!({
         "txid": format!("{:016x}", rewound.txid),
-        "timestamp": time.map(|time| format!("{time:.3}")),
+        "timestamp": time.filter(|_| rewound.txid > 0).map(|time| format!("{time:.3}")),
     });
     if let Some((index, txid)) = rewound.replaced {
         result["raft_index"] = index.0.into();

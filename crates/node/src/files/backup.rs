@@ -221,7 +221,7 @@ impl Job {
 
 /// Returns a SQLite file without tables. Unlike a file of zero bytes, it can't be mistaken for SQL
 /// text or a failed download.
-fn empty_database(page_bytes: u32) -> rusqlite::Result<Vec<u8>> {
+pub(super) fn empty_database(page_bytes: u32) -> rusqlite::Result<Vec<u8>> {
     let mut sqlite = Connection::open_in_memory()?;
     sqlite.pragma_update(None, "page_size", page_bytes)?;
     sqlite.pragma_update(None, "user_version", 0)?;

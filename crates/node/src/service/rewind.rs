@@ -7,9 +7,10 @@
 
 use super::database::DatabaseService;
 use crate::backup::Backups;
-use sqlrep_backup::databases::database_store;
+use sqlrep_backup::databases::{Listed, database_store, read_manifest};
 use sqlrep_backup::{BackupError, Goal, Plan, Provenance, Store, Txid, restore};
 use sqlrep_core::{DatabaseId, LogIndex};
+use sqlrep_service::catalog::RESERVED;
 use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +18,12 @@ use std::time::Duration;
 
 /// Number of times that the load is tried while other writes arrive.
 const ATTEMPTS: u32 = 3;
+
+/// The state of a further database before its first write, which has no files.
+const EMPTY: Plan = Plan {
+    files: Vec::new(),
+    txid: Txid(0),
+};
 
 fn failed(error: impl ToString) -> FileError {
     FileError::Failed(error.to_string())
@@ -46,7 +53,7 @@ impl Rewind<'_> {
             DatabaseId::DEFAULT => root.clone(),
             id => database_store(&**root, id.0).map_err(backup_error)?,
         };
-        let selected = self.select_state(store, options.target).await;
+        let selected = self.select_state(&**root, store, options.target).await;
         let (plan, mut rewound) = selected.map_err(backup_error)?;
         if !options.dry_run {
             let (index, replaced) = self.load_state(store, plan, options).await?;
@@ -58,6 +65,7 @@ impl Rewind<'_> {
 
     async fn select_state(
         &self,
+        root: &dyn Store,
         store: &Arc<dyn Store>,
         target: RewindTarget,
     ) -> Result<(Plan, Rewound), BackupError> {
@@ -65,7 +73,12 @@ impl Rewind<'_> {
             RewindTarget::Before(unix_ms) => Goal::Before(unix_ms),
             RewindTarget::Txid(txid) => Goal::Txid(Txid(txid)),
         };
-        let plan = Plan::find(store, goal).await?;
+        let plan = match (self.database.member.binding().id, target) {
+            (DatabaseId::DEFAULT, _) => Plan::find(store, goal).await?,
+            (_, RewindTarget::Before(unix_ms)) => self.plan_further(root, store, unix_ms).await?,
+            (_, RewindTarget::Txid(0)) => EMPTY,
+            (_, RewindTarget::Txid(_)) => Plan::find(store, goal).await?,
+        };
         let now_ms = self.database.storage.env().clock.wall().0;
         let warning = match target {
             RewindTarget::Before(_) => plan.clock_warning(&**store, now_ms).await?,
@@ -73,11 +86,55 @@ impl Rewind<'_> {
         };
         let rewound = Rewound {
             txid: plan.txid.0,
-            unix_ms: plan.unix_ms(&**store).await?,
+            unix_ms: match plan == EMPTY {
+                true => 0,
+                false => plan.unix_ms(&**store).await?,
+            },
             warning,
             replaced: None,
         };
         Ok((plan, rewound))
+    }
+
+    /// Only the manifest can show that a further database was empty at a time, or that its newest
+    /// files are lost.
+    async fn plan_further(
+        &self,
+        root: &dyn Store,
+        store: &Arc<dyn Store>,
+        before_ms: i64,
+    ) -> Result<Plan, BackupError> {
+        let goal = Goal::Before(before_ms);
+        let newest = self.listed(root, None).await?.unwrap_or_default();
+        let planned = match newest.plan(root, goal).await {
+            Ok(Some((_, plan))) => Ok(plan),
+            Ok(None) => Plan::find(store, goal).await,
+            Err(error) => Err(error),
+        };
+        // The files come first, because a manifest that was rebuilt doesn't reach as far back.
+        if let Err(BackupError::Unknown { .. } | BackupError::Empty { .. }) = planned
+            && let Some(then) = self.listed(root, Some(before_ms)).await?
+            && then.upload.is_none()
+            && then.bytes_max != RESERVED
+        {
+            return Ok(EMPTY);
+        }
+        planned
+    }
+
+    /// Returns this database's row in the manifest, unless it has yet to be filled in.
+    async fn listed(
+        &self,
+        root: &dyn Store,
+        before_ms: Option<i64>,
+    ) -> Result<Option<Listed>, BackupError> {
+        let clock = self.database.storage.env().clock.clone();
+        let manifest = Box::pin(read_manifest(root, before_ms, clock)).await?;
+        let mut manifest = manifest.unwrap_or_default();
+        let row = manifest
+            .databases
+            .remove(&self.database.member.binding().id.0);
+        Ok(row.filter(|row| row.upload.is_some() || !manifest.is_partial()))
     }
 
     /// Restores and loads `plan`. Returns the load's entry, and the transaction that it replaced.
@@ -89,12 +146,18 @@ impl Rewind<'_> {
     ) -> Result<(LogIndex, Txid), FileError> {
         let loads = &self.database.loads;
         let replacer = loads.start_replacement().await?;
-        let restored = restore(store.clone(), plan, loads.scratch_path()?).await;
-        let restored = restored.map_err(backup_error)?;
+        let restored = match plan == EMPTY {
+            true => None,
+            false => Some(restore(store.clone(), plan, loads.scratch_path()?).await),
+        };
+        let restored = restored.transpose().map_err(backup_error)?;
         let mut verified = BTreeSet::new();
         for _ in 0..ATTEMPTS {
             // The slow part comes first, so that few writes can fall between the next two steps.
-            let prepared = replacer.prepare(restored.open().map_err(failed)?).await?;
+            let prepared = match &restored {
+                Some(file) => replacer.prepare(file.open().map_err(failed)?).await?,
+                None => replacer.prepare_empty().await?,
+            };
             let (current, checksum) = self.back_up_current_state(store, options.wait_max).await?;
             let txid = current.txid;
             if !options.force {
@@ -140,6 +203,9 @@ impl Rewind<'_> {
             ))
         };
         let applied = self.database.storage.store().committed();
+        if applied.pages.0 == 0 && self.database.member.binding().id != DatabaseId::DEFAULT {
+            return Ok((EMPTY, applied.checksum.0));
+        }
         let index = LogIndex(applied.position.map_or(0, |position| position.index));
         let stored = self.backups.wait_until_stored(index, wait_max);
         stored.await.map_err(|error| not_stored(&error))?;

@@ -107,6 +107,38 @@ fn a_new_cluster_restores_all_databases_and_continues_their_backups() {
     assert_eq!(empty.metadata().unwrap().len(), 0);
 }
 
+fn a_database_can_be_rewound_to_the_time_when_it_was_empty() {
+    let destination = tempfile::tempdir().unwrap();
+    let cluster = start(1, destination.path(), &["--databases"]);
+    let node = &cluster.nodes[0];
+    create(node, "other", 0);
+    insert_durably(node, "other", 1);
+    let before_creation = now();
+    succeed(node, &["db", "create", "a"]);
+    succeed(node, &["db", "create", "unused"]);
+    insert_durably(node, "other", 1);
+    let time = now();
+    write(node, "a", "CREATE TABLE t (x)");
+    insert_durably(node, "a", 7);
+    let rewind = |name, flag, state: &str| {
+        succeed(node, &["rewind", "--database", name, "--yes", flag, state])
+    };
+    let words = ["rewind", "--database=a", "--yes", "--to", &before_creation];
+    fail(node, &words, "nothing from before that time");
+    for name in ["a", "unused"] {
+        let done = rewind(name, "--to", &time);
+        assert!(done.contains("its empty state"), "{done}");
+        write(node, name, "CREATE TABLE t (x)");
+        insert_durably(node, name, 3);
+        assert_eq!(restored_sum(destination.path(), &["--database", name]), 3);
+        rewind(name, "--txid", done.split_whitespace().last().unwrap());
+    }
+    write(node, "unused", "CREATE TABLE t (x)");
+    assert_eq!(["a", "other"].map(|name| sum(node, name)), [7, 2]);
+    let words = ["rewind", "--yes", "--txid=0000000000000000"];
+    fail(node, &words, "nothing from before transaction");
+}
+
 #[test]
 fn an_earlier_state_of_one_database_can_be_restored_forked_and_rewound_to() {
     let (destination, keys) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -440,6 +472,7 @@ fn a_recovery_reports_the_last_write_to_any_database() {
 }
 
 test_in_both_modes!(
+    a_database_can_be_rewound_to_the_time_when_it_was_empty,
     a_recovery_reports_the_last_write_to_any_database,
     a_new_cluster_restores_all_databases_and_continues_their_backups,
     a_survivor_keeps_all_databases_and_continues_their_backups,

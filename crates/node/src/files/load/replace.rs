@@ -3,6 +3,7 @@
 
 use super::{Loads, Replacement, Upload, WRITE_BYTES, Worker};
 use crate::WRITE_WAIT_MAX;
+use crate::files::backup::empty_database;
 use crate::files::failed;
 use crate::files::missing::log_missing_parts;
 use sqlrep_core::LogIndex;
@@ -72,6 +73,12 @@ impl Replacer<'_> {
         let prepared = self.loads.validate(from).await?;
         self.loads.catch_up().await?;
         Ok(prepared)
+    }
+
+    /// Like [`prepare`](Self::prepare), for a database without tables.
+    pub(crate) async fn prepare_empty(&self) -> Result<Prepared, FileError> {
+        let file = empty_database(self.loads.scratch.page_bytes()).map_err(failed)?;
+        self.prepare(io::Cursor::new(file)).await
     }
 
     /// Replaces the cluster's database. With `base`, fails with [`FileError::Conflict`] unless the
