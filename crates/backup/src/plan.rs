@@ -8,7 +8,7 @@
 //! snapshot repairs any earlier damage. A plan that stops short of its goal is valid only if the
 //! next file continues from it; otherwise a lost file might have come closer to the goal.
 
-use crate::databases::is_manifest_required;
+use crate::databases::Requirement;
 use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
 use crate::losses;
@@ -105,7 +105,7 @@ impl Plan {
                     what: format!("{place} holds {backup}"),
                 },
                 // Any cluster may take an empty destination, and would expire the other databases.
-                None if is_manifest_required(store).await? => BackupError::Unknown {
+                None if Requirement::read(store).await?.is_some() => BackupError::Unknown {
                     what: format!(
                         "{place}: the files of the default database are missing; start the cluster \
                          that wrote the backup to repair it, or restore the other databases with \

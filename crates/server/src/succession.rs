@@ -3,7 +3,7 @@
 
 use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
-use sqlrep_backup::databases::{Manifest, manifest_stamp, read_manifest};
+use sqlrep_backup::databases::{Manifest, manifest_stamp, read_cluster_manifest};
 use sqlrep_backup::{
     BackupError, Level, Provenance, RestoreFile, RestoreRecord, Stamp, Store, Txid,
 };
@@ -80,10 +80,7 @@ impl RestoredBackup {
         let provenance = Provenance::read(&store).await?;
         // A manifest that is stored in between only makes the restore count as stale.
         let manifest_stamp = manifest_stamp(&*store).await?;
-        let manifest = read_manifest(&*store, None, Env::real().clock).await?;
-        if let Some(manifest) = &manifest {
-            manifest.check_complete(&*store)?;
-        }
+        let manifest = read_cluster_manifest(&*store, provenance.owner, Env::real().clock).await?;
         Ok(Self {
             manifest_stamp,
             manifest,

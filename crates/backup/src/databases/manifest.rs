@@ -20,6 +20,9 @@ impl Manifest {
     /// The setting that is `true` while a new manifest doesn't list all databases yet.
     pub const PARTIAL: &str = "partial";
 
+    /// The setting with the last entry that the names and limits reflect. No restore uses it.
+    pub const CATALOG_INDEX: &str = "catalog_index";
+
     /// Returns whether the cluster had databases that this manifest doesn't list yet.
     #[must_use]
     pub fn is_partial(&self) -> bool {
@@ -89,6 +92,16 @@ impl Listed {
     #[must_use]
     pub fn checksum(&self) -> u64 {
         self.upload.map_or(0, |upload| upload.stamp.checksum)
+    }
+
+    /// Returns what a restore can't learn from the database's own files.
+    pub(super) fn description(&self) -> (&str, u64, bool, bool) {
+        (
+            &self.name,
+            self.bytes_max,
+            self.is_live(),
+            self.upload.is_some(),
+        )
     }
 
     pub(super) fn digest(&self) -> u64 {

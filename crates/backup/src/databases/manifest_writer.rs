@@ -5,8 +5,9 @@
 
 use super::manifest::{Listed, Manifest};
 use super::manifest_file::{ManifestFile, PAGE_BYTES, download, invalid};
-use super::{MANIFEST_PATH, below, resume};
+use super::{MANIFEST_PATH, Requirement, below, resume};
 use crate::error::BackupError;
+use crate::losses;
 use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
 use crate::store::Store;
@@ -17,6 +18,10 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// Any number of lost files may have followed the required one. If they reappear, the snapshot that
+/// has replaced them must still be the newest file.
+const SKIPPED_AFTER_LOSS: u64 = 1 << 32;
+
 /// The manifest, with the changes that haven't been stored yet.
 pub struct ManifestWriter {
     store: Arc<dyn Store>,
@@ -24,8 +29,12 @@ pub struct ManifestWriter {
     manifest: Manifest,
     /// A connection can't be shared, and the lock lets a future borrow this struct.
     file: Mutex<ManifestFile>,
-    /// The newest stored file, or `None` if the next upload must be a snapshot.
+    /// The newest stored file, or `None` if there is no usable one.
     stored: Option<Arc<[u8]>>,
+    required: Requirement,
+    /// Whether a restore from the required transaction would lack a name, a limit, a setting or a
+    /// database's first data.
+    must_require: bool,
     changed: BTreeSet<u64>,
     digest: u64,
     /// The times of outstanding maintenance, with the IDs of the databases.
@@ -40,7 +49,9 @@ impl ManifestWriter {
     /// Fails if a request to the destination fails, or if a newer release wrote the manifest.
     pub async fn open(root: &dyn Store, clock: Arc<dyn Clock>) -> Result<Self, BackupError> {
         let store = below(root, MANIFEST_PATH)?;
+        let required = Requirement::read(root).await?.unwrap_or_default();
         let writer = resume(store.clone()).await?;
+        let is_lost = writer.newest() < required.txid;
         let (mut stored, mut damage) = (None, writer.damage().map(ToString::to_string));
         if damage.is_none() && writer.last().is_some() {
             let plan = Plan::find(&store, Goal::Txid(writer.newest())).await?;
@@ -50,7 +61,8 @@ impl ManifestWriter {
                 Err(why) => return Err(why.error),
             }
         }
-        if let Some(error) = damage {
+        let loss = || is_lost.then(|| "its newest files are missing".to_owned());
+        if let Some(error) = damage.or_else(loss) {
             tracing::error!(%error, "the backup's list of databases is damaged; storing a new one");
         }
         let (file, manifest) = match &stored {
@@ -68,6 +80,9 @@ impl ManifestWriter {
                 .collect(),
             file: Mutex::new(file),
             changed: BTreeSet::new(),
+            // The previous writer may have failed between the two uploads.
+            must_require: required.txid != writer.newest() || required.replaced.is_some(),
+            required,
             store,
             writer,
             manifest,
@@ -91,6 +106,18 @@ impl ManifestWriter {
     #[must_use]
     pub fn newest(&self) -> Txid {
         self.writer.newest()
+    }
+
+    /// Returns what the destination requires of the manifest.
+    #[must_use]
+    pub const fn required(&self) -> Requirement {
+        self.required
+    }
+
+    /// Returns whether the stored manifest ends before the required transaction.
+    #[must_use]
+    pub fn has_lost_files(&self) -> bool {
+        self.newest() < self.required.txid
     }
 
     /// Returns the stamp of the stored manifest, or `None` if there is no usable one.
@@ -124,14 +151,18 @@ impl ManifestWriter {
             .manifest
             .settings
             .insert(name.to_owned(), value.clone());
-        old != Some(value)
+        let has_changed = old != Some(value);
+        self.must_require |= has_changed && name != Manifest::CATALOG_INDEX;
+        has_changed
     }
 
     /// Replaces or removes the row of a database, and returns whether it has changed.
     pub fn set(&mut self, id: u64, row: Option<Listed>) -> bool {
-        if self.manifest.databases.get(&id) == row.as_ref() {
+        let (old, new) = (self.manifest.databases.get(&id), row.as_ref());
+        if old == new {
             return false;
         }
+        self.must_require |= old.map(Listed::description) != new.map(Listed::description);
         if let Some(old) = self.manifest.databases.remove(&id) {
             self.digest ^= old.digest();
             old.due_ms.map(|time| self.due.remove(&(time, id)));
@@ -166,13 +197,41 @@ impl ManifestWriter {
             index,
             checksum: self.digest,
         };
-        let (txid, origin) = (self.writer.newest().next(), stamp.origin());
+        let (mut txid, origin) = (self.newest().next(), stamp.origin());
+        if self.has_lost_files() {
+            losses::record(&*self.store, self.newest()).await?;
+            (txid, self.stored) = (Txid(self.required.txid.0 + SKIPPED_AFTER_LOSS), None);
+        }
         let pages = Pages::changed(self.stored.clone(), image.clone());
         match self.stored {
             Some(_) => self.writer.put_to(txid, pages, unix_ms, origin).await?,
             None => self.writer.put_whole(txid, pages, unix_ms, origin).await?,
         }
         self.stored = Some(image);
+        Ok(())
+    }
+
+    /// Makes a restore from `root` fail if the stored transactions are lost, unless that couldn't
+    /// mislead it. They must have no changes after the log entry `index`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request to the destination fails.
+    pub async fn require(
+        &mut self,
+        root: &dyn Store,
+        (cluster, index): (u64, u64),
+    ) -> Result<(), BackupError> {
+        if self.must_require {
+            self.required = Requirement {
+                txid: self.newest(),
+                cluster,
+                index,
+                replaced: None,
+            };
+            self.required.write(root).await?;
+            self.must_require = false;
+        }
         Ok(())
     }
 
@@ -184,6 +243,7 @@ impl ManifestWriter {
             let (Some(image), Some(last)) = (image, writer.last().copied()) else {
                 return Ok(());
             };
+            losses::record_if_lost(writer.destination(), last.max).await?;
             let pages = Pages::changed(None, image);
             writer
                 .put_whole(last.max, pages, last.unix_ms, origin)

@@ -14,25 +14,25 @@
 mod manifest;
 mod manifest_file;
 mod manifest_writer;
+mod requirement;
 mod upkeep;
 
 pub use manifest::{Listed, Manifest, Upload, digest};
 pub use manifest_writer::ManifestWriter;
+pub use requirement::Requirement;
 pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 
 use crate::error::BackupError;
-use crate::owner::Provenance;
+use crate::owner::{Owner, Provenance};
 use crate::plan::{Goal, Plan, list_uploads, newest};
 use crate::stamp::Stamp;
 use crate::store::Store;
+use requirement::unmet;
 use sqlrep_env::Clock;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
 
 const MANIFEST_PATH: &str = "dbs/catalog";
-
-/// The file at the root that says that there must be a manifest.
-const MANIFEST_NOTE: &str = "sqlrep-databases";
 
 /// Returns the path of a further database's backup, relative to the destination.
 #[must_use]
@@ -70,25 +70,6 @@ pub async fn find_manifest(root: &dyn Store) -> Result<Option<Arc<dyn Store>>, B
     }
 }
 
-/// Records that the destination `root` needs a manifest, so that a restore notices its absence.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn require_manifest(root: &dyn Store) -> Result<(), BackupError> {
-    let text = format!("This backup has further databases, which {MANIFEST_PATH} lists.\n");
-    root.set_note(MANIFEST_NOTE, Some(text.into())).await
-}
-
-/// Returns whether the destination `root` is incomplete without a manifest.
-///
-/// # Errors
-///
-/// Fails if a request to the destination fails.
-pub async fn is_manifest_required(root: &dyn Store) -> Result<bool, BackupError> {
-    Ok(root.note(MANIFEST_NOTE).await?.is_some())
-}
-
 /// Returns the newest transaction of the manifest and its stamp, whose checksum is the [`digest`]
 /// of the live databases.
 ///
@@ -113,24 +94,57 @@ pub async fn read_manifest(
     before_ms: Option<i64>,
     clock: Arc<dyn Clock>,
 ) -> Result<Option<Manifest>, BackupError> {
+    let required = Requirement::read(root).await?;
     let Some(store) = find_manifest(root).await? else {
-        // The manifest may have been stored since it was looked for, which a retry finds.
-        return match is_manifest_required(root).await? {
-            false => Ok(None),
-            true => Err(BackupError::Unknown {
-                what: format!(
-                    "{}: {MANIFEST_PATH} is missing; start the cluster that wrote the backup to \
-                     repair it, restore each database from its path below dbs/, or delete the file \
-                     {MANIFEST_NOTE} to restore only the default database",
-                    root.name()
-                ),
-            }),
+        return match required {
+            Some(_) => Err(unmet(root, "is missing", "only the default database")),
+            None => Ok(None),
         };
     };
     let plan = Plan::find(&store, before_ms.map_or(Goal::Newest, Goal::Before)).await?;
+    let last = match before_ms {
+        Some(_) => newest(&*store).await?.map_or(plan.txid, |file| file.max),
+        None => plan.txid,
+    };
+    if required.is_some_and(|required| last < required.txid) {
+        let result = "the databases and names of an earlier time";
+        return Err(unmet(root, "has lost its newest files", result));
+    }
     let image = manifest_file::download(&store, plan, clock).await;
     let image = image.map_err(|why| why.error)?;
     Ok(Some(manifest_file::ManifestFile::open(&*store, &image)?.1))
+}
+
+/// Returns the manifest for the restore of a whole cluster, whose default database `owner` wrote.
+///
+/// # Errors
+///
+/// Fails if the manifest is partial or that of an unrelated owner, and otherwise as
+/// [`read_manifest`].
+pub async fn read_cluster_manifest(
+    root: &dyn Store,
+    owner: Option<Owner>,
+    clock: Arc<dyn Clock>,
+) -> Result<Option<Manifest>, BackupError> {
+    if let Some(required) = Requirement::read(root).await?
+        && (required.replaced.is_some() || owner == Some(Owner::External))
+    {
+        let stamp = manifest_stamp(root).await?;
+        match stamp.map(|(_, stamp)| Owner::Cluster(stamp.cluster)) {
+            // The takeover hasn't replaced anything yet.
+            None if owner == required.replaced && required.txid == Txid(0) => return Ok(None),
+            Some(writer) if owner != required.replaced && owner != Some(writer) => {
+                let fault = "lists the databases of a previous owner";
+                return Err(unmet(root, fault, "those with the new default database"));
+            }
+            _ => {}
+        }
+    }
+    let manifest = read_manifest(root, None, clock).await?;
+    if let Some(manifest) = &manifest {
+        manifest.check_complete(root)?;
+    }
+    Ok(manifest)
 }
 
 /// Returns the database that had `name` at a time in milliseconds since 1970, or that has it in the
@@ -153,8 +167,8 @@ pub async fn find_database(
     let newest =
         newest.ok_or_else(|| unknown("the backup has only the default database".to_owned()))?;
     let check = |manifest: &Manifest| match manifest.find(name) {
-        Some(_) => Ok(()),
-        None => manifest.check_complete(root),
+        Some(row) if row.upload.is_some() => Ok(()),
+        _ => manifest.check_complete(root),
     };
     let found = match before_ms {
         None => {

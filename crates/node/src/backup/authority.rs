@@ -99,6 +99,8 @@ pub(super) enum Authority {
     Owner,
     /// The operator has allowed the cluster to replace the owner.
     Takeover(Owner),
+    /// The cluster was recovered from one of the owner's nodes.
+    Survivor(Owner),
     /// The cluster was restored from the owner's newest state.
     Restore(Owner, RestoreRecord),
 }
@@ -107,7 +109,7 @@ impl Authority {
     pub(super) fn predecessor(&self) -> Option<Owner> {
         match self {
             Self::Owner => None,
-            Self::Takeover(owner) | Self::Restore(owner, _) => Some(*owner),
+            Self::Takeover(owner) | Self::Survivor(owner) | Self::Restore(owner, _) => Some(*owner),
         }
     }
 }
@@ -133,7 +135,10 @@ impl BackupManager {
         let store = &*self.backup.store;
         let is_survivor = matches!(predecessor, Owner::Cluster(id)
             if Lineage(cluster).is_survivor_of(ClusterId(id)));
-        if is_survivor || self.takeover.contains(&predecessor) || grant.is_stored(store).await? {
+        if is_survivor {
+            return Ok(Authority::Survivor(predecessor));
+        }
+        if self.takeover.contains(&predecessor) || grant.is_stored(store).await? {
             return Ok(Authority::Takeover(predecessor));
         }
         if self.is_empty() {

@@ -230,7 +230,7 @@ impl BackupManager {
         let authority = self.authorize(cluster, &provenance).await?;
         let is_first = match authority {
             Authority::Owner => provenance.owner.is_none(),
-            Authority::Takeover(_) => true,
+            Authority::Takeover(_) | Authority::Survivor(_) => true,
             // The changes may be those of a restore drill that hasn't been recorded as a fork yet.
             Authority::Restore(..) => !self.shared.is_contested(),
         };
@@ -252,6 +252,7 @@ impl BackupManager {
                 &"the cluster stopped before it had stored a snapshot",
             ));
         }
+        self.announce_databases(&authority, &chain).await?;
         chain.upload_changes(&*self.tracker, self.now_ms()).await?;
         if may_start_chain {
             self.finish_new_chain(cluster, authority.predecessor())
@@ -268,7 +269,11 @@ impl BackupManager {
     ) -> Result<(), BackupError> {
         // A leader may have been set back to an older directory, and then have writes of its own.
         if last.was_leader || damaged.is_some() {
-            let what = format!("{} has newer data than this node", self.backup.store.name());
+            let what = format!(
+                "{} has newer data than this node; keep the data directories, and start a majority \
+                 of the nodes",
+                self.backup.store.name()
+            );
             return Err(BackupError::Unknown { what });
         }
         Ok(())

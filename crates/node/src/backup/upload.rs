@@ -1,7 +1,7 @@
 //! The leader's upload loop. Any error restarts the loop, which then inspects the destination
 //! again.
 
-use super::authority::{check_quorum, cluster_id, confirm_leadership};
+use super::authority::{Authority, check_quorum, cluster_id, confirm_leadership};
 use super::chain::BackupChain;
 use super::databases::Further;
 use super::history::History;
@@ -68,13 +68,14 @@ impl BackupManager {
     }
 
     /// Inspects the destination and decides how to continue the backup chain. Also returns the
-    /// owner that the first upload replaces.
-    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Option<Owner>), BackupError> {
+    /// reason why the first upload is allowed.
+    async fn open(&self, cluster: ClusterId) -> Result<(BackupChain, Authority), BackupError> {
         let store = &self.backup.store;
         let reported = self.shared.highest_index();
         let writer = Writer::resume(store.clone()).await?;
         let provenance = Provenance::read(store).await?;
-        let predecessor = self.authorize(cluster, &provenance).await?.predecessor();
+        let authority = self.authorize(cluster, &provenance).await?;
+        let predecessor = authority.predecessor();
         // The order matters. Leadership is confirmed after the files were listed, so a listed file
         // that is ahead of this node's state can't have come from a newer leader.
         confirm_leadership(&self.member, ReadLevel::Linearizable).await?;
@@ -96,7 +97,7 @@ impl BackupManager {
             // A barrier entry provides an unused TXID without changing the offset.
             confirm_leadership(&self.member, ReadLevel::Strong).await?;
         }
-        Ok((chain, predecessor))
+        Ok((chain, authority))
     }
 
     async fn upload(
@@ -108,7 +109,7 @@ impl BackupManager {
         let clock = &self.env.clock;
         let mut applied = self.member.applied();
         let mut verifications = VerificationSchedule::open(self).await?;
-        let (mut chain, mut predecessor) = self.open(cluster).await?;
+        let (mut chain, authority) = self.open(cluster).await?;
         let mut compactor = self.compactor(self.backup.store.clone());
         let (mut audited, mut stored) = (clock.now(), Moment::default());
         // The newest transactions that the monitor has listed, and that an audit has covered.
@@ -123,15 +124,14 @@ impl BackupManager {
                 });
             }
             if self.is_trusted() {
-                if chain.newest() == Txid(0) {
-                    self.announce_databases().await?;
-                }
+                self.announce_databases(&authority, &chain).await?;
                 let has_stored = chain.upload_changes(&*self.tracker, self.now_ms()).await?;
                 if has_stored {
                     stored = clock.now();
                 }
                 if has_stored && !was_current {
-                    self.finish_new_chain(cluster, predecessor.take()).await;
+                    self.finish_new_chain(cluster, authority.predecessor())
+                        .await;
                 }
                 self.report(&chain, further, has_stored.then(|| clock.wall().0));
                 *backoff = BACKOFF_MIN;

@@ -6,8 +6,8 @@
 use super::uploader::UPLOADS_MAX;
 use crate::backup::manager::BackupManager;
 use futures_util::{StreamExt, stream};
-use sqlrep_backup::databases::{Listed, database_store, find_damage, read_manifest};
-use sqlrep_backup::{BackupError, Damage};
+use sqlrep_backup::databases::{Listed, database_store, find_damage, read_cluster_manifest};
+use sqlrep_backup::{BackupError, Damage, Provenance};
 use sqlrep_env::Retry;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -29,13 +29,12 @@ impl BackupManager {
         }
         let root = &*self.backup.store;
         let read = async {
-            let manifest = read_manifest(root, None, self.env.clock.clone()).await?;
-            let manifest = manifest.unwrap_or_default();
-            manifest.check_complete(root).map(|()| manifest)
+            let owner = Provenance::read(&self.backup.store).await?.owner;
+            read_cluster_manifest(root, owner, self.env.clock.clone()).await
         };
         let error = match timeout_at(deadline, read).await {
             Ok(Ok(manifest)) => {
-                let rows = manifest.databases.into_values();
+                let rows = manifest.unwrap_or_default().databases.into_values();
                 return self.check_rows(rows.collect(), deadline).await;
             }
             Ok(Err(error)) if error.retry() != Retry::Safe => {

@@ -9,7 +9,8 @@
 //!
 //! 1. Nothing is written until the default database's chain belongs to this cluster. A cluster with
 //!    further databases therefore never has an empty default database.
-//! 2. An entry counts as backed up only when a stored manifest reflects it.
+//! 2. An entry counts as backed up only when a stored manifest reflects it, and a restore would
+//!    notice the loss of the names and first uploads in that manifest.
 //! 3. The manifest never lists a live database as empty because its first upload is outstanding.
 //!    A new manifest is marked as partial until it lists the databases that preceded it.
 //! 4. A database that is unchanged, and whose files are all compacted, causes no request.
@@ -27,12 +28,14 @@ mod uploader;
 pub(super) use check::Damaged;
 pub(super) use further::Further;
 
+use super::authority::Authority;
 use super::backups::LastNode;
+use super::chain::BackupChain;
 use super::manager::BackupManager;
 use super::status::Progress;
 use super::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::BackupError;
-use sqlrep_backup::databases::{find_manifest, require_manifest};
+use sqlrep_backup::databases::{Requirement, find_manifest};
+use sqlrep_backup::{BackupError, Owner, Txid};
 use sqlrep_core::ClusterId;
 use std::convert::Infallible;
 use tokio::time::sleep;
@@ -73,19 +76,41 @@ impl BackupManager {
     /// Returns whether there is a manifest to maintain. That of a previous owner must be updated
     /// too, or a restore would add its databases to this cluster's.
     async fn needs_manifest(&self) -> Result<bool, BackupError> {
-        Ok(self.settings.get().databases || find_manifest(&*self.backup.store).await?.is_some())
+        let root = &*self.backup.store;
+        Ok(self.settings.get().databases
+            || find_manifest(root).await?.is_some()
+            || Requirement::read(root).await?.is_some())
     }
 
-    /// Keeps the first snapshot at a destination from passing for the backup of the whole cluster.
-    pub(super) async fn announce_databases(&self) -> Result<(), BackupError> {
+    /// Keeps this cluster's first snapshot from being restored without its further databases, or
+    /// with those of an unrelated owner.
+    pub(super) async fn announce_databases(
+        &self,
+        authority: &Authority,
+        chain: &BackupChain,
+    ) -> Result<(), BackupError> {
+        let replaces = chain.index().is_none() && matches!(authority, Authority::Takeover(_));
+        if !replaces && chain.newest() > Txid(0) {
+            return Ok(());
+        }
         let catalog = self.member.catalog().borrow().clone();
         let has_data = catalog
             .live()
             .any(|row| self.tenants.state(row.binding.id.0).pages.0 > 0);
-        match has_data {
-            true => require_manifest(&*self.backup.store).await,
-            false => Ok(()),
+        if !replaces && !has_data {
+            return Ok(());
         }
+        let root = &*self.backup.store;
+        let found = Requirement::read(root).await?;
+        // After an unfinished takeover, the manifest is still that of the owner before it.
+        if found.map_or(has_data, |found| found.replaced.is_none()) {
+            let required = Requirement {
+                replaced: Some(authority.predecessor().unwrap_or(Owner::Unknown)),
+                ..found.unwrap_or_default()
+            };
+            required.write(root).await?;
+        }
+        Ok(())
     }
 
     async fn wait_for_databases(&self) -> Result<(), BackupError> {
@@ -115,7 +140,7 @@ impl BackupManager {
         if uploader.is_behind_manifest() {
             return self.leave_to_newer_node(last, damaged);
         }
-        if !last.is_sole_voter && uploader.may_hide_newer_manifest().await? {
+        if !last.is_sole_voter && uploader.may_hide_newer_manifest() {
             return Err(BackupError::Unknown {
                 what: format!(
                     "{}: the list of databases is damaged or missing, and this node's may be \

@@ -2,13 +2,10 @@
 
 use crate::backup::manager::BackupManager;
 use crate::settings::{DATABASES, DEFAULT_ALIASES};
-use sqlrep_backup::databases::{Listed, Manifest, ManifestWriter, Upload, require_manifest};
-use sqlrep_backup::{BackupError, losses};
+use sqlrep_backup::BackupError;
+use sqlrep_backup::databases::{Listed, Manifest, ManifestWriter, Upload};
 use sqlrep_core::{Catalog, ClusterId, DatabaseId, DatabaseRow};
 use std::sync::Arc;
-
-/// The manifest's setting with the last entry that its names and limits reflect.
-const CATALOG_INDEX: &str = "catalog_index";
 
 /// Maximum time for which a change of the maintenance schedule alone isn't stored. Losing it only
 /// makes the next leader repeat a visit.
@@ -38,11 +35,13 @@ impl Rows {
         let catalog = manager.member.catalog().borrow().clone();
         // A restored cluster continues the rows of its predecessor.
         let is_known = |id: &u64| catalog.get(DatabaseId(*id)).is_some();
-        if !is_own && !writer.manifest().databases.keys().any(is_known) {
+        let is_related = writer.required().replaced.is_none()
+            && writer.manifest().databases.keys().any(is_known);
+        if writer.has_lost_files() || !(is_own || is_related) {
             writer.set_setting(Manifest::PARTIAL, true.to_string());
         }
         Self {
-            is_outdated: !is_own,
+            is_outdated: !is_own || writer.has_lost_files(),
             opened: manager.applied_index(),
             manager,
             writer,
@@ -72,39 +71,9 @@ impl Rows {
         self.writer
             .manifest()
             .settings
-            .get(CATALOG_INDEX)?
+            .get(Manifest::CATALOG_INDEX)?
             .parse()
             .ok()
-    }
-
-    /// Records a loss if the stored manifest lacks a name or a database's first data, although they
-    /// were `reported` as backed up before it was read. Other lost changes don't mislead a restore.
-    pub(super) async fn record_loss(
-        &mut self,
-        cluster: ClusterId,
-        reported: u64,
-    ) -> Result<(), BackupError> {
-        let stamp = self.writer.stamp();
-        let is_foreign = stamp.is_some_and(|it| it.cluster != cluster.0);
-        let Some(named) = self.stored_catalog_index().filter(|_| !is_foreign) else {
-            return Ok(());
-        };
-        let complete = stamp.map_or(0, |it| it.index);
-        let is_lost = |row: &DatabaseRow| {
-            let (id, since) = (row.binding.id.0, row.binding.since.0);
-            let had_data = || {
-                let state = self.manager.tenants.state_up_to(id, reported);
-                state.is_some_and(|(index, checksum)| index > complete && checksum != 0)
-            };
-            let is_empty = self.get(id).is_none_or(|row| row.upload.is_none());
-            (named < since && since <= reported) || (is_empty && had_data())
-        };
-        let catalog = self.manager.member.catalog().borrow().clone();
-        if !catalog.live().chain(catalog.deleted()).any(is_lost) {
-            return Ok(());
-        }
-        self.writer.set_setting(Manifest::PARTIAL, true.to_string());
-        losses::record(&**self.writer.destination(), self.writer.newest()).await
     }
 
     /// Copies the catalog as of the entry `applied`, or of a later one.
@@ -193,8 +162,15 @@ impl Rows {
         }
     }
 
-    fn lists_all(&self) -> bool {
-        let is_listed = |row: &DatabaseRow| self.get(row.binding.id.0).is_some();
+    fn lists_all(&self, cluster: ClusterId) -> bool {
+        let is_current = |row: &Listed| {
+            row.upload.is_some_and(|it| it.stamp.cluster == cluster.0)
+                || row.checksum() == self.manager.tenants.state(row.id).checksum.0
+        };
+        let is_listed = |row: &DatabaseRow| {
+            let listed = self.get(row.binding.id.0);
+            listed.is_some_and(|row| row.is_live() && is_current(row))
+        };
         (self.catalog.as_ref()).is_some_and(|it| it.0.live().all(is_listed))
     }
 
@@ -204,7 +180,9 @@ impl Rows {
         cluster: ClusterId,
         complete: u64,
     ) -> Result<(), BackupError> {
-        if self.writer.manifest().is_partial() && (complete >= self.opened || self.lists_all()) {
+        if self.writer.manifest().is_partial()
+            && (complete >= self.opened || self.lists_all(cluster))
+        {
             self.is_outdated |= self
                 .writer
                 .set_setting(Manifest::PARTIAL, false.to_string());
@@ -213,16 +191,17 @@ impl Rows {
         let is_recent = |then: i64| then.abs_diff(now_ms) < SCHEDULE_DELAY_MS;
         let is_due = self.writer.has_changed_rows() && !self.stored_ms.is_some_and(is_recent);
         let applied = self.catalog.as_ref().map_or(0, |it| it.1);
-        // Even if renamings cancel each other, `record_loss` expects the stored index to pass them.
+        // If renamings cancel each other, only this index stops a node that has applied just one.
         let is_renamed = self.stored_catalog_index() < Some(self.last_named.min(applied));
         if self.is_outdated || is_due || is_renamed {
-            self.writer.set_setting(CATALOG_INDEX, applied.to_string());
+            self.writer
+                .set_setting(Manifest::CATALOG_INDEX, applied.to_string());
             self.writer.store((cluster.0, complete), now_ms).await?;
-            if self.stored_ms.is_none() {
-                require_manifest(&*self.manager.backup.store).await?;
-            }
             (self.is_outdated, self.stored_ms) = (false, Some(now_ms));
         }
-        Ok(())
+        let newest = (cluster.0, self.manager.applied_index());
+        self.writer
+            .require(&*self.manager.backup.store, newest)
+            .await
     }
 }

@@ -9,7 +9,7 @@ use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::status::Progress;
 use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
-use sqlrep_backup::databases::{ManifestWriter, Upload, is_manifest_required};
+use sqlrep_backup::databases::{ManifestWriter, Upload};
 use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
 use std::collections::BTreeSet;
@@ -68,7 +68,6 @@ impl Uploader {
         cluster: ClusterId,
         raft: Raft,
     ) -> Result<Self, BackupError> {
-        let reported = manager.shared.highest_index();
         let writer =
             ManifestWriter::open(&*manager.backup.store, manager.env.clock.clone()).await?;
         if raft == Raft::Running {
@@ -86,36 +85,38 @@ impl Uploader {
             failures: 0,
             retry: (Instant::now(), BACKOFF_MIN),
         };
-        uploader.rows.record_loss(cluster, reported).await?;
         // The comparison covers these changes.
         uploader.manager.tenants.take_changed();
         uploader.compare();
         Ok(uploader)
     }
 
-    /// Returns whether the manifest reflects entries that this node hasn't applied.
+    /// Returns whether the manifest or its lost files reflect entries that this node lacks.
     pub(super) fn is_behind_manifest(&self) -> bool {
         let is_own =
             (self.rows.writer.stamp()).is_some_and(|stamp| stamp.cluster == self.cluster.0);
-        is_own && self.rows.stored_catalog_index() > Some(self.manager.applied_index())
+        let (applied, required) = (self.manager.applied_index(), self.rows.writer.required());
+        let is_lost = self.rows.writer.has_lost_files() && required.cluster == self.cluster.0;
+        (is_own && self.rows.stored_catalog_index() > Some(applied))
+            || (is_lost && required.index > applied)
     }
 
     /// Returns whether the stored manifest is unusable, and may have had changes that this node
     /// lacks. Only the header of its newest file can rule that out.
-    pub(super) async fn may_hide_newer_manifest(&self) -> Result<bool, BackupError> {
+    pub(super) fn may_hide_newer_manifest(&self) -> bool {
         let (manager, writer) = (&self.manager, &self.rows.writer);
         if writer.stamp().is_some() {
-            return Ok(false);
+            return false;
         }
         if writer.newest() == Txid(0) {
-            return is_manifest_required(&*manager.backup.store).await;
+            return writer.has_lost_files();
         }
         let catalog = manager.member.catalog().borrow().clone();
-        Ok(writer.newest_stamp().is_none_or(|stamp| {
+        writer.newest_stamp().is_none_or(|stamp| {
             // The checksum doesn't cover deleted databases.
             let is_later = stamp.cluster == self.cluster.0 && stamp.index > manager.applied_index();
             is_later || stamp.checksum != manager.tenants.digest(&catalog)
-        }))
+        })
     }
 
     /// Queues the databases whose backups may differ from their rows or from their states.

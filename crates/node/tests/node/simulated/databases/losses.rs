@@ -1,15 +1,17 @@
 //! A restore reports the loss of a backup's newest files, also after later files were stored.
 
-use super::backups::{back_up, path_of, world_with_backup};
-use super::{catalog, fill, insert, start, write};
+use super::backups::{back_up, named, path_of, sums, world_with_backup};
+use super::{catalog, fill, insert, open, start, write};
 use crate::simulated::memory_store::MemoryStore;
 use crate::simulated::mode::select;
 use crate::simulated::sessions::leader;
-use crate::simulated::world::simulated;
-use sqlrep_backup::databases::find_database;
+use crate::simulated::world::{LIMIT, World, simulated};
+use sqlrep_backup::databases::{ManifestWriter, database_path, find_database};
 use sqlrep_backup::{BackupError, FileId, Goal, Level, Plan, Store, Txid};
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
+use sqlrep_service::{RewindOptions, RewindTarget};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -44,12 +46,18 @@ enum Event {
     Nothing,
     Failover,
     Shutdown,
+    Restart,
 }
 
-async fn run(event: Event, mut nodes: Vec<Node>) {
+async fn run(event: Event, world: &mut World, mut nodes: Vec<Node>) {
     match event {
         Event::Nothing => {}
         Event::Failover => drop(nodes.remove(leader(&nodes))),
+        Event::Restart => {
+            drop(nodes);
+            nodes = world.ready().await;
+            back_up(&nodes[0]).await;
+        }
         Event::Shutdown => {
             let mut last = nodes.swap_remove(leader(&nodes));
             drop(nodes);
@@ -119,7 +127,7 @@ fn no_later_upload_hides_a_loss() {
                 if with_manifest {
                     delete_after(&store, MANIFEST, listed);
                 }
-                run(event, nodes).await;
+                run(event, &mut world, nodes).await;
                 assert!(newest(&store, &path).await > kept, "{name}, {event:?}");
                 let planned = Plan::find(&store.below(&path).unwrap(), Goal::Before(time)).await;
                 let planned = planned.map(|plan| plan.txid);
@@ -165,8 +173,13 @@ fn is_gap(error: &BackupError) -> bool {
 #[test]
 fn a_name_is_not_resolved_by_the_manifest_from_before_a_loss() {
     select(Mode::Page);
-    for change in ["the name", "the first write", "a later write"] {
-        for event in [Event::Nothing, Event::Failover, Event::Shutdown] {
+    for change in ["the name", "a deletion", "the first write", "a later write"] {
+        for event in [
+            Event::Nothing,
+            Event::Failover,
+            Event::Shutdown,
+            Event::Restart,
+        ] {
             simulated(async || {
                 let (mut world, store) = world_with_backup(3);
                 world.backup.as_mut().unwrap().levels.merge.clear();
@@ -179,13 +192,24 @@ fn a_name_is_not_resolved_by_the_manifest_from_before_a_loss() {
                         catalog(&nodes[0]).rename("a", "c").await.unwrap();
                         catalog(&nodes[0]).rename("b", "a").await.unwrap();
                     }
+                    "a deletion" => {
+                        catalog(&nodes[0]).delete("a").await.unwrap();
+                    }
                     "the first write" => write(&nodes[0], "a", "CREATE TABLE t (x)").await,
                     _ => insert(&nodes[0], "b", 1).await,
                 }
                 let time = time_after_backup(&nodes[0], &store).await;
                 delete_after(&store, MANIFEST, kept);
-                run(event, nodes).await;
                 let find = async |time| find_database(&*store, "a", time, Env::real().clock).await;
+                for time in [None, Some(time)] {
+                    let found = find(time).await;
+                    assert_eq!(
+                        found.is_ok(),
+                        change == "a later write",
+                        "{change}: {found:?}"
+                    );
+                }
+                run(event, &mut world, nodes).await;
                 let (then, now) = (find(Some(time)).await, find(Some(i64::MAX)).await.unwrap());
                 match change {
                     "a later write" => assert_eq!(then.unwrap().id, now.id),
@@ -197,6 +221,105 @@ fn a_name_is_not_resolved_by_the_manifest_from_before_a_loss() {
             });
         }
     }
+}
+
+/// Returns a stopped cluster whose last change was the first write to `a`, and the manifest's last
+/// transaction before that.
+async fn stopped_after_first_write() -> (World, Arc<MemoryStore>, Txid) {
+    let (mut world, store) = world_with_backup(1);
+    world.backup.as_mut().unwrap().levels.merge.clear();
+    let node = start(&mut world, &[]).await.remove(0);
+    catalog(&node).create("a").await.unwrap();
+    back_up(&node).await;
+    let before = newest(&store, MANIFEST).await;
+    write(&node, "a", "CREATE TABLE t AS SELECT 1 AS x").await;
+    back_up(&node).await;
+    (world, store, before)
+}
+
+#[test]
+fn an_unfinished_repair_of_the_manifest_does_not_restore_a_database_as_empty() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store, kept) = stopped_after_first_write().await;
+        let row = find_database(&*store, "a", None, Env::real().clock).await;
+        let path = database_path(row.unwrap().id);
+        store.contents().failing = Some(path.clone());
+        delete_after(&store, MANIFEST, kept);
+        delete_after(&store, &path, Txid(0));
+        let node = world.ready().await.remove(0);
+        sleep(LIMIT).await;
+        let found = find_database(&*store, "a", None, Env::real().clock).await;
+        let error = found.unwrap_err().to_string();
+        assert!(error.contains("list of databases is incomplete"), "{error}");
+        store.contents().failing = None;
+        back_up(&node).await;
+        assert_eq!(sums(&store).await, named([("a", 1)]));
+    });
+}
+
+#[test]
+fn lost_files_that_reappear_do_not_replace_the_repaired_manifest() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store, kept) = stopped_after_first_write().await;
+        let node = world.ready().await.remove(0);
+        for _ in 0..5 {
+            insert(&node, "a", 1).await;
+            back_up(&node).await;
+        }
+        drop(node);
+        let files = store.contents().files.clone();
+        delete_after(&store, MANIFEST, kept);
+        let node = world.ready().await.remove(0);
+        catalog(&node).rename("a", "b").await.unwrap();
+        back_up(&node).await;
+        store.contents().files.extend(files);
+        assert_eq!(sums(&store).await, named([("b", 6)]));
+        catalog(&node).rename("b", "c").await.unwrap();
+        sleep(LIMIT).await;
+        assert_eq!(sums(&store).await, named([("c", 6)]));
+    });
+}
+
+#[test]
+fn a_periodic_snapshot_of_the_manifest_does_not_hide_a_loss() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store, kept) = stopped_after_first_write().await;
+        let lost = newest(&store, MANIFEST).await;
+        let node = world.ready().await.remove(0);
+        insert(&node, "a", 1).await;
+        back_up(&node).await;
+        drop(node);
+        let writer = ManifestWriter::open(&*store, Env::real().clock).await;
+        delete_after(&store, MANIFEST, kept);
+        writer.unwrap().snapshot().await.unwrap();
+        let planned = Plan::find(&store.below(MANIFEST).unwrap(), Goal::Until(lost)).await;
+        assert!(planned.as_ref().is_err_and(is_gap), "{planned:?}");
+    });
+}
+
+#[test]
+fn a_rewind_does_not_select_the_state_before_lost_files() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let node = start(&mut world, &["a"]).await.remove(0);
+        back_up(&node).await;
+        let path = path_of(&node, "a").await;
+        let kept = newest(&store, &path).await;
+        insert(&node, "a", 1).await;
+        let options = RewindOptions {
+            target: RewindTarget::Before(time_after_backup(&node, &store).await),
+            dry_run: true,
+            force: false,
+            wait_max: LIMIT,
+        };
+        delete_after(&store, &path, kept);
+        let error = open(&node, "a").await.rewind(options).await.unwrap_err();
+        assert!(error.to_string().contains("are missing"), "{error}");
+    });
 }
 
 #[test]

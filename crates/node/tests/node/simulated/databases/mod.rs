@@ -9,6 +9,7 @@ mod losses;
 mod races;
 mod shutdown;
 pub(super) mod storage;
+mod takeovers;
 mod writers;
 
 use super::sessions::{integers, request_of};

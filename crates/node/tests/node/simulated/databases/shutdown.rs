@@ -212,6 +212,7 @@ fn check_that_an_outdated_node_changes_nothing(was_leader: bool) {
     let harms = [
         nothing,
         delete_base,
+        delete_changes,
         delete_all,
         truncate_all,
         empty_base,
@@ -259,6 +260,7 @@ fn an_outdated_node_does_not_supersede_compacted_files() {
         // Compacted files don't say which log entry they reach.
         (store.contents().files).retain(|key, _| key.0 != path || key.1.level != Level::CHANGES);
         delete_changes(&store, "dbs/catalog");
+        store.contents().notes.remove("/sqlrep-databases").unwrap();
         let files = || {
             Vec::from_iter(
                 store
@@ -273,6 +275,26 @@ fn an_outdated_node_does_not_supersede_compacted_files() {
         let finished = node.finish_backup().await;
         assert_eq!(files(), before);
         finished.unwrap_err();
+    });
+}
+
+#[test]
+fn an_outdated_node_does_not_store_a_name_that_was_taken_back() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(3);
+        world.backup.as_mut().unwrap().interval = Duration::from_secs(3600);
+        let mut nodes = start(&mut world, &["a"]).await;
+        back_up(&nodes[0]).await;
+        let mut outdated = nodes.remove((leader(&nodes) + 1) % 3);
+        catalog(&nodes[0]).rename("a", "b").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        world.network.isolate(outdated.id());
+        catalog(&nodes[0]).rename("b", "a").await.unwrap();
+        back_up(&nodes[0]).await;
+        drop(nodes);
+        outdated.finish_backup().await.unwrap();
+        assert_eq!(sums(&store).await, named([("a", 0)]));
     });
 }
 
