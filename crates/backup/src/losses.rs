@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 
 const NOTE: &str = "sqlrep-lost";
 
-/// Maximum number of losses in the note. The oldest are dropped first.
+/// Maximum number of transactions in the note. The oldest are dropped first.
 const LOSSES_MAX: usize = 1024;
 
-/// Returns a transaction of each recorded loss.
+/// Returns the first and the last known transaction of each recorded loss.
 pub(crate) async fn read(store: &dyn Store) -> Result<BTreeSet<u64>, BackupError> {
     let Some(note) = store.note(NOTE).await? else {
         return Ok(BTreeSet::new());
@@ -38,7 +38,7 @@ pub async fn record_if_lost(store: &dyn Store, stored: Txid) -> Result<(), Backu
     if stored > Txid(0)
         && let Some(kept) = newest(store).await?.filter(|file| file.max < stored)
     {
-        record(store, kept.max).await?;
+        record(store, kept.max, stored).await?;
     }
     Ok(())
 }
@@ -57,18 +57,18 @@ pub async fn delete_damaged(store: &dyn Store, file: FileId) -> Result<(), Backu
     let others = others.filter(|other| *other != file && !is_later(other));
     let kept = others.map(|other| other.max).max();
     if let Some(kept) = kept.filter(|kept| *kept < file.max) {
-        record(store, kept).await?;
+        record(store, kept, file.max).await?;
     }
     store.delete(file).await
 }
 
-/// Records that the files after the transaction `kept` are lost. It must be called before the
-/// backup is continued.
+/// Records that the files after the transaction `kept` are lost, at least up to `last`. It must be
+/// called before the backup is continued.
 ///
 /// # Errors
 ///
 /// Fails if a request to the destination fails.
-pub async fn record(store: &dyn Store, kept: Txid) -> Result<(), BackupError> {
+pub async fn record(store: &dyn Store, kept: Txid, last: Txid) -> Result<(), BackupError> {
     if kept == Txid(0) {
         // There is no earlier state that a restore could select.
         return Ok(());
@@ -78,10 +78,13 @@ pub async fn record(store: &dyn Store, kept: Txid) -> Result<(), BackupError> {
         Err(BackupError::Unknown { .. }) => return Ok(()),
         losses => losses?,
     };
-    if !losses.insert(kept.next().0) {
+    // The last one keeps the gap visible if only the first files are put back.
+    let known = losses.len();
+    losses.extend([kept.next().0, last.max(kept.next()).0]);
+    if losses.len() == known {
         return Ok(());
     }
-    if losses.len() > LOSSES_MAX {
+    while losses.len() > LOSSES_MAX {
         losses.pop_first();
     }
     let text = serde_json::json!(losses).to_string();

@@ -199,7 +199,7 @@ impl ManifestWriter {
         };
         let (mut txid, origin) = (self.newest().next(), stamp.origin());
         if self.has_lost_files() {
-            losses::record(&*self.store, self.newest()).await?;
+            losses::record(&*self.store, self.newest(), self.required.txid).await?;
             (txid, self.stored) = (Txid(self.required.txid.0 + SKIPPED_AFTER_LOSS), None);
         }
         let pages = Pages::changed(self.stored.clone(), image.clone());

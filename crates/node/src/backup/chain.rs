@@ -185,8 +185,9 @@ impl BackupChain {
                 stamp.cluster == self.cluster.0 && stamp.index < index && has_file
             }),
         };
+        let end = reported.map_or(Txid(0), |(index, _)| self.txid(index));
         match is_lost {
-            true => losses::record(self.writer.destination(), self.newest()).await,
+            true => losses::record(self.writer.destination(), self.newest(), end).await,
             false => Ok(()),
         }
     }

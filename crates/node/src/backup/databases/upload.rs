@@ -58,7 +58,7 @@ impl TenantBackup {
             let store = database_store(&*self.manager.backup.store, self.id)?;
             writer = resume(store.clone()).await?;
             if writer.newest() < listed {
-                losses::record(&*store, writer.newest()).await?;
+                losses::record(&*store, writer.newest(), listed).await?;
             }
             if (care, raft) == (Care::Snapshot, Raft::Stopped) {
                 match find_damage(&store, listed, usize::MAX).await? {

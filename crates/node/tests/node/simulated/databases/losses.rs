@@ -97,7 +97,11 @@ fn a_repair_does_not_hide_that_the_last_changes_were_lost() {
             let is_reported = matches!(planned, Err(BackupError::Missing { .. }));
             assert!(is_reported, "{name}, {stops}: {planned:?}");
             let note = backup.note("sqlrep-lost").await.unwrap().unwrap();
-            assert_eq!(note, format!("[{}]", kept.next().0));
+            let ends = str::from_utf8(&note).unwrap().trim_matches(['[', ']']);
+            let ends = Vec::from_iter(ends.split(',').map(|end| Txid(end.parse().unwrap())));
+            assert_eq!(ends[0], kept.next());
+            let replaced = lost..=newest(&store, &path).await;
+            assert!(replaced.contains(ends.last().unwrap()), "{ends:?}");
             let before = Plan::find(&backup, Goal::Txid(kept)).await;
             assert_eq!(before.unwrap().txid, kept);
         });
@@ -280,6 +284,49 @@ fn lost_files_that_reappear_do_not_replace_the_repaired_manifest() {
         sleep(LIMIT).await;
         assert_eq!(sums(&store).await, named([("c", 6)]));
     });
+}
+
+#[test]
+fn a_gap_remains_if_only_the_first_lost_file_reappears() {
+    select(Mode::Page);
+    let mut hidden = Vec::new();
+    for name in ["default", "a", MANIFEST] {
+        for event in [Event::Nothing, Event::Failover] {
+            simulated(async || {
+                let (mut world, store) = world_with_backup(3);
+                world.backup.as_mut().unwrap().levels.merge.clear();
+                world.backup.as_mut().unwrap().prove = Some(Duration::from_secs(60));
+                let nodes = start(&mut world, &["default", "a"]).await;
+                let path = match name {
+                    "default" => String::new(),
+                    "a" => path_of(&nodes[0], name).await,
+                    path => path.to_owned(),
+                };
+                let change = async |created| {
+                    insert(&nodes[0], "default", 1).await;
+                    insert(&nodes[0], "a", 1).await;
+                    if name == MANIFEST {
+                        catalog(&nodes[0]).create(created).await.unwrap();
+                    }
+                    time_after_backup(&nodes[0], &store).await
+                };
+                change("kept").await;
+                let kept = newest(&store, &path).await;
+                change("found").await;
+                let (found, files) = (newest(&store, &path).await, store.contents().files.clone());
+                let time = change("lost").await;
+                delete_after(&store, &path, kept);
+                run(event, &mut world, nodes).await;
+                assert!(newest(&store, &path).await > found, "{name}, {event:?}");
+                store.contents().files.extend(files);
+                let planned = Plan::find(&store.below(&path).unwrap(), Goal::Before(time)).await;
+                if planned.map_or_else(|it| !is_gap(&it), |plan| plan.txid <= found) {
+                    hidden.push((name, event));
+                }
+            });
+        }
+    }
+    assert!(hidden.is_empty(), "{hidden:?}");
 }
 
 #[test]
