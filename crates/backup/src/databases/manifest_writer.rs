@@ -81,7 +81,7 @@ impl ManifestWriter {
             file: Mutex::new(file),
             changed: BTreeSet::new(),
             // The previous writer may have failed between the two uploads.
-            must_require: required.txid != writer.newest() || required.replaced.is_some(),
+            must_require: required.txid != writer.newest() || !required.owners.is_empty(),
             required,
             store,
             writer,
@@ -110,8 +110,8 @@ impl ManifestWriter {
 
     /// Returns what the destination requires of the manifest.
     #[must_use]
-    pub const fn required(&self) -> Requirement {
-        self.required
+    pub const fn required(&self) -> &Requirement {
+        &self.required
     }
 
     /// Returns whether the stored manifest ends before the required transaction.
@@ -227,7 +227,7 @@ impl ManifestWriter {
                 txid: self.newest(),
                 cluster,
                 index,
-                replaced: None,
+                owners: Vec::new(),
             };
             self.required.write(root).await?;
             self.must_require = false;

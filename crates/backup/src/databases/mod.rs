@@ -27,7 +27,7 @@ use crate::owner::{Owner, Provenance};
 use crate::plan::{Goal, Plan, list_uploads, newest};
 use crate::stamp::Stamp;
 use crate::store::Store;
-use requirement::unmet;
+use requirement::{NOTE, unmet};
 use sqlrep_env::Clock;
 use sqlrep_ltx::Txid;
 use std::sync::Arc;
@@ -126,16 +126,20 @@ pub async fn read_cluster_manifest(
     owner: Option<Owner>,
     clock: Arc<dyn Clock>,
 ) -> Result<Option<Manifest>, BackupError> {
-    if let Some(required) = Requirement::read(root).await?
-        && (required.replaced.is_some() || owner == Some(Owner::External))
-    {
-        let stamp = manifest_stamp(root).await?;
-        match stamp.map(|(_, stamp)| Owner::Cluster(stamp.cluster)) {
-            // The takeover hasn't replaced anything yet.
-            None if owner == required.replaced && required.txid == Txid(0) => return Ok(None),
-            Some(writer) if owner != required.replaced && owner != Some(writer) => {
-                let fault = "lists the databases of a previous owner";
-                return Err(unmet(root, fault, "those with the new default database"));
+    if let Some(owner) = owner.filter(|owner| *owner != Owner::Unknown) {
+        let required = Requirement::read(root).await?.unwrap_or_default();
+        match manifest_stamp(root).await? {
+            // A takeover hasn't replaced this default database yet.
+            None if required.txid == Txid(0) && required.owners == [owner] => return Ok(None),
+            Some((_, stamp)) if !required.pairs(owner, Owner::Cluster(stamp.cluster)) => {
+                let what = format!(
+                    "{}: {MANIFEST_PATH} was written by another owner than the default database; \
+                     let the new owner complete its backup if it is a cluster, restore each \
+                     database with `sqlrep restore`, or move dbs/ and {NOTE} away to restore only \
+                     the default database",
+                    root.name()
+                );
+                return Err(BackupError::Unknown { what });
             }
             _ => {}
         }

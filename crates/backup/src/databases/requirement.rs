@@ -1,22 +1,21 @@
 //! The file at the root of a destination that says which manifest a restore needs.
 //!
-//! Without it, a manifest that has lost its newest files would pass for an earlier one, and that of
-//! a previous owner for the current owner's.
+//! Without it, a manifest that has lost its newest files would pass for an earlier one.
 //!
 //! Invariant: the file names a transaction only after it is stored. It must therefore be read
-//! before the manifest's files are listed. A late write by a former leader only weakens the check.
+//! before the manifest's files are listed. A late write by a former leader can only lower it.
 
-use super::MANIFEST_PATH;
+use super::{MANIFEST_PATH, manifest_stamp};
 use crate::error::BackupError;
 use crate::owner::Owner;
 use crate::store::Store;
 use serde_json::{Value, json};
 use sqlrep_ltx::Txid;
 
-const NOTE: &str = "sqlrep-databases";
+pub(super) const NOTE: &str = "sqlrep-databases";
 
 /// What a restore expects of the manifest.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requirement {
     /// The transaction that the manifest must reach, or 0 if none has been stored yet.
     pub txid: Txid,
@@ -24,9 +23,9 @@ pub struct Requirement {
     pub cluster: u64,
     /// A log entry of that cluster after which the transaction has no changes.
     pub index: u64,
-    /// The previous owner, from before an unrelated cluster stores its default database until it
-    /// has stored its manifest. It is unknown if the destination was empty.
-    pub replaced: Option<Owner>,
+    /// The owners whose default databases go with each other's manifests. Until the first manifest,
+    /// it is the owner whose default database needs none.
+    pub owners: Vec<Owner>,
 }
 
 impl Requirement {
@@ -37,40 +36,87 @@ impl Requirement {
     /// Fails if a request to the destination fails.
     pub async fn read(root: &dyn Store) -> Result<Option<Self>, BackupError> {
         // A damaged file still shows that there must be a manifest.
-        let any = Self {
-            txid: Txid(1),
-            ..Self::default()
-        };
+        let any = || Self::reaching(Txid(1));
         let text = root.note(NOTE).await?;
-        Ok(text.map(|text| Self::decode(&text).unwrap_or(any)))
+        Ok(text.map(|text| Self::decode(&text).unwrap_or_else(any)))
+    }
+
+    fn reaching(txid: Txid) -> Self {
+        Self {
+            txid,
+            ..Self::default()
+        }
     }
 
     fn decode(text: &[u8]) -> Option<Self> {
         let note: Value = serde_json::from_slice(text).ok()?;
+        let owners = note["owners"].as_array()?.iter();
         Some(Self {
             txid: Txid(note["txid"].as_i64()?.try_into().ok()?),
             cluster: u64::from_str_radix(note["cluster"].as_str()?, 16).ok()?,
             index: note["index"].as_u64()?,
-            replaced: note["replaced"].as_str().and_then(|it| it.parse().ok()),
+            owners: owners.filter_map(|it| it.as_str()?.parse().ok()).collect(),
         })
     }
 
-    fn encode(self) -> String {
+    fn encode(&self) -> String {
         let note = json!({
             "cluster": format!("{:016x}", self.cluster),
             "index": self.index,
-            "replaced": self.replaced.map(|owner| owner.to_string()),
+            "owners": Vec::from_iter(self.owners.iter().map(Owner::to_string)),
             "txid": self.txid.0,
         });
         note.to_string()
     }
 
-    /// Replaces the file at the destination `root`.
+    /// Returns whether the default database of `owner` goes with the manifest of `writer`.
+    pub(super) fn pairs(&self, owner: Owner, writer: Owner) -> bool {
+        owner == writer || [owner, writer].iter().all(|it| self.owners.contains(it))
+    }
+
+    /// Records that the next default database at `root` needs a manifest, unlike that of `owner`.
     ///
     /// # Errors
     ///
     /// Fails if a request to the destination fails.
-    pub async fn write(self, root: &dyn Store) -> Result<(), BackupError> {
+    pub async fn announce(root: &dyn Store, owner: Option<Owner>) -> Result<(), BackupError> {
+        if Self::read(root).await?.is_some() {
+            return Ok(());
+        }
+        let required = Self {
+            owners: Vec::from_iter(owner),
+            ..Self::default()
+        };
+        required.write(root).await
+    }
+
+    /// Records that `successor` continues the databases of `owner`, so that the backup stays
+    /// restorable between its first default database and its first manifest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request to the destination fails.
+    pub async fn inherit(
+        root: &dyn Store,
+        owner: Owner,
+        successor: Owner,
+    ) -> Result<(), BackupError> {
+        let Some((txid, stamp)) = manifest_stamp(root).await? else {
+            return Ok(());
+        };
+        let mut required = Self::read(root)
+            .await?
+            .unwrap_or_else(|| Self::reaching(txid));
+        let writer = Owner::Cluster(stamp.cluster);
+        if required.pairs(owner, writer) {
+            required.owners = vec![writer, owner, successor];
+            required.owners.dedup();
+            required.write(root).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write(&self, root: &dyn Store) -> Result<(), BackupError> {
         root.set_note(NOTE, Some(self.encode().into())).await
     }
 }
@@ -79,7 +125,7 @@ impl Requirement {
 pub(super) fn unmet(root: &dyn Store, fault: &str, result: &str) -> BackupError {
     BackupError::Unknown {
         what: format!(
-            "{}: {MANIFEST_PATH} {fault}; start the cluster that wrote the backup to repair it, \
+            "{}: {MANIFEST_PATH} {fault}; let the cluster that wrote the backup repair it, \
              restore each database from its path below dbs/, or delete the file {NOTE} to restore \
              {result}",
             root.name()
@@ -94,14 +140,14 @@ mod tests {
     /// Checks the example in `docs/formats.md`, "The manifest of a backup".
     #[test]
     fn the_file_has_the_documented_keys() {
-        let text = r#"{"cluster":"00000000000000ab","index":42,"replaced":null,"txid":7}"#;
+        let text = r#"{"cluster":"00000000000000ab","index":42,"owners":[],"txid":7}"#;
         let mut required = Requirement::decode(text.as_bytes()).unwrap();
         assert_eq!(
             (required.txid.0, required.cluster, required.index),
             (7, 0xab, 42)
         );
         assert_eq!(required.encode(), text);
-        required.replaced = Some(Owner::Cluster(u64::MAX));
+        required.owners = vec![Owner::Cluster(u64::MAX), Owner::External];
         assert_eq!(
             Requirement::decode(required.encode().as_bytes()),
             Some(required)

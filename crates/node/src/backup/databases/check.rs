@@ -24,11 +24,14 @@ impl BackupManager {
     /// Checks the manifest and as many databases as `deadline` allows, beginning with the one that
     /// was uploaded last. A backup that can't be checked doesn't count as damaged.
     pub(in crate::backup) async fn check_databases(&self, deadline: Instant) -> Option<Damaged> {
-        if self.is_empty() || !self.settings.get().databases {
+        if self.is_empty() {
             return None;
         }
         let root = &*self.backup.store;
         let read = async {
+            if !self.needs_manifest().await? {
+                return Ok(None);
+            }
             let owner = Provenance::read(&self.backup.store).await?.owner;
             read_cluster_manifest(root, owner, self.env.clock.clone()).await
         };
@@ -44,7 +47,7 @@ impl BackupManager {
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
-        tracing::warn!(%error, "failed to check the backups of the further databases");
+        tracing::warn!(%error, "failed to check the backups of any further databases");
         None
     }
 

@@ -82,35 +82,32 @@ impl BackupManager {
             || Requirement::read(root).await?.is_some())
     }
 
-    /// Keeps this cluster's first snapshot from being restored without its further databases, or
-    /// with those of an unrelated owner.
+    /// Records which manifest goes with this cluster's first snapshot, before that is stored.
     pub(super) async fn announce_databases(
         &self,
         authority: &Authority,
         chain: &BackupChain,
     ) -> Result<(), BackupError> {
-        let replaces = chain.index().is_none() && matches!(authority, Authority::Takeover(_));
-        if !replaces && chain.newest() > Txid(0) {
-            return Ok(());
-        }
-        let catalog = self.member.catalog().borrow().clone();
-        let has_data = catalog
-            .live()
-            .any(|row| self.tenants.state(row.binding.id.0).pages.0 > 0);
-        if !replaces && !has_data {
-            return Ok(());
-        }
         let root = &*self.backup.store;
-        let found = Requirement::read(root).await?;
-        // After an unfinished takeover, the manifest is still that of the owner before it.
-        if found.map_or(has_data, |found| found.replaced.is_none()) {
-            let required = Requirement {
-                replaced: Some(authority.predecessor().unwrap_or(Owner::Unknown)),
-                ..found.unwrap_or_default()
-            };
-            required.write(root).await?;
+        match authority {
+            _ if chain.index().is_some() => Ok(()),
+            Authority::Owner if chain.newest() > Txid(0) => Ok(()),
+            Authority::Survivor(owner) | Authority::Restore(owner, _) => {
+                let successor = Owner::Cluster(self.member.cluster().0);
+                Box::pin(Requirement::inherit(root, *owner, successor)).await
+            }
+            _ if self.has_further_data() => {
+                Requirement::announce(root, authority.predecessor()).await
+            }
+            _ => Ok(()),
         }
-        Ok(())
+    }
+
+    fn has_further_data(&self) -> bool {
+        let catalog = self.member.catalog().borrow().clone();
+        catalog
+            .live()
+            .any(|row| self.tenants.state(row.binding.id.0).pages.0 > 0)
     }
 
     async fn wait_for_databases(&self) -> Result<(), BackupError> {

@@ -2,8 +2,8 @@
 
 use crate::backup::manager::BackupManager;
 use crate::settings::{DATABASES, DEFAULT_ALIASES};
-use sqlrep_backup::BackupError;
 use sqlrep_backup::databases::{Listed, Manifest, ManifestWriter, Upload};
+use sqlrep_backup::{BackupError, Owner};
 use sqlrep_core::{Catalog, ClusterId, DatabaseId, DatabaseRow};
 use std::sync::Arc;
 
@@ -35,7 +35,10 @@ impl Rows {
         let catalog = manager.member.catalog().borrow().clone();
         // A restored cluster continues the rows of its predecessor.
         let is_known = |id: &u64| catalog.get(DatabaseId(*id)).is_some();
-        let is_related = writer.required().replaced.is_none()
+        let is_related = writer
+            .required()
+            .owners
+            .contains(&Owner::Cluster(cluster.0))
             && writer.manifest().databases.keys().any(is_known);
         if writer.has_lost_files() || !(is_own || is_related) {
             writer.set_setting(Manifest::PARTIAL, true.to_string());

@@ -5,8 +5,8 @@ use super::start;
 use crate::simulated::memory_store::{MemoryStore, default_backup};
 use crate::simulated::mode::select;
 use crate::simulated::world::{LIMIT, World, simulated, write};
-use sqlrep_backup::databases::read_cluster_manifest;
-use sqlrep_backup::{Grant, Owner, Provenance, Store};
+use sqlrep_backup::databases::{manifest_stamp, read_cluster_manifest};
+use sqlrep_backup::{Grant, Owner, Provenance, RestoreFile, Store};
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
 use std::sync::Arc;
@@ -79,13 +79,64 @@ fn a_restore_fails_between_the_new_default_database_and_its_manifest() {
 }
 
 #[test]
+fn a_copy_with_parts_from_before_and_after_a_takeover_is_rejected() {
+    select(Mode::Page);
+    for older in ["", "dbs/catalog"] {
+        simulated(async || {
+            let store = backup_with(Some("a")).await;
+            let before = store.contents().files.clone();
+            let (node, _world) = successor(&store, 4, Some("b")).await;
+            store.contents().failing = None;
+            back_up(&node).await;
+            drop(node);
+            (store.contents().files).retain(|key, _| key.0 != older || before.contains_key(key));
+            store.contents().notes.clear();
+            let error = restored_names(&store).await.unwrap_err();
+            assert!(error.contains("another owner"), "{error}");
+        });
+    }
+}
+
+#[test]
+fn the_default_database_of_a_restored_cluster_goes_with_the_previous_manifest() {
+    select(Mode::Page);
+    simulated(async || {
+        let store = backup_with(Some("a")).await;
+        let root = store.below("").unwrap();
+        for seed in [4, 5] {
+            store.contents().failing = Some(String::new());
+            let mut world = World::with_size(seed, 1);
+            world.backup = Some(default_backup(store.clone()));
+            let node = start_with(&mut world, Some("a")).await;
+            let (cluster, found) = (
+                node.status().cluster.0,
+                Provenance::read(&root).await.unwrap(),
+            );
+            let record = found.restore_of(found.stamp.unwrap().0);
+            let record = record.with_manifest(manifest_stamp(&*root).await.unwrap());
+            RestoreFile::new(root.clone(), cluster)
+                .write(&record)
+                .await
+                .unwrap();
+            for failing in ["", "dbs"] {
+                store.contents().failing = Some(failing.to_owned());
+                sleep(LIMIT).await;
+                assert_eq!(restored_names(&store).await.unwrap(), ["a"]);
+            }
+            assert_eq!(owner(&store).await, Some(Owner::Cluster(cluster)));
+        }
+    });
+}
+
+#[test]
 fn the_database_of_another_program_is_not_restored_with_those_of_a_cluster() {
     select(Mode::Page);
     simulated(async || {
         let store = backup_with(Some("a")).await;
         let read = read_cluster_manifest(&*store, Some(Owner::External), Env::real().clock).await;
         let error = read.unwrap_err().to_string();
-        assert!(error.contains("previous owner"), "{error}");
+        assert!(error.contains("another owner"), "{error}");
+        assert_eq!(sums(&store).await, named([("a", 0)]));
     });
 }
 
@@ -93,16 +144,14 @@ fn the_database_of_another_program_is_not_restored_with_those_of_a_cluster() {
 fn a_takeover_during_the_shutdown_is_announced_too() {
     select(Mode::Page);
     simulated(async || {
-        let store = backup_with(Some("a")).await;
+        let store = backup_with(None).await;
         let (mut node, mut world) = successor(&store, 4, Some("b")).await;
-        let note = store.contents().notes["/sqlrep-databases"].clone();
         node.retire().await;
-        (store.contents().notes).insert("/sqlrep-databases".to_owned(), note);
+        store.contents().notes.remove("/sqlrep-databases");
         store.contents().failing = Some("dbs".to_owned());
         node.finish_backup().await.unwrap_err();
-        assert_eq!(sums(&store).await, named([("a", 0)]));
         let error = restored_names(&store).await.unwrap_err();
-        assert!(error.contains("previous owner"), "{error}");
+        assert!(error.contains("dbs/catalog is missing"), "{error}");
         Box::pin(node.stop()).await;
         store.contents().failing = None;
         back_up(&world.ready().await[0]).await;
@@ -120,5 +169,21 @@ fn a_successor_with_one_database_replaces_a_lost_manifest() {
         store.contents().failing = None;
         sleep(LIMIT).await;
         assert_eq!(sums(&store).await, []);
+    });
+}
+
+#[test]
+fn a_successor_with_one_database_stores_its_manifest_before_it_exits() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        Box::pin(start(&mut world, &["default"]).await.remove(0).stop()).await;
+        let (mut node, _world) = successor(&store, 4, None).await;
+        store.contents().failing = Some("dbs".to_owned());
+        back_up(&node).await;
+        node.retire().await;
+        store.contents().failing = None;
+        node.finish_backup().await.unwrap();
+        assert_eq!(restored_names(&store).await, Ok(Vec::new()));
     });
 }
