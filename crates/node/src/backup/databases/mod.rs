@@ -90,17 +90,18 @@ impl BackupManager {
     ) -> Result<(), BackupError> {
         let root = &*self.backup.store;
         match authority {
-            _ if chain.index().is_some() => Ok(()),
-            Authority::Owner if chain.newest() > Txid(0) => Ok(()),
+            _ if chain.index().is_some() => return Ok(()),
+            Authority::Owner if chain.newest() > Txid(0) => return Ok(()),
             Authority::Survivor(owner) | Authority::Restore(owner, _) => {
                 let successor = Owner::Cluster(self.member.cluster().0);
-                Box::pin(Requirement::inherit(root, *owner, successor)).await
+                Box::pin(Requirement::inherit(root, *owner, successor)).await?;
             }
-            _ if self.has_further_data() => {
-                Requirement::announce(root, authority.predecessor()).await
-            }
-            _ => Ok(()),
+            Authority::Owner | Authority::Takeover(_) => {}
         }
+        if self.has_further_data() {
+            Requirement::announce(root, authority.predecessor()).await?;
+        }
+        Ok(())
     }
 
     fn has_further_data(&self) -> bool {

@@ -53,6 +53,39 @@ async fn successor(store: &Arc<MemoryStore>, seed: u64, name: Option<&str>) -> (
     (node, world)
 }
 
+/// Returns a cluster with the database `a` that counts as restored, but whose uploads still fail.
+async fn restored(store: &Arc<MemoryStore>, seed: u64) -> (Node, World) {
+    store.contents().failing = Some(String::new());
+    let mut world = World::with_size(seed, 1);
+    world.backup = Some(default_backup(store.clone()));
+    let node = start_with(&mut world, Some("a")).await;
+    let root = store.below("").unwrap();
+    let found = Provenance::read(&root).await.unwrap();
+    let record = found.restore_of(found.stamp.unwrap().0);
+    let record = record.with_manifest(manifest_stamp(&*root).await.unwrap());
+    let file = RestoreFile::new(root, node.status().cluster.0);
+    file.write(&record).await.unwrap();
+    (node, world)
+}
+
+#[test]
+fn a_cluster_that_was_restored_from_one_database_announces_its_further_ones() {
+    select(Mode::Page);
+    simulated(async || {
+        let store = backup_with(None).await;
+        let _cluster = restored(&store, 4).await;
+        sleep(LIMIT).await;
+        assert_eq!(restored_names(&store).await, Ok(Vec::new()));
+        store.contents().failing = Some("dbs".to_owned());
+        sleep(LIMIT).await;
+        let error = restored_names(&store).await.unwrap_err();
+        assert!(error.contains("dbs/catalog is missing"), "{error}");
+        store.contents().failing = None;
+        sleep(LIMIT).await;
+        assert_eq!(restored_names(&store).await.unwrap(), ["a"]);
+    });
+}
+
 #[test]
 fn a_restore_fails_between_the_new_default_database_and_its_manifest() {
     select(Mode::Page);
@@ -102,22 +135,9 @@ fn the_default_database_of_a_restored_cluster_goes_with_the_previous_manifest() 
     select(Mode::Page);
     simulated(async || {
         let store = backup_with(Some("a")).await;
-        let root = store.below("").unwrap();
         for seed in [4, 5] {
-            store.contents().failing = Some(String::new());
-            let mut world = World::with_size(seed, 1);
-            world.backup = Some(default_backup(store.clone()));
-            let node = start_with(&mut world, Some("a")).await;
-            let (cluster, found) = (
-                node.status().cluster.0,
-                Provenance::read(&root).await.unwrap(),
-            );
-            let record = found.restore_of(found.stamp.unwrap().0);
-            let record = record.with_manifest(manifest_stamp(&*root).await.unwrap());
-            RestoreFile::new(root.clone(), cluster)
-                .write(&record)
-                .await
-                .unwrap();
+            let (node, _world) = restored(&store, seed).await;
+            let cluster = node.status().cluster.0;
             for failing in ["", "dbs"] {
                 store.contents().failing = Some(failing.to_owned());
                 sleep(LIMIT).await;
