@@ -87,6 +87,13 @@ async fn search(
 }
 
 impl Plan {
+    /// Returns whether a backup has no readable file from before `unix_ms`.
+    #[doc(hidden)]
+    pub async fn has_nothing_before(store: &dyn Store, unix_ms: i64) -> Result<bool, BackupError> {
+        let files = list_files(store).await?;
+        Ok(files_before(store, &files, unix_ms).await?.is_empty())
+    }
+
     /// Returns the time of the state that this plan restores, in milliseconds since 1970.
     #[doc(hidden)]
     pub async fn unix_ms(&self, store: &dyn Store) -> Result<i64, BackupError> {

@@ -113,6 +113,7 @@ impl Rewind<'_> {
         };
         // The files come first, because a manifest that was rebuilt doesn't reach as far back.
         if let Err(BackupError::Unknown { .. } | BackupError::Empty { .. }) = planned
+            && Plan::has_nothing_before(&**store, before_ms).await?
             && let Some(then) = self.listed(root, Some(before_ms)).await?
             && then.upload.is_none()
             && then.bytes_max != RESERVED

@@ -334,17 +334,26 @@ fn a_periodic_snapshot_of_the_manifest_does_not_hide_a_loss() {
     select(Mode::Page);
     simulated(async || {
         let (mut world, store, kept) = stopped_after_first_write().await;
-        let lost = newest(&store, MANIFEST).await;
         let node = world.ready().await.remove(0);
+        let time = time_after_backup(&node, &store).await;
         insert(&node, "a", 1).await;
         back_up(&node).await;
         drop(node);
         let writer = ManifestWriter::open(&*store, Env::real().clock).await;
         delete_after(&store, MANIFEST, kept);
         writer.unwrap().snapshot().await.unwrap();
-        let planned = Plan::find(&store.below(MANIFEST).unwrap(), Goal::Until(lost)).await;
-        assert!(planned.as_ref().is_err_and(is_gap), "{planned:?}");
+        let found = find_database(&*store, "a", Some(time), Env::real().clock).await;
+        assert!(found.as_ref().is_err_and(is_gap), "{found:?}");
     });
+}
+
+fn dry_run(before_ms: i64) -> RewindOptions {
+    RewindOptions {
+        target: RewindTarget::Before(before_ms),
+        dry_run: true,
+        force: false,
+        wait_max: LIMIT,
+    }
 }
 
 #[test]
@@ -357,15 +366,34 @@ fn a_rewind_does_not_select_the_state_before_lost_files() {
         let path = path_of(&node, "a").await;
         let kept = newest(&store, &path).await;
         insert(&node, "a", 1).await;
-        let options = RewindOptions {
-            target: RewindTarget::Before(time_after_backup(&node, &store).await),
-            dry_run: true,
-            force: false,
-            wait_max: LIMIT,
-        };
+        let options = dry_run(time_after_backup(&node, &store).await);
         delete_after(&store, &path, kept);
         let error = open(&node, "a").await.rewind(options).await.unwrap_err();
         assert!(error.to_string().contains("are missing"), "{error}");
+    });
+}
+
+#[test]
+fn a_rewind_does_not_mistake_an_error_for_the_empty_state() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let node = start(&mut world, &[]).await.remove(0);
+        catalog(&node).create("a").await.unwrap();
+        let empty = time_after_backup(&node, &store).await;
+        store.contents().failing = Some(MANIFEST.to_owned());
+        write(&node, "a", "CREATE TABLE t (x)").await;
+        sleep(LIMIT).await;
+        let written = store.contents().files.values().map(|it| it.0 + 1).max();
+        store.contents().failing = None;
+        insert(&node, "a", 1).await;
+        back_up(&node).await;
+        let note = format!("{}/sqlrep-lost", path_of(&node, "a").await);
+        store.contents().notes.insert(note, Some("?".into()));
+        let rewind = async |time| open(&node, "a").await.rewind(dry_run(time)).await;
+        assert_eq!(rewind(empty).await.unwrap().txid, 0);
+        let error = rewind(written.unwrap()).await.unwrap_err();
+        assert!(error.to_string().contains("sqlrep-lost"), "{error}");
     });
 }
 
