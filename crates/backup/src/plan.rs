@@ -229,6 +229,12 @@ async fn check_continued(
     if !is_snapshot(first.id) {
         return Err(missing(store, last, first.id.min));
     }
+    // A file of changes shows that there was a state just before it, even if a snapshot covers it.
+    let changes = later.filter(|file| !is_snapshot(file.id));
+    let resumed = changes.map(|file| file.id.min).min();
+    if let Some(next) = resumed.filter(|next| last > Txid(0) && *next <= first.id.max) {
+        return Err(missing(store, last, next));
+    }
     // A cluster's transactions are log indexes, so its snapshots may skip numbers.
     let is_cluster = Stamp::of(&listed_header(store, first).await?).is_some();
     if is_cluster || first.id.max == last.next() {

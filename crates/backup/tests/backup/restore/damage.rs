@@ -255,6 +255,32 @@ fn litestream_0_3_backup_is_not_reported_as_empty() {
 }
 
 #[test]
+fn a_snapshot_of_a_cluster_does_not_hide_the_gap_before_another_file() {
+    run(async {
+        // The snapshot is within the file after the gap, at its end, or after it.
+        for snapshot in [5, 6, 7] {
+            let mut backup = backup_of(3).await;
+            let pages = || source(4, &backup.database);
+            let (cluster, checksum, time) = (7, 0, 6 * MINUTE_MS);
+            let stamp = |index| Stamp {
+                cluster,
+                index,
+                checksum,
+            };
+            let put = (backup.writer).put_to(Txid(6), pages(), time, stamp(6).origin());
+            put.await.unwrap();
+            fs::remove_file(backup.path(id(0, 3, 3))).unwrap();
+            let origin = stamp(snapshot).origin();
+            let put = (backup.writer).put_whole(Txid(snapshot), pages(), time, origin);
+            put.await.unwrap();
+            let planned = Plan::find(&backup.store, just_after(3)).await;
+            let is_gap = matches!(planned, Err(BackupError::Missing { to: Txid(3), .. }));
+            assert!(is_gap, "{snapshot}: {planned:?}");
+        }
+    });
+}
+
+#[test]
 fn a_log_index_is_found_before_and_after_the_numbering_changes() {
     run(async {
         let mut backup = backup_of(1).await;
