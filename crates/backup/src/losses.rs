@@ -35,10 +35,11 @@ pub(crate) async fn read(store: &dyn Store) -> Result<BTreeSet<u64>, BackupError
 ///
 /// Fails if a request to the destination fails.
 pub async fn record_if_lost(store: &dyn Store, stored: Txid) -> Result<(), BackupError> {
-    if stored > Txid(0)
-        && let Some(kept) = newest(store).await?.filter(|file| file.max < stored)
-    {
-        record(store, kept.max, stored).await?;
+    if stored > Txid(0) {
+        let kept = newest(store).await?.map_or(Txid(0), |file| file.max);
+        if kept < stored {
+            record(store, kept, stored).await?;
+        }
     }
     Ok(())
 }
@@ -55,8 +56,8 @@ pub async fn delete_damaged(store: &dyn Store, file: FileId) -> Result<(), Backu
         _ => other.min > file.max,
     };
     let others = others.filter(|other| *other != file && !is_later(other));
-    let kept = others.map(|other| other.max).max();
-    if let Some(kept) = kept.filter(|kept| *kept < file.max) {
+    let kept = others.map(|other| other.max).max().unwrap_or_default();
+    if kept < file.max {
         record(store, kept, file.max).await?;
     }
     store.delete(file).await
@@ -69,10 +70,6 @@ pub async fn delete_damaged(store: &dyn Store, file: FileId) -> Result<(), Backu
 ///
 /// Fails if a request to the destination fails.
 pub async fn record(store: &dyn Store, kept: Txid, last: Txid) -> Result<(), BackupError> {
-    if kept == Txid(0) {
-        // There is no earlier state that a restore could select.
-        return Ok(());
-    }
     let mut losses = match read(store).await {
         // The repair must continue, and the damaged note already makes such restores fail.
         Err(BackupError::Unknown { .. }) => return Ok(()),

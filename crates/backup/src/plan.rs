@@ -187,7 +187,7 @@ fn unknown(store: &dyn Store, what: String) -> BackupError {
 }
 
 /// Returns the error for a gap between the transactions `last` and `next`.
-fn missing(store: &dyn Store, last: Txid, next: Txid) -> BackupError {
+pub(crate) fn missing(store: &dyn Store, last: Txid, next: Txid) -> BackupError {
     BackupError::Missing {
         place: store.name(),
         from: last.next(),

@@ -23,6 +23,25 @@ impl Manifest {
     /// The setting with the last entry that the names and limits reflect. No restore uses it.
     pub const CATALOG_INDEX: &str = "catalog_index";
 
+    /// The setting with the last transaction that a restore must not lack.
+    pub(super) const REVISION: &str = "revision";
+
+    pub(super) fn revision(&self) -> Option<Txid> {
+        self.settings.get(Self::REVISION)?.parse().ok().map(Txid)
+    }
+
+    /// Returns the highest requirement that this manifest meets as the transaction `txid`. That
+    /// number isn't enough, because a writer reuses the numbers of lost files that it didn't need.
+    pub(super) fn meets_up_to(&self, txid: Txid) -> Txid {
+        self.revision().map_or(txid, |revision| revision.min(txid))
+    }
+
+    /// Returns `false` if `row` may look empty only because this manifest is partial.
+    #[must_use]
+    pub fn is_filled_in(&self, row: &Listed) -> bool {
+        row.upload.is_some() || !self.is_partial()
+    }
+
     /// Returns whether the cluster had databases that this manifest doesn't list yet.
     #[must_use]
     pub fn is_partial(&self) -> bool {

@@ -11,12 +11,18 @@ use rusqlite::{Connection, MAIN_DB, Row, params};
 use sqlrep_env::Clock;
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const PAGE_BYTES: u32 = 4096;
 
 /// The format version, which is the file's `user_version`.
 const VERSION: i64 = 1;
+
+/// The place of the file's checksum, which SQLite knows as `application_id`. Every transaction
+/// stores the first page, so the checksum reveals pages from two histories with the same numbers.
+const CHECKSUM: Range<usize> = 68..72;
 
 const SCHEMA: &str = "\
 CREATE TABLE databases (id TEXT PRIMARY KEY, name TEXT NOT NULL, bytes_max INTEGER NOT NULL, \
@@ -38,7 +44,16 @@ pub(super) async fn download(
     };
     read_back(store.clone(), plan, clock, visit).await?;
     let pages = std::mem::take(&mut *pages.lock().unwrap_or_else(PoisonError::into_inner));
-    Ok(pages.into_values().flatten().collect())
+    let image: Vec<u8> = pages.into_values().flatten().collect();
+    if image[CHECKSUM] != [0; 4] && image[CHECKSUM] != checksum(&image) {
+        return Err(invalid(&**store, "its files don't belong together").into());
+    }
+    Ok(image)
+}
+
+fn checksum(image: &[u8]) -> [u8; 4] {
+    let [.., a, b, c, d] = xxh3_64(&image[CHECKSUM.end..]).to_be_bytes();
+    [a, b, c, d]
 }
 
 pub(super) fn invalid(store: &dyn Store, why: impl std::fmt::Display) -> BackupError {
@@ -106,7 +121,10 @@ impl ManifestFile {
             };
         }
         transaction.commit()?;
-        Ok(self.0.serialize(MAIN_DB)?.to_vec())
+        let mut image = self.0.serialize(MAIN_DB)?.to_vec();
+        let checksum = checksum(&image);
+        image[CHECKSUM].copy_from_slice(&checksum);
+        Ok(image)
     }
 }
 
@@ -182,6 +200,7 @@ mod tests {
                       '0000000000000012', 512, 4, 5)";
         file.0.execute(insert, []).unwrap();
         let image = file.update(&Manifest::default(), [].into_iter()).unwrap();
+        assert_eq!(image[68..72], xxh3_64(&image[72..]).to_be_bytes()[4..]);
         let store = DirectoryStore::new("unused".into());
         let (_, manifest) = ManifestFile::open(&store, &image).unwrap();
         let expected = Listed {

@@ -1,17 +1,18 @@
 //! Keeps the stored manifest up to date.
 //!
 //! Unlike a database's pages, the manifest's pages don't follow from the log. Its transactions are
-//! therefore numbered one by one, so that the second of two leaders that write fails.
+//! therefore numbered one by one, so that the second of two leaders that write fails. Numbers
+//! are skipped only where files may be lost, and every writer skips the same ones.
 
 use super::manifest::{Listed, Manifest};
 use super::manifest_file::{ManifestFile, PAGE_BYTES, download, invalid};
 use super::{MANIFEST_PATH, Requirement, below, resume};
 use crate::error::BackupError;
-use crate::losses;
 use crate::plan::{Goal, Plan};
 use crate::stamp::Stamp;
 use crate::store::Store;
 use crate::writer::{Origin, PageSource, Writer};
+use futures_util::TryFutureExt;
 use sqlrep_env::Clock;
 use sqlrep_ltx::{PageSize, Txid};
 use std::collections::BTreeSet;
@@ -21,6 +22,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Any number of lost files may have followed the required one. If they reappear, the snapshot that
 /// has replaced them must still be the newest file.
 const SKIPPED_AFTER_LOSS: u64 = 1 << 32;
+
+/// Returns the transaction with which a new manifest continues. If the destination was emptied, it
+/// is above the numbers of the previous manifest, whose files may be copied back.
+fn first_revision(unix_ms: u64) -> Txid {
+    Txid(unix_ms.clamp(1, 1 << 42) << 20)
+}
 
 /// The manifest, with the changes that haven't been stored yet.
 pub struct ManifestWriter {
@@ -32,9 +39,11 @@ pub struct ManifestWriter {
     /// The newest stored file, or `None` if there is no usable one.
     stored: Option<Arc<[u8]>>,
     required: Requirement,
-    /// Whether a restore from the required transaction would lack a name, a limit, a setting or a
+    /// It is chosen before the files are listed, so that a paused leader can't overtake the next.
+    first_revision: Txid,
+    /// Whether a restore from the stored transaction would lack a name, a limit, a setting or a
     /// database's first data.
-    must_require: bool,
+    is_revised: bool,
     changed: BTreeSet<u64>,
     digest: u64,
     /// The times of outstanding maintenance, with the IDs of the databases.
@@ -49,9 +58,9 @@ impl ManifestWriter {
     /// Fails if a request to the destination fails, or if a newer release wrote the manifest.
     pub async fn open(root: &dyn Store, clock: Arc<dyn Clock>) -> Result<Self, BackupError> {
         let store = below(root, MANIFEST_PATH)?;
+        let first_revision = first_revision(clock.wall().0);
         let required = Requirement::read(root).await?.unwrap_or_default();
         let writer = resume(store.clone()).await?;
-        let is_lost = writer.newest() < required.txid;
         let (mut stored, mut damage) = (None, writer.damage().map(ToString::to_string));
         if damage.is_none() && writer.last().is_some() {
             let plan = Plan::find(&store, Goal::Txid(writer.newest())).await?;
@@ -61,10 +70,6 @@ impl ManifestWriter {
                 Err(why) => return Err(why.error),
             }
         }
-        let loss = || is_lost.then(|| "its newest files are missing".to_owned());
-        if let Some(error) = damage.or_else(loss) {
-            tracing::error!(%error, "the backup's list of databases is damaged; storing a new one");
-        }
         let (file, manifest) = match &stored {
             Some(image) => ManifestFile::open(&*store, image)?,
             None => {
@@ -73,21 +78,26 @@ impl ManifestWriter {
             }
         };
         let rows = || manifest.databases.values();
-        Ok(Self {
+        let opened = Self {
             digest: rows().fold(0, |all, row| all ^ row.digest()),
             due: rows()
                 .filter_map(|row| Some((row.due_ms?, row.id)))
                 .collect(),
             file: Mutex::new(file),
             changed: BTreeSet::new(),
-            // The previous writer may have failed between the two uploads.
-            must_require: required.txid != writer.newest() || !required.owners.is_empty(),
+            is_revised: manifest.revision().is_none(),
+            first_revision,
             required,
             store,
             writer,
             manifest,
             stored,
-        })
+        };
+        let loss = (opened.has_lost_files()).then_some("its newest files are missing");
+        if let Some(error) = damage.as_deref().or(loss) {
+            tracing::error!(%error, "the backup's list of databases is damaged; storing a new one");
+        }
+        Ok(opened)
     }
 
     /// Returns the manifest's own backup.
@@ -114,10 +124,10 @@ impl ManifestWriter {
         &self.required
     }
 
-    /// Returns whether the stored manifest ends before the required transaction.
+    /// Returns whether the stored manifest lacks the required transaction.
     #[must_use]
     pub fn has_lost_files(&self) -> bool {
-        self.newest() < self.required.txid
+        self.manifest.meets_up_to(self.newest()) < self.required.txid
     }
 
     /// Returns the stamp of the stored manifest, or `None` if there is no usable one.
@@ -152,7 +162,7 @@ impl ManifestWriter {
             .settings
             .insert(name.to_owned(), value.clone());
         let has_changed = old != Some(value);
-        self.must_require |= has_changed && name != Manifest::CATALOG_INDEX;
+        self.is_revised |= has_changed && name != Manifest::CATALOG_INDEX;
         has_changed
     }
 
@@ -162,7 +172,7 @@ impl ManifestWriter {
         if old == new {
             return false;
         }
-        self.must_require |= old.map(Listed::description) != new.map(Listed::description);
+        self.is_revised |= old.map(Listed::description) != new.map(Listed::description);
         if let Some(old) = self.manifest.databases.remove(&id) {
             self.digest ^= old.digest();
             old.due_ms.map(|time| self.due.remove(&(time, id)));
@@ -186,6 +196,20 @@ impl ManifestWriter {
         (cluster, index): (u64, u64),
         unix_ms: i64,
     ) -> Result<(), BackupError> {
+        let txid = if self.has_lost_files() {
+            self.stored = None;
+            Txid(self.required.txid.0 + SKIPPED_AFTER_LOSS).max(self.newest().next())
+        } else {
+            self.skip_to_revision().await?;
+            self.newest().next()
+        };
+        if std::mem::take(&mut self.is_revised) || self.stored.is_none() {
+            let revision = match self.newest() {
+                Txid(0) => txid.max(self.first_revision),
+                _ => txid,
+            };
+            (self.manifest.settings).insert(Manifest::REVISION.to_owned(), revision.0.to_string());
+        }
         let file = self.file.get_mut().unwrap_or_else(PoisonError::into_inner);
         let image = file.update(
             &self.manifest,
@@ -197,17 +221,22 @@ impl ManifestWriter {
             index,
             checksum: self.digest,
         };
-        let (mut txid, origin) = (self.newest().next(), stamp.origin());
-        if self.has_lost_files() {
-            losses::record(&*self.store, self.newest(), self.required.txid).await?;
-            (txid, self.stored) = (Txid(self.required.txid.0 + SKIPPED_AFTER_LOSS), None);
-        }
+        let origin = stamp.origin();
         let pages = Pages::changed(self.stored.clone(), image.clone());
         match self.stored {
             Some(_) => self.writer.put_to(txid, pages, unix_ms, origin).await?,
             None => self.writer.put_whole(txid, pages, unix_ms, origin).await?,
         }
         self.stored = Some(image);
+        Ok(())
+    }
+
+    /// Repeats the first transaction under the number that it names. Two leaders would choose
+    /// different numbers, so the choice is left to the one that has stored that transaction.
+    async fn skip_to_revision(&mut self) -> Result<(), BackupError> {
+        if let Some(revision) = self.manifest.revision().filter(|it| *it > self.newest()) {
+            self.writer = self.snapshot_as(revision).await?;
+        }
         Ok(())
     }
 
@@ -222,32 +251,34 @@ impl ManifestWriter {
         root: &dyn Store,
         (cluster, index): (u64, u64),
     ) -> Result<(), BackupError> {
-        if self.must_require {
+        self.skip_to_revision().await?;
+        let txid = self.manifest.meets_up_to(self.newest());
+        if txid > self.required.txid || !self.required.owners.is_empty() {
             self.required = Requirement {
-                txid: self.newest(),
+                txid,
                 cluster,
                 index,
                 owners: Vec::new(),
             };
             self.required.write(root).await?;
-            self.must_require = false;
         }
         Ok(())
     }
 
     /// Returns a job that uploads a snapshot of the stored manifest.
     pub fn snapshot(&self) -> impl Future<Output = Result<(), BackupError>> + use<> {
+        self.snapshot_as(self.newest()).map_ok(drop)
+    }
+
+    fn snapshot_as(&self, txid: Txid) -> impl Future<Output = Result<Writer, BackupError>> + use<> {
         let (mut writer, image) = (self.writer.clone(), self.stored.clone());
         let origin = self.stamp().map_or_else(Origin::default, Stamp::origin);
         async move {
-            let (Some(image), Some(last)) = (image, writer.last().copied()) else {
-                return Ok(());
-            };
-            losses::record_if_lost(writer.destination(), last.max).await?;
-            let pages = Pages::changed(None, image);
-            writer
-                .put_whole(last.max, pages, last.unix_ms, origin)
-                .await
+            if let (Some(image), Some(last)) = (image, writer.last().copied()) {
+                let pages = Pages::changed(None, image);
+                writer.put_whole(txid, pages, last.unix_ms, origin).await?;
+            }
+            Ok(writer)
         }
     }
 }

@@ -24,9 +24,9 @@ pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 
 use crate::error::BackupError;
 use crate::owner::{Owner, Provenance};
-use crate::plan::{Goal, Plan, list_uploads, newest};
+use crate::plan::{Goal, Plan, list_files, list_uploads, missing, newest};
 use crate::stamp::Stamp;
-use crate::store::Store;
+use crate::store::{FileId, Level, Store};
 use requirement::{NOTE, unmet};
 use sqlrep_env::Clock;
 use sqlrep_ltx::Txid;
@@ -84,7 +84,8 @@ pub async fn manifest_stamp(root: &dyn Store) -> Result<Option<(Txid, Stamp)>, B
 }
 
 /// Returns the newest manifest, or the newest one from before a time in milliseconds since 1970.
-/// Returns `None` if the backup has no further databases.
+/// Returns `None` if the backup has no further databases. Only a call without a time notices that
+/// the newest files are lost, so it has to come first.
 ///
 /// # Errors
 ///
@@ -102,17 +103,30 @@ pub async fn read_manifest(
         };
     };
     let plan = Plan::find(&store, before_ms.map_or(Goal::Newest, Goal::Before)).await?;
-    let last = match before_ms {
-        Some(_) => newest(&*store).await?.map_or(plan.txid, |file| file.max),
-        None => plan.txid,
-    };
-    if required.is_some_and(|required| last < required.txid) {
+    let txid = plan.txid;
+    let image = manifest_file::download(&store, plan, clock).await;
+    let image = image.map_err(|why| why.error)?;
+    let manifest = manifest_file::ManifestFile::open(&*store, &image)?.1;
+    if before_ms.is_some() {
+        check_next_number(&*store, txid).await?;
+    } else if required.is_some_and(|required| manifest.meets_up_to(txid) < required.txid) {
         let result = "the databases and names of an earlier time";
         return Err(unmet(root, "has lost its newest files", result));
     }
-    let image = manifest_file::download(&store, plan, clock).await;
-    let image = image.map_err(|why| why.error)?;
-    Ok(Some(manifest_file::ManifestFile::open(&*store, &image)?.1))
+    Ok(Some(manifest))
+}
+
+/// Fails if the manifest skips numbers after the transaction `last`, which it does only at a loss.
+async fn check_next_number(store: &dyn Store, last: Txid) -> Result<(), BackupError> {
+    let files = list_files(store).await?.into_iter().map(|file| file.id);
+    let first_change = |file: FileId| match file.level {
+        Level::SNAPSHOTS => file.max,
+        _ => file.min,
+    };
+    match files.filter(|file| file.max > last).map(first_change).min() {
+        Some(next) if next > last.next() => Err(missing(store, last, next)),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the manifest for the restore of a whole cluster, whose default database `owner` wrote.
@@ -171,7 +185,7 @@ pub async fn find_database(
     let newest =
         newest.ok_or_else(|| unknown("the backup has only the default database".to_owned()))?;
     let check = |manifest: &Manifest| match manifest.find(name) {
-        Some(row) if row.upload.is_some() => Ok(()),
+        Some(row) if manifest.is_filled_in(row) => Ok(()),
         _ => manifest.check_complete(root),
     };
     let found = match before_ms {
@@ -226,11 +240,7 @@ impl Listed {
         };
         let store = database_store(root, self.id)?;
         // Only the manifest can show that the last files, or all of them, are lost.
-        let missing = |last: Txid| BackupError::Missing {
-            place: store.name(),
-            from: last.next(),
-            to: upload.txid,
-        };
+        let missing = |last| missing(&*store, last, upload.txid.next());
         let plan = match Plan::find(&store, goal).await {
             Err(BackupError::Empty { .. }) => return Err(missing(Txid(0))),
             plan => plan?,

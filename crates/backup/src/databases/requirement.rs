@@ -19,7 +19,7 @@ pub(super) const NOTE: &str = "sqlrep-databases";
 pub struct Requirement {
     /// The transaction that the manifest must reach, or 0 if none has been stored yet.
     pub txid: Txid,
-    /// The cluster that has stored that transaction.
+    /// The cluster that has stored or continued that transaction.
     pub cluster: u64,
     /// A log entry of that cluster after which the transaction has no changes.
     pub index: u64,
@@ -36,14 +36,13 @@ impl Requirement {
     /// Fails if a request to the destination fails.
     pub async fn read(root: &dyn Store) -> Result<Option<Self>, BackupError> {
         // A damaged file still shows that there must be a manifest.
-        let any = || Self::reaching(Txid(1));
         let text = root.note(NOTE).await?;
-        Ok(text.map(|text| Self::decode(&text).unwrap_or_else(any)))
+        Ok(text.map(|text| Self::decode(&text).unwrap_or_else(Self::any)))
     }
 
-    fn reaching(txid: Txid) -> Self {
+    fn any() -> Self {
         Self {
-            txid,
+            txid: Txid(1),
             ..Self::default()
         }
     }
@@ -101,12 +100,10 @@ impl Requirement {
         owner: Owner,
         successor: Owner,
     ) -> Result<(), BackupError> {
-        let Some((txid, stamp)) = manifest_stamp(root).await? else {
+        let Some((_, stamp)) = manifest_stamp(root).await? else {
             return Ok(());
         };
-        let mut required = Self::read(root)
-            .await?
-            .unwrap_or_else(|| Self::reaching(txid));
+        let mut required = Self::read(root).await?.unwrap_or_else(Self::any);
         let writer = Owner::Cluster(stamp.cluster);
         if required.pairs(owner, writer) {
             required.owners = vec![writer, owner, successor];

@@ -34,11 +34,13 @@ impl BackupChain {
         provenance: &Provenance,
         history: &dyn History,
     ) -> Self {
-        let newest = writer.newest().0;
+        // The stamp may be that of a lost file, whose TXID must not get another meaning.
+        let known = provenance.stamp.map_or(Txid(0), |(txid, _)| txid);
+        let newest = writer.newest().max(known).0;
         let (offset, index) = match (provenance.owner, provenance.stamp) {
             (_, Some((txid, stamp))) if stamp.cluster == cluster.0 => {
                 let offset = txid.0.saturating_sub(stamp.index);
-                let is_intact = txid.0 == newest && writer.damage().is_none();
+                let is_intact = txid == writer.newest() && writer.damage().is_none();
                 match history.ancestry(stamp) {
                     Ancestry::Equal(index) => (offset, is_intact.then_some(index)),
                     Ancestry::Unknown => (offset, None),
@@ -177,6 +179,8 @@ impl BackupChain {
         reported: Option<(u64, u64)>,
     ) -> Result<(), BackupError> {
         let is_lost = match last.filter(|(txid, _)| *txid >= self.newest()) {
+            // Only a report tells a backup that has lost all its files from a new one.
+            None if self.newest() == Txid(0) => reported.is_some_and(|(_, checksum)| checksum != 0),
             // The newest upload never expires, and nothing shows that no other one followed it.
             None => true,
             Some((_, stamp)) => reported.is_some_and(|(index, checksum)| {

@@ -135,7 +135,7 @@ impl Rewind<'_> {
         let row = manifest
             .databases
             .remove(&self.database.member.binding().id.0);
-        Ok(row.filter(|row| row.upload.is_some() || !manifest.is_partial()))
+        Ok(row.filter(|row| manifest.is_filled_in(row)))
     }
 
     /// Restores and loads `plan`. Returns the load's entry, and the transaction that it replaced.

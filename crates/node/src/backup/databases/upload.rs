@@ -7,7 +7,7 @@ use crate::backup::history::History;
 use crate::backup::manager::BackupManager;
 use crate::backup::tenant_tracker::TenantView;
 use sqlrep_backup::databases::{Upload, database_store, find_damage, resume};
-use sqlrep_backup::{BackupError, Damage, Owner, Provenance, Writer, losses};
+use sqlrep_backup::{BackupError, Damage, Provenance, Stamp, Txid, Writer, losses};
 use sqlrep_core::{ClusterId, ReadLevel};
 use std::sync::Arc;
 
@@ -38,11 +38,20 @@ impl TenantBackup {
         Ok(Writer::after(store, self.listed.map(Upload::header)))
     }
 
+    /// Returns the newest file that `writer` has found or that the manifest lists.
+    fn last_known(&self, writer: &Writer) -> Option<(Txid, Stamp)> {
+        let found = writer.last().and_then(Upload::of);
+        let last = self
+            .listed
+            .into_iter()
+            .chain(found)
+            .max_by_key(|it| it.txid);
+        last.map(|it| (it.txid, it.stamp))
+    }
+
     fn chain(&self, writer: Writer, view: &TenantView) -> BackupChain {
         let mut provenance = Provenance::default();
-        let last = writer.last().and_then(Upload::of);
-        provenance.stamp = last.map(|last| (last.txid, last.stamp));
-        provenance.owner = last.map(|last| Owner::Cluster(last.stamp.cluster));
+        provenance.stamp = self.last_known(&writer);
         BackupChain::resume(writer, self.cluster, &provenance, view)
     }
 
@@ -73,7 +82,8 @@ impl TenantBackup {
             confirm_leadership(member, ReadLevel::Linearizable).await?;
         }
         let (mut view, last) = (self.view()?, writer.last().and_then(Upload::of));
-        let (state, is_intact) = (view.newest(), writer.damage().is_none());
+        let state = view.newest();
+        let is_intact = writer.damage().is_none() && writer.newest() >= listed;
         let is_ahead = |it: &Upload| {
             let is_own = it.stamp.cluster == self.cluster.0;
             raft == Raft::Stopped && is_own && it.stamp.index > state.index
@@ -100,12 +110,11 @@ impl TenantBackup {
             let what = "the backup's newest file may have newer data than this node".to_owned();
             return Err(BackupError::Unknown { what });
         }
+        let known = self.last_known(&writer);
         let mut chain = self.chain(writer, &view);
         if care > Care::Trust {
             // The manifest may have lost its newest files too.
             let reported = self.manager.tenants.state_up_to(self.id, reported);
-            let known = last.into_iter().chain(self.listed).max_by_key(|it| it.txid);
-            let known = known.map(|it| (it.txid, it.stamp));
             chain.record_loss(known, reported).await?;
         }
         if care == Care::Snapshot {

@@ -304,7 +304,7 @@ impl Uploader {
         })
     }
 
-    /// Compacts the manifest's own backup, and fails if that backup is damaged.
+    /// Compacts the manifest's own backup, and fails if it has to be read again.
     async fn maintain_manifest(
         &self,
         compactor: &mut Compactor,
@@ -314,6 +314,10 @@ impl Uploader {
         if let Some(damage) = compactor.poll_damage(writer.newest(), now_ms) {
             further.report(Progress::default());
             let what = format!("the list of databases can't be restored: {damage}");
+            return Err(BackupError::Unknown { what });
+        }
+        if compactor.listed_newest() > writer.newest() {
+            let what = "the list of databases has files that this node didn't store".to_owned();
             return Err(BackupError::Unknown { what });
         }
         if compactor

@@ -6,7 +6,7 @@ use crate::simulated::memory_store::MemoryStore;
 use crate::simulated::mode::select;
 use crate::simulated::sessions::leader;
 use crate::simulated::world::{LIMIT, World, simulated};
-use sqlrep_backup::databases::{ManifestWriter, database_path, find_database};
+use sqlrep_backup::databases::{ManifestWriter, database_path, find_database, read_manifest};
 use sqlrep_backup::{BackupError, FileId, Goal, Level, Plan, Store, Txid};
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
@@ -15,19 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const MANIFEST: &str = "dbs/catalog";
+pub(super) const MANIFEST: &str = "dbs/catalog";
 
-async fn newest(store: &MemoryStore, path: &str) -> Txid {
+pub(super) async fn newest(store: &MemoryStore, path: &str) -> Txid {
     let backup = store.below(path).unwrap();
     Plan::find(&backup, Goal::Newest).await.unwrap().txid
 }
 
-fn delete_after(store: &MemoryStore, path: &str, kept: Txid) {
+pub(super) fn delete_after(store: &MemoryStore, path: &str, kept: Txid) {
     (store.contents().files).retain(|key, _| key.0 != path || key.1.max <= kept);
 }
 
 /// Returns a time just after the last upload, once the followers know of that upload.
-async fn time_after_backup(node: &Node, store: &MemoryStore) -> i64 {
+pub(super) async fn time_after_backup(node: &Node, store: &MemoryStore) -> i64 {
     back_up(node).await;
     sleep(Duration::from_millis(1500)).await;
     store
@@ -42,14 +42,14 @@ async fn time_after_backup(node: &Node, store: &MemoryStore) -> i64 {
 
 /// What follows a loss.
 #[derive(Clone, Copy, Debug)]
-enum Event {
+pub(super) enum Event {
     Nothing,
     Failover,
     Shutdown,
     Restart,
 }
 
-async fn run(event: Event, world: &mut World, mut nodes: Vec<Node>) {
+pub(super) async fn run(event: Event, world: &mut World, mut nodes: Vec<Node>) {
     match event {
         Event::Nothing => {}
         Event::Failover => drop(nodes.remove(leader(&nodes))),
@@ -170,7 +170,7 @@ fn a_loss_after_a_compacted_file_is_noticed_even_after_a_restart() {
     });
 }
 
-fn is_gap(error: &BackupError) -> bool {
+pub(super) fn is_gap(error: &BackupError) -> bool {
     matches!(error, BackupError::Missing { .. })
 }
 
@@ -291,7 +291,8 @@ fn a_gap_remains_if_only_the_first_lost_file_reappears() {
     select(Mode::Page);
     let mut hidden = Vec::new();
     for name in ["default", "a", MANIFEST] {
-        for event in [Event::Nothing, Event::Failover] {
+        let cases = [Event::Nothing, Event::Failover].map(|event| [(event, false), (event, true)]);
+        for (event, is_total) in cases.concat() {
             simulated(async || {
                 let (mut world, store) = world_with_backup(3);
                 world.backup.as_mut().unwrap().levels.merge.clear();
@@ -315,13 +316,18 @@ fn a_gap_remains_if_only_the_first_lost_file_reappears() {
                 change("found").await;
                 let (found, files) = (newest(&store, &path).await, store.contents().files.clone());
                 let time = change("lost").await;
-                delete_after(&store, &path, kept);
+                delete_after(&store, &path, if is_total { Txid(0) } else { kept });
                 run(event, &mut world, nodes).await;
                 assert!(newest(&store, &path).await > found, "{name}, {event:?}");
                 store.contents().files.extend(files);
-                let planned = Plan::find(&store.below(&path).unwrap(), Goal::Before(time)).await;
-                if planned.map_or_else(|it| !is_gap(&it), |plan| plan.txid <= found) {
-                    hidden.push((name, event));
+                let is_outdated = match name {
+                    MANIFEST => (read_manifest(&*store, Some(time), Env::real().clock).await)
+                        .map(|manifest| manifest.unwrap().find("lost").is_none()),
+                    _ => (Plan::find(&store.below(&path).unwrap(), Goal::Before(time)).await)
+                        .map(|plan| plan.txid <= found),
+                };
+                if is_outdated.unwrap_or_else(|error| !is_gap(&error)) {
+                    hidden.push((name, event, is_total));
                 }
             });
         }

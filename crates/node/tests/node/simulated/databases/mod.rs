@@ -2,6 +2,7 @@
 
 mod backups;
 mod catalog;
+mod copies;
 mod feed;
 mod limits;
 mod lookahead;
