@@ -41,6 +41,7 @@ mod follow;
 mod full_backup;
 #[cfg(feature = "places")]
 mod heartbeat;
+mod intermixed;
 mod lease;
 mod levels;
 mod log_index;

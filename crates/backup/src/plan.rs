@@ -11,6 +11,7 @@
 use crate::databases::Requirement;
 use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
+use crate::intermixed;
 use crate::losses;
 use crate::point_in_time::files_before;
 use crate::restore::check_name;
@@ -96,8 +97,17 @@ impl Plan {
     ///
     /// Fails if the backup can't reach `goal`, or if a request to the destination fails.
     pub async fn find(store: &Arc<dyn Store>, goal: Goal) -> Result<Self, BackupError> {
-        let store = &**store;
-        let files = list_files(store).await?;
+        let files = list_files(&**store).await?;
+        let plan = Self::select(&**store, &files, goal).await?;
+        Box::pin(intermixed::check(&**store, &files, &plan, goal)).await?;
+        Ok(plan)
+    }
+
+    async fn select(
+        store: &dyn Store,
+        files: &[StoredFile],
+        goal: Goal,
+    ) -> Result<Self, BackupError> {
         let Some(newest) = files.iter().map(|file| file.id.max).max() else {
             let place = store.name();
             return Err(match store.find_unsupported().await? {
@@ -117,13 +127,13 @@ impl Plan {
         };
         let up_to = |txid| files.iter().filter(move |file| file.id.max <= txid);
         let (usable, limit) = match goal {
-            Goal::Newest => return Self::newest(store, &files),
+            Goal::Newest => return Self::newest(store, files),
             Goal::Txid(txid) if txid > newest => {
                 let what = format!("the backup has no transaction {txid}; the newest is {newest}");
                 return Err(unknown(store, what));
             }
             Goal::Txid(txid) | Goal::Until(txid) => (up_to(txid).copied().collect(), Some(txid)),
-            Goal::Before(unix_ms) => (files_before(store, &files, unix_ms).await?, None),
+            Goal::Before(unix_ms) => (files_before(store, files, unix_ms).await?, None),
         };
         let plan = Self::longest(&usable);
         if plan.txid > Txid(0) && Some(plan.txid) == limit {
@@ -132,8 +142,8 @@ impl Plan {
         // If no file is usable, either the goal predates the backup or the base snapshot is lost.
         let has_base = files.iter().any(|file| file.id.min == Txid(1));
         if !usable.is_empty() || !has_base {
-            check_continued(store, &files, plan.txid).await?;
-            check_recorded_losses(store, &files, plan.txid).await?;
+            check_continued(store, files, plan.txid).await?;
+            check_recorded_losses(store, files, plan.txid).await?;
         }
         let what = match limit {
             None if plan.files.is_empty() => {

@@ -9,6 +9,7 @@
 use crate::blocking::{self, Kind};
 use crate::clock_steps::{ClockStep, SKEW_MAX_MS};
 use crate::error::BackupError;
+use crate::intermixed;
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{header, listed_header, newest};
 use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
@@ -111,6 +112,9 @@ impl Writer {
     /// Fails if the destination can't be read.
     pub async fn resume(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let (mut files, mut damage) = Monitor::new(store.clone()).inspect(Txid(0), 1).await?;
+        if damage.is_none() {
+            damage = Box::pin(intermixed::find_damage(&*store, &files)).await?;
+        }
         files.sort_unstable_by_key(|file| (Reverse(file.id.max), file.id.level));
         let mut last = None;
         for file in &files {

@@ -5,6 +5,7 @@ mod clock;
 mod concurrent;
 mod damage;
 mod encrypted;
+mod intermixed;
 mod local_files;
 
 use proptest::prelude::*;
