@@ -193,7 +193,7 @@ pub async fn find_database(
             check(&newest)?;
             newest.find(name).cloned()
         }
-        Some(_) => {
+        Some(unix_ms) => {
             let then = read_manifest(root, before_ms, clock)
                 .await?
                 .unwrap_or_default();
@@ -201,13 +201,16 @@ pub async fn find_database(
             let renamed = || then.databases.get(&newest.find(name)?.id);
             let had_name = then.databases.values().filter(|row| row.name == name);
             let deleted = || had_name.max_by_key(|row| row.deleted_ms.or(row.purged_ms));
-            let row = then.find(name).or_else(deleted).or_else(renamed);
+            let mut found = then.find(name).or_else(deleted).or_else(renamed).cloned();
             // A file from before that time may be listed only in a later manifest.
-            let last = |row: &Listed| newest.databases.get(&row.id)?.upload;
-            row.map(|row| Listed {
-                upload: row.upload.map(|upload| last(row).unwrap_or(upload)),
-                ..row.clone()
-            })
+            if let Some(row) = &mut found
+                && let Some(last) = newest.databases.get(&row.id).and_then(|row| row.upload)
+                && (row.upload.is_some()
+                    || !Plan::has_nothing_before(&*database_store(root, row.id)?, unix_ms).await?)
+            {
+                row.upload = Some(last);
+            }
+            found
         }
     };
     let was_deleted = newest.databases.values().any(|row| row.name == name);

@@ -380,7 +380,7 @@ fn a_rewind_does_not_select_the_state_before_lost_files() {
 }
 
 #[test]
-fn a_rewind_does_not_mistake_an_error_for_the_empty_state() {
+fn a_lagging_manifest_does_not_select_the_empty_state() {
     select(Mode::Page);
     simulated(async || {
         let (mut world, store) = world_with_backup(1);
@@ -394,6 +394,11 @@ fn a_rewind_does_not_mistake_an_error_for_the_empty_state() {
         store.contents().failing = None;
         insert(&node, "a", 1).await;
         back_up(&node).await;
+        for (time, has_data) in [(empty, false), (written.unwrap(), true)] {
+            let row = find_database(&*store, "a", Some(time), Env::real().clock).await;
+            let plan = row.unwrap().plan(&*store, Goal::Before(time)).await;
+            assert_eq!(plan.unwrap().is_some(), has_data);
+        }
         let note = format!("{}/sqlrep-lost", path_of(&node, "a").await);
         store.contents().notes.insert(note, Some("?".into()));
         let rewind = async |time| open(&node, "a").await.rewind(dry_run(time)).await;
