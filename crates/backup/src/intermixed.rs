@@ -109,7 +109,7 @@ fn find_restart(snapshots: &[Snapshot], files: &[StoredFile]) -> Option<Snapshot
     restarts.min_by_key(|snapshot| snapshot.unix_ms).copied()
 }
 
-/// Fails if `plan` has files of an earlier backup, unless it has no others and `goal` allows that.
+/// Fails if `plan` has files of an earlier backup, unless it has no others and `goal` is that old.
 pub(crate) async fn check(
     store: &dyn Store,
     files: &[StoredFile],
@@ -124,18 +124,14 @@ pub(crate) async fn check(
     for file in &plan.files {
         earlier += usize::from(listed_header(store, file).await?.unix_ms < restart.unix_ms);
     }
-    let allows_earlier = match goal {
-        Goal::Newest => false,
-        Goal::Before(unix_ms) => unix_ms <= restart.unix_ms,
-        Goal::Txid(_) | Goal::Until(_) => true,
-    };
+    let allows_earlier = matches!(goal, Goal::Before(unix_ms) if unix_ms <= restart.unix_ms);
     if earlier == 0 || (allows_earlier && earlier == plan.files.len()) {
         return Ok(());
     }
     Err(BackupError::Unknown {
         what: format!(
             "{} has the files of two backups, of which the later one begins with transaction {} at \
-             {}; remove the files that were copied there, or restore that transaction",
+             {}; remove the files that were copied there, or let the cluster repair it",
             store.name(),
             restart.txid,
             format_time(restart.unix_ms)

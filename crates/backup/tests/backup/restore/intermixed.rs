@@ -2,7 +2,7 @@
 
 use super::*;
 use sqlrep_backup::Stamp;
-use sqlrep_backup::databases::ManifestWriter;
+use sqlrep_backup::databases::{ManifestWriter, find_damage};
 use std::ops::RangeInclusive;
 
 /// Stores a snapshot and a file for each further log entry. An entry's time is `start_ms` plus its
@@ -52,17 +52,31 @@ fn earlier_files_neither_hide_later_ones_nor_mix_with_them() {
                 let backup = TestBackup::new().await;
                 add_history(&backup, (7, 0), later.clone(), 1000).await;
                 add_history(&backup, writer, earlier.clone(), 0).await;
+                let found = find_damage(&backup.store, Txid(0), usize::MAX).await;
+                assert!(found.unwrap().is_some(), "the check at a shutdown passes");
                 for goal in [Goal::Newest, Goal::Before(2000)] {
                     let error = planned(&backup, goal).await.unwrap_err();
                     assert!(error.contains("two backups"), "{later:?}: {error}");
                 }
-                assert_eq!(planned(&backup, Goal::Txid(Txid(21))).await, Ok(21));
                 let resume = async || Writer::resume(backup.store.clone()).await.unwrap();
                 assert!(resume().await.damage().is_some());
                 add_history(&backup, (7, 30), 31..=32, 1000).await;
                 assert_eq!(resume().await.damage(), None);
                 assert_eq!(planned(&backup, Goal::Newest).await, Ok(62));
             }
+        }
+    });
+}
+
+#[test]
+fn a_number_that_both_backups_have_is_refused() {
+    run(async {
+        let backup = TestBackup::new().await;
+        add_history(&backup, (7, 20), 1..=5, 0).await;
+        add_history(&backup, (7, 0), 10..=24, 1000).await;
+        for goal in [Goal::Txid(Txid(24)), Goal::Until(Txid(24))] {
+            let error = planned(&backup, goal).await.unwrap_err();
+            assert!(error.contains("two backups"), "{error}");
         }
     });
 }
