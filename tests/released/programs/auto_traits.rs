@@ -16,6 +16,10 @@ fn any<T>() -> T {
 }
 
 fn handles() {
+    shared::<sqlrep::Node>();
+    shared::<sqlrep::Database>();
+    shared::<sqlrep::Error>();
+    shared::<sqlrep::Row>();
     shared::<Node>();
     shared::<NodeOptions>();
     shared::<sqlrep_node::NodeBuilder>();

@@ -5,8 +5,12 @@
 
 mod auto_traits;
 
+#[path = "../cc58f3e/examples/sqlrep-bank.rs"]
+mod bank_cc58f3e;
 #[path = "../4d6e96b/examples/core-counter.rs"]
 mod counter;
+#[path = "../cc58f3e/examples/sqlrep-replicated_counter.rs"]
+mod counter_cc58f3e;
 #[path = "../4d6e96b/examples/transport-tcp-echo.rs"]
 mod echo;
 #[path = "../4d6e96b/examples/vfs-large_transactions.rs"]
@@ -19,6 +23,8 @@ mod page_set_bytes;
 mod power_loss;
 #[path = "../a612d3f/examples/server-embedded_server.rs"]
 mod server_a612d3f;
+#[path = "../cc58f3e/examples/sqlrep-embedded_server.rs"]
+mod server_cc58f3e;
 #[path = "../4d6e96b/examples/node-three.rs"]
 mod three;
 #[path = "../a612d3f/examples/node-three.rs"]
@@ -46,6 +52,9 @@ fn main() -> ExitCode {
         "three-a612d3f" => three_a612d3f::main().report(),
         "transaction-a612d3f" => transaction_a612d3f::main().report(),
         "server-a612d3f" => server_a612d3f::main().report(),
+        "bank-cc58f3e" => bank_cc58f3e::main().report(),
+        "counter-cc58f3e" => counter_cc58f3e::main().report(),
+        "server-cc58f3e" => server_cc58f3e::main().report(),
         other => panic!("unknown EXAMPLE {other:?}"),
     }
 }

@@ -44,6 +44,12 @@ fn embedded_nodes_work() {
 }
 
 #[test]
+fn programs_for_the_crate_sqlrep_work() {
+    run_example("bank-cc58f3e", &[]);
+    run_example("counter-cc58f3e", &[]);
+}
+
+#[test]
 fn embedded_server_starts() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = command("server-a612d3f", &["data", "127.0.0.1:0"], directory.path());

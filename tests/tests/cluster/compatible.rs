@@ -5,17 +5,20 @@ use crate::client::{Client, Response};
 use crate::cluster::Cluster;
 use crate::command::sqlrep;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Each release lists the flags that it added.
-const FLAGS: [&str; 3] = [
+const FLAGS: [&str; 4] = [
     include_str!("../../released/4d6e96b/flags.txt"),
     include_str!("../../released/a834171/flags.txt"),
     include_str!("../../released/a612d3f/flags.txt"),
+    include_str!("../../released/cc58f3e/flags.txt"),
 ];
 
 /// Each line is `COMMAND --flag=VALUE`. A flag that takes keywords lists them instead of `VALUE`.
 #[test]
 fn flags_of_earlier_releases_are_accepted() {
+    let mut helps = BTreeMap::new();
     for line in FLAGS.into_iter().flat_map(str::lines) {
         let (command, flag) = line.split_once(" --").unwrap();
         let (flag, values) = flag.split_once('=').unwrap_or((flag, ""));
@@ -23,7 +26,9 @@ fn flags_of_earlier_releases_are_accepted() {
         let mut arguments: Vec<&str> = command.split(' ').collect();
         if values == "VALUE" {
             arguments.push("--help");
-            let help = sqlrep(&arguments, "").out;
+            let help = helps
+                .entry(command)
+                .or_insert_with(|| sqlrep(&arguments, "").out);
             assert!(help.contains(&format!("--{flag} <")), "{line}: {help}");
             continue;
         }
@@ -78,6 +83,11 @@ fn routes_of_a834171_are_compatible() {
 #[test]
 fn routes_of_a612d3f_are_compatible() {
     replay(include_str!("../../released/a612d3f/answers.json"), 12);
+}
+
+#[test]
+fn routes_of_cc58f3e_are_compatible() {
+    replay(include_str!("../../released/cc58f3e/answers.json"), 26);
 }
 
 /// Sends the recorded requests to a single node, in their order.

@@ -13,6 +13,30 @@ use std::path::Path;
 use tar::Archive;
 use tempfile::TempDir;
 
+/// Unpacks an archive of `tests/released`. Returns its directory and the recorded results.
+pub(crate) fn unpack(name: &str) -> (TempDir, Value) {
+    let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
+    let archive = File::open(archives.join(format!("{name}.tar.xz"))).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let mut archive = Archive::new(XzDecoder::new(archive));
+    archive.unpack(directory.path()).unwrap();
+    let look = read(directory.path().join("look.json")).unwrap();
+    (directory, serde_json::from_slice(&look).unwrap())
+}
+
+/// Starts a cluster on the data directories n1, n2 and n3 in `directory`.
+pub(crate) fn start_stored(directory: &Path, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::with_flags(3, flags);
+    for node in &mut cluster.nodes {
+        rename(directory.join(format!("n{}", node.id)), &node.directory).unwrap();
+        let identity = read_to_string(node.directory.join("identity")).unwrap();
+        let id = identity.lines().find_map(|line| line.strip_prefix("node "));
+        node.id = id.unwrap().parse().unwrap();
+    }
+    cluster.start_all();
+    cluster
+}
+
 /// The unpacked archive of one release, which is named by its commit.
 struct Stored {
     directory: TempDir,
@@ -24,13 +48,7 @@ struct Stored {
 
 impl Stored {
     fn unpack(release: &str) -> Self {
-        let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
-        let archive = File::open(archives.join(format!("{release}-{}.tar.xz", mode()))).unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        let mut archive = Archive::new(XzDecoder::new(archive));
-        archive.unpack(directory.path()).unwrap();
-        let look = read(directory.path().join("look.json")).unwrap();
-        let look: Value = serde_json::from_slice(&look).unwrap();
+        let (directory, look) = unpack(&format!("{release}-{}", mode()));
         let list = |name: &str| look[name].as_array().unwrap().clone().into_iter();
         let queries = list("look").map(|sql| sql.as_str().unwrap().to_owned());
         let results = queries.zip(list("rows")).collect();
@@ -41,17 +59,9 @@ impl Stored {
         }
     }
 
-    /// Starts a cluster on the directories n1, n2 and n3, and verifies their contents.
+    /// Starts the cluster, and verifies its contents.
     fn start(&self, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::with_flags(3, flags);
-        for node in &mut cluster.nodes {
-            let stored = self.directory.path().join(format!("n{}", node.id));
-            rename(stored, &node.directory).unwrap();
-            let identity = read_to_string(node.directory.join("identity")).unwrap();
-            let id = identity.lines().find_map(|line| line.strip_prefix("node "));
-            node.id = id.unwrap().parse().unwrap();
-        }
-        cluster.start_all();
+        let cluster = start_stored(self.directory.path(), flags);
         self.check(&cluster);
         // The earlier release used this idempotency key, so a different write with it is rejected.
         let other = json!(["CREATE TABLE once (a)"]).to_string();
@@ -123,7 +133,15 @@ fn data_directories_of_a834171_open_and_their_backup_continues() {
 }
 
 fn data_directories_of_a612d3f_keep_their_backup_and_their_feed() {
-    let stored = Stored::unpack("a612d3f");
+    assert_backup_and_feed_are_kept("a612d3f");
+}
+
+fn data_directories_of_cc58f3e_keep_their_backup_and_their_feed() {
+    assert_backup_and_feed_are_kept("cc58f3e");
+}
+
+fn assert_backup_and_feed_are_kept(release: &str) {
+    let stored = Stored::unpack(release);
     let cluster = stored.start_with_backup();
     for node in &cluster.nodes {
         assert_eq!(json!(transactions(node, "s")), stored.feed);
@@ -140,4 +158,5 @@ test_in_both_modes!(
     data_directories_of_4d6e96b_open_without_loss,
     data_directories_of_a834171_open_and_their_backup_continues,
     data_directories_of_a612d3f_keep_their_backup_and_their_feed,
+    data_directories_of_cc58f3e_keep_their_backup_and_their_feed,
 );

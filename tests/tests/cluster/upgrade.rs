@@ -1,6 +1,8 @@
 //! Rolling upgrades from earlier releases while the cluster serves. A node can be downgraded until
 //! the last node runs the new release.
 
+mod init;
+
 use crate::backups::{restore, write_durably};
 use crate::client::Outcome;
 use crate::cluster::Cluster;
@@ -17,6 +19,7 @@ use sqlrep_core::NodeId;
 const FIRST: &str = "SQLREP_TEST_RELEASED_4D6E96B";
 const SECOND: &str = "SQLREP_TEST_RELEASED_A834171";
 pub(crate) const THIRD: &str = "SQLREP_TEST_RELEASED_A612D3F";
+pub(crate) const FOURTH: &str = "SQLREP_TEST_RELEASED_CC58F3E";
 
 pub(crate) fn released_program(release: &str) -> std::ffi::OsString {
     std::env::var_os(release)
@@ -24,7 +27,7 @@ pub(crate) fn released_program(release: &str) -> std::ffi::OsString {
 }
 
 /// Starts the given nodes with the binary of an earlier release.
-fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
+pub(crate) fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<usize>) {
     let program = released_program(release);
     let bootstrap_flags = cluster.bootstrap_flags();
     for node in &mut cluster.nodes[nodes] {
@@ -37,7 +40,7 @@ fn spawn_released(release: &str, cluster: &mut Cluster, nodes: std::ops::Range<u
     cluster.wait_until_ready();
 }
 
-fn spawn(cluster: &mut Cluster, at: usize) {
+pub(crate) fn spawn(cluster: &mut Cluster, at: usize) {
     let bootstrap_flags = cluster.bootstrap_flags();
     cluster.nodes[at].spawn(&bootstrap_flags);
     cluster.wait_until_ready();
@@ -226,10 +229,22 @@ fn backup_continues_during_an_upgrade_from_a612d3f() {
     backup_continues_during_an_upgrade(THIRD);
 }
 
-/// The transaction moves a unique value between rows, so the order of its events matters.
+fn backup_continues_during_an_upgrade_from_cc58f3e() {
+    backup_continues_during_an_upgrade(FOURTH);
+}
+
 fn all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f() {
+    all_nodes_serve_the_same_feed_during_an_upgrade(THIRD);
+}
+
+fn all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e() {
+    all_nodes_serve_the_same_feed_during_an_upgrade(FOURTH);
+}
+
+/// The transaction moves a unique value between rows, so the order of its events matters.
+fn all_nodes_serve_the_same_feed_during_an_upgrade(release: &str) {
     let mut cluster = Cluster::with_flags(3, &["--change-feed"]);
-    spawn_released(THIRD, &mut cluster, 0..3);
+    spawn_released(release, &mut cluster, 0..3);
     cluster.nodes[0].execute_ok("CREATE TABLE t(id INTEGER PRIMARY KEY, x)");
     cluster.nodes[0].execute_ok("CREATE TABLE u(id INTEGER PRIMARY KEY, x UNIQUE)");
     cluster.nodes[0].execute_ok("INSERT INTO u VALUES (1, 1), (2, 2)");
@@ -297,4 +312,8 @@ test_in_both_modes!(
     backup_continues_during_an_upgrade_from_a612d3f,
     #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
     all_nodes_serve_the_same_feed_during_an_upgrade_from_a612d3f,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    backup_continues_during_an_upgrade_from_cc58f3e,
+    #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+    all_nodes_serve_the_same_feed_during_an_upgrade_from_cc58f3e,
 );

@@ -23,7 +23,7 @@ fn start(size: usize, destination: &Path, more: &[&str]) -> Cluster {
     cluster
 }
 
-fn insert_durably(node: &NodeProcess, name: &str, x: i64) {
+pub(super) fn insert_durably(node: &NodeProcess, name: &str, x: i64) {
     write_with(
         node,
         name,
@@ -32,7 +32,7 @@ fn insert_durably(node: &NodeProcess, name: &str, x: i64) {
     );
 }
 
-fn restored_sum(destination: &Path, options: &[&str]) -> i64 {
+pub(super) fn restored_sum(destination: &Path, options: &[&str]) -> i64 {
     let (_directory, file) = restore(destination, options);
     Connection::open(file)
         .unwrap()

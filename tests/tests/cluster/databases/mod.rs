@@ -4,6 +4,8 @@ mod backups;
 mod clients;
 mod features;
 mod mirrors;
+mod released;
+mod upgrade;
 
 use crate::command::{Run, sqlrep};
 use crate::process::NodeProcess;

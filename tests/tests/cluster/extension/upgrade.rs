@@ -1,31 +1,38 @@
 //! Applications keep their connections while the nodes are upgraded, whichever release their
-//! library comes from. The upgraded nodes ask for read leases.
+//! library comes from. The nodes ask for read leases if their release has them.
 
 use super::application::{Application, Library};
+use super::directory::{READ, directory, wait_for_files};
 use crate::cluster::Cluster;
 use crate::command::run;
-use crate::upgrade::{THIRD, make_leader, released_program};
+use crate::upgrade::{FOURTH, THIRD, make_leader, released_program};
 use crate::waiting::until;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
-fn released_library() -> Library {
+fn released_library(release: &str) -> Library {
     let library = Library::new();
     std::fs::remove_file(library.path()).unwrap();
-    let mut command = Command::new(released_program(THIRD));
+    let mut command = Command::new(released_program(release));
     command.arg("library").arg(library.path());
     let written = run(command, "");
     assert_eq!(written.code, Some(0), "{}", written.err);
     library
 }
 
-/// Starts a node with `program`, and returns the path of its mount.
+/// Starts a node with `program`, and returns the path of its mount. In a cluster with further
+/// databases, the node also mounts a directory.
 fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBuf {
     let mut flags = cluster.bootstrap_flags();
-    if program.as_ref() == env!("CARGO_BIN_EXE_sqlrep") {
+    if program.as_ref() != released_program(THIRD) {
         flags.push("--mount-reads=lease".to_owned());
+    }
+    if flags.iter().any(|flag| flag == "--databases") {
+        let directory = directory(cluster, at);
+        std::fs::create_dir_all(&directory).unwrap();
+        flags.push(format!("--mount-dir={}", directory.display()));
     }
     let node = &mut cluster.nodes[at];
     let marker = node.directory.with_extension("db");
@@ -38,7 +45,20 @@ fn spawn(cluster: &mut Cluster, at: usize, program: impl AsRef<OsStr>) -> PathBu
 #[test]
 #[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
 fn libraries_of_both_releases_write_during_an_upgrade_from_a612d3f() {
-    let (old, new) = (released_program(THIRD), env!("CARGO_BIN_EXE_sqlrep").into());
+    libraries_of_both_releases_write_during_an_upgrade(THIRD);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn libraries_of_both_releases_write_during_an_upgrade_from_cc58f3e() {
+    libraries_of_both_releases_write_during_an_upgrade(FOURTH);
+}
+
+fn libraries_of_both_releases_write_during_an_upgrade(release: &str) {
+    let (old, new) = (
+        released_program(release),
+        env!("CARGO_BIN_EXE_sqlrep").into(),
+    );
     let mut cluster = Cluster::with_flags(3, &["--mode=page"]);
     let markers = [0, 1, 2].map(|at| spawn(&mut cluster, at, &old));
     cluster.wait_until_ready();
@@ -46,7 +66,7 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_a612d3f() {
         markers.iter().all(|marker| marker.exists()).then_some(())
     });
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
-    let applications = [released_library(), Library::new()].map(Application::python_with);
+    let applications = [released_library(release), Library::new()].map(Application::python_with);
     let connect = || -> Vec<_> {
         let each = applications.iter();
         each.flat_map(|application| markers.iter().map(|marker| application.open(marker)))
@@ -71,5 +91,59 @@ fn libraries_of_both_releases_write_during_an_upgrade_from_a612d3f() {
     }
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[rows]]));
     assert_eq!(kept[0].run("PRAGMA integrity_check"), "ok");
+    cluster.assert_same_checksums();
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier release; run by `cargo xtask upgrade`"]
+fn a_mounted_directory_serves_both_libraries_during_an_upgrade_from_cc58f3e() {
+    let (old, new) = (
+        released_program(FOURTH),
+        env!("CARGO_BIN_EXE_sqlrep").into(),
+    );
+    let mut cluster = Cluster::with_flags(3, &["--mode=page", "--databases"]);
+    let directories = [0, 1, 2].map(|at| {
+        spawn(&mut cluster, at, &old);
+        directory(&cluster, at)
+    });
+    cluster.wait_until_ready();
+    let libraries = || [released_library(FOURTH), Library::new()];
+    let (applications, libraries) = (libraries().map(Application::python_with), libraries());
+    let kept = applications[0].open(directories[0].join("kept.db"));
+    kept.run("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 0 v");
+    let mut writes = 0;
+    for (at, program) in [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)] {
+        cluster.nodes[at].stop();
+        spawn(&mut cluster, at, program);
+        cluster.wait_until_ready();
+        let (here, there) = (&directories[at], &directories[(at + 1) % 3]);
+        for (application, library) in applications.iter().zip(&libraries) {
+            let change = |program: &str, files: &[&str], expected: &[&str]| {
+                let mut command = library.preloaded(program);
+                command.args(files).current_dir(here);
+                let changed = run(command, "");
+                assert_eq!(changed.code, Some(0), "{}", changed.err);
+                directories
+                    .iter()
+                    .for_each(|it| wait_for_files(it, expected));
+            };
+            application
+                .open(here.join("kept.db"))
+                .run("UPDATE t SET v = v + 1");
+            writes += 1;
+            assert_eq!(kept.run(READ), writes.to_string());
+            application
+                .open(here.join("a.db"))
+                .run(&format!("CREATE TABLE t AS SELECT {writes} v"));
+            change("mv", &["a.db", "b.db"], &["b.db", "kept.db"]);
+            assert_eq!(
+                application.open(there.join("b.db")).run(READ),
+                writes.to_string()
+            );
+            change("rm", &["b.db"], &["kept.db"]);
+        }
+    }
+    let reopened = applications[1].open(directories[0].join("kept.db"));
+    assert_eq!(reopened.run("PRAGMA journal_mode"), "wal");
     cluster.assert_same_checksums();
 }
