@@ -5,7 +5,8 @@ use crate::tree::Tree;
 
 /// The level of each crate. The lowest layer is itself a chain: `vfs` uses `store`, `store` uses
 /// `disk`, and `disk` uses `env`.
-const LEVELS: [(&str, u32); 40] = [
+const LEVELS: [(&str, u32); 41] = [
+    ("async-impl", 0),
     ("env", 0),
     ("file-format", 0),
     ("lexer", 0),

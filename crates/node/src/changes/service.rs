@@ -2,7 +2,7 @@
 
 use super::feed::Feed;
 use super::read;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_changes::Cursor;
 use sqlrep_changes::encoded::EncodedBatch;
 use sqlrep_core::Binding;
@@ -33,7 +33,7 @@ struct DatabaseFeed {
     database: Binding,
 }
 
-#[async_trait]
+#[async_impl]
 impl ChangeFeed for DatabaseFeed {
     async fn start(&self, start: FeedStart) -> Result<Cursor, FeedError> {
         self.feed.first_cursor(self.database.id, start).await

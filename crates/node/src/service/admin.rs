@@ -10,7 +10,7 @@ use crate::cluster::{Members, Probes, Roles, SettingsChanges, checkpoint_all};
 use crate::files::find_missing_parts;
 use crate::peer::{Peers, advertised};
 use crate::session::SessionRouter;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, ClusterId, Comparison, LogIndex, NodeId};
 use sqlrep_service::{
     Admin, AdminError, AutoBackupStatus, Backup, BackupOptions, ByteStream, ChangeFeed, FileError,
@@ -37,7 +37,7 @@ pub(crate) struct NodeService {
     pub(crate) tenants: Arc<Tenants>,
 }
 
-#[async_trait]
+#[async_impl]
 impl Admin for NodeService {
     fn status(&self) -> Status {
         self.info

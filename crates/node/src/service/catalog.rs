@@ -4,7 +4,7 @@ use super::admin::NodeService;
 use super::creation::NewRow;
 use super::lookup::default_row;
 use super::named::Named;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{
     Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Databases,
 };
@@ -81,7 +81,7 @@ impl NodeService {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Catalog for NodeService {
     async fn is_enabled(&self) -> Result<bool, DatabaseError> {
         self.tenants.is_enabled().await

@@ -7,7 +7,7 @@ use crate::peer::{Peers, SessionCall};
 use crate::requests::{Gate, Queries, Writes};
 use crate::session::{SessionOpener, SessionRouter, canceled};
 use crate::storage::Storage;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Cancellation, IdempotencyKey, ReadError, WriteError};
 use sqlrep_service::monitor::{ActivityKind, Listing};
 use sqlrep_service::{
@@ -108,7 +108,7 @@ impl DatabaseService {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Database for DatabaseService {
     async fn execute(
         &self,
@@ -186,7 +186,7 @@ impl Database for DatabaseService {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Sessions for DatabaseService {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         (self.track_open(Box::pin(self.sessions.open_locking(options, None)))).await

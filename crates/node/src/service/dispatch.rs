@@ -3,8 +3,8 @@
 use super::admin::NodeService;
 use super::database::DatabaseService;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
-use async_trait::async_trait;
 use bytes::Bytes;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, DatabaseId, NodeId, PeerService};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -68,7 +68,7 @@ fn decode(bytes: &[u8]) -> Result<(Binding, PeerRequest), String> {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl PeerService for PeerHandler {
     async fn call(&self, from: NodeId, request: Bytes) -> Bytes {
         peer::encode(&self.respond(from, None, request).await)

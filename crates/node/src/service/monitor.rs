@@ -3,9 +3,9 @@
 use super::activity::{LocalActivity, ask, merge};
 use super::admin::NodeService;
 use crate::peer::{MonitorCall, MonitorResponse};
-use async_trait::async_trait;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::NodeId;
 use sqlrep_service::monitor::{
     Activity, ActivityId, CancelOutcome, Gathered, Monitor, Problem, ProblemKind, ProblemSource,
@@ -77,7 +77,7 @@ impl NodeService {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Monitor for NodeService {
     async fn activity(&self) -> Gathered<Activity> {
         let gather = self.gather(MonitorCall::Activity, |_, response| match response {

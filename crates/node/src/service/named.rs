@@ -9,7 +9,7 @@ use super::tenants::Tenants;
 use crate::files::find_missing_parts;
 use crate::peer::{SessionCall, unopened};
 use crate::session::SessionRouter;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{Binding, IdempotencyKey, ReadError, WriteError};
 use sqlrep_service::catalog::{DatabaseError, NamedDatabase};
 use sqlrep_service::monitor::Listing;
@@ -190,7 +190,7 @@ impl Named {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl NamedDatabase for Named {
     fn binding(&self) -> Binding {
         self.target().binding
@@ -237,7 +237,7 @@ impl NamedDatabase for Named {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Database for Named {
     async fn execute(
         &self,
@@ -314,7 +314,7 @@ impl Database for Named {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Sessions for Named {
     async fn open(&self, options: SessionOptions) -> Result<SessionId, SessionError> {
         let options = &options;

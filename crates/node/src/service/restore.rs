@@ -8,8 +8,8 @@ use crate::WRITE_WAIT_MAX;
 use crate::files::{Prepared, failed};
 use crate::initial_data::FurtherData;
 use crate::settings::{DATABASES, DEFAULT_ALIASES, StoredSettings};
-use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use sqlrep_async_impl::async_impl;
 use sqlrep_backup::databases::{Listed, Manifest, find_database};
 use sqlrep_backup::{Goal, Plan, Store, restore_goal};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Retry};
@@ -221,7 +221,7 @@ fn permanent_or_not(error: sqlrep_backup::BackupError) -> FileError {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl FurtherData for Tenants {
     async fn restore(&self, root: &dyn Store, manifest: &Manifest) -> Result<(), FileError> {
         // A cluster with one database may have taken over the destination of one with several.

@@ -21,7 +21,7 @@ use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
 use crate::inline::inline_writes_max;
 use crate::machine::Machine;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{
     CommitOutcome, IdempotencyKey, Leadership, LogIndex, Reserved, StepOutcome, WriteError, Written,
 };
@@ -144,7 +144,7 @@ fn committed(written: Written<Reply>) -> Committed {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Transaction for LockingTransaction {
     async fn run(&mut self, mut request: Request) -> Result<RunResult, SessionError> {
         if matches!(self.state, State::Deferred)

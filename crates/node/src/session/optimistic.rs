@@ -14,7 +14,7 @@ use super::context::{SessionContext, Version};
 use super::transaction::{RunResult, Transaction};
 use crate::machine::{last_stamp, replay_rules};
 use crate::{Mode, WRITE_WAIT_MAX};
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{IdempotencyKey, LogIndex, Route, WriteError, Written};
 use sqlrep_replica::ContextGenerator;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
@@ -223,7 +223,7 @@ fn commit(mut open: Box<Open>) -> LocalCommit {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Transaction for OptimisticTransaction {
     async fn run(&mut self, request: Request) -> Result<RunResult, SessionError> {
         self.context.check_trusted().await?;

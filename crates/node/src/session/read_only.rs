@@ -3,7 +3,7 @@
 
 use super::context::{SessionContext, Version, run_until};
 use super::transaction::{RunResult, Transaction};
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::IdempotencyKey;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
 use sqlrep_sql::{Cancel, ReadLimits, Reader, Reply, Request, Shape, SqlFailure};
@@ -113,7 +113,7 @@ impl ReadTransaction {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Transaction for ReadTransaction {
     async fn run(&mut self, request: Request) -> Result<RunResult, SessionError> {
         let ran = self.attempt(request, writes).await?;

@@ -17,7 +17,7 @@ use super::optimistic::{OptimisticTransaction, replay_outcome};
 use super::transaction::{RunResult, Transaction};
 use crate::WRITE_WAIT_MAX;
 use crate::machine::Machine;
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{IdempotencyKey, ReadBound, ReadLevel, Reserved};
 use sqlrep_lexer::{Pragma, StatementKind, classify, statements};
 use sqlrep_service::{Committed, End, SessionError, SessionOptions, WriterWait};
@@ -95,7 +95,7 @@ fn only_reads(sql: &str) -> bool {
     )
 }
 
-#[async_trait]
+#[async_impl]
 impl Transaction for ReplayedTransaction {
     async fn run(&mut self, mut request: Request) -> Result<RunResult, SessionError> {
         if matches!(self.state, State::Deferred) {

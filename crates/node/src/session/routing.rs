@@ -7,7 +7,7 @@ use crate::WRITE_WAIT_MAX;
 use crate::activity::Tracker;
 use crate::machine::database_name;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers, SessionCall, SessionResponse};
-use async_trait::async_trait;
+use sqlrep_async_impl::async_impl;
 use sqlrep_core::{DatabaseId, NodeId, PeerError, WriteError};
 use sqlrep_env::Env;
 use sqlrep_service::{
@@ -286,7 +286,7 @@ impl Drop for Handle {
     }
 }
 
-#[async_trait]
+#[async_impl]
 impl Session for Handle {
     async fn run(&mut self, request: Request) -> Result<Reply, SessionError> {
         self.router.run(self.id, request, None).await
