@@ -179,6 +179,12 @@ pub trait Disk: Send + Sync {
     ///
     /// Returns [`DiskError::Locked`] if another process holds the lock.
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError>;
+
+    /// Returns how many idle files a cache may keep open, if a simulation lowers that number.
+    #[doc(hidden)]
+    fn idle_files_max(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// An open file. All operations take explicit offsets, so threads can share a handle.

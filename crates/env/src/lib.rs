@@ -29,6 +29,7 @@
 
 mod actor;
 mod budget;
+mod capacity;
 mod deprecated;
 mod inline;
 mod latency;
@@ -43,6 +44,8 @@ mod variables;
 
 pub use actor::{Actor, Closed, QueueFull};
 pub use budget::{MemoryBudget, Reservation};
+#[doc(hidden)]
+pub use capacity::Capacity;
 #[expect(deprecated, reason = "the former names stay available")]
 pub use deprecated::{Room, Share};
 pub use inline::InlineExecutor;
@@ -182,6 +185,16 @@ pub trait Wake: Send + Sync {
 pub trait Executor: Send + Sync {
     /// Starts `worker`. `name` becomes the name of its thread.
     fn start(&self, name: &'static str, worker: Box<dyn Worker>) -> Arc<dyn Wake>;
+    /// Returns the value of a limit, which is at least 1. Only a simulation changes it.
+    #[doc(hidden)]
+    fn capacity(&self, of: Capacity) -> usize {
+        of.standard()
+    }
+    /// Returns whether `count` is above a limit. A simulation records that it has reached it.
+    #[doc(hidden)]
+    fn exceeds(&self, capacity: Capacity, count: usize) -> bool {
+        count > self.capacity(capacity)
+    }
 }
 
 /// The clock, entropy source and executor of a node.

@@ -34,6 +34,7 @@
 //! such as tiny log segments, small pages and a checkpoint every few entries. Some seeds also
 //! demote, promote and remove a member, or give each node another profile and priority. Others
 //! have three databases, each with its own clients and checks, and fork and delete further ones.
+//! Most of those lower the limits on open databases, descriptors, writers and uploads to 1 or 2.
 //!
 //! # Checks
 //!
@@ -69,6 +70,7 @@ mod differential;
 mod faults;
 mod history;
 mod initial_data;
+mod limits;
 mod machine;
 mod random;
 mod scratch;
@@ -111,6 +113,7 @@ pub const FEATURES: &[&[&str]] = &[
     &succession::COUNTERS,
     &check::feed::COUNTERS,
     &client::forks::COUNTERS,
+    &limits::COUNTERS,
     &[applied::EARLY_TURNS],
     &[check::journal::DURABLE_RESTORES],
 ];

@@ -9,6 +9,7 @@ use crate::applied::{Sampler, SamplingExecutor};
 use crate::bucket::Bucket;
 use crate::check::feed::FeedConfig;
 use crate::client::journal;
+use crate::limits::LimitedExecutor;
 use crate::random::Random;
 use crate::scratch::ScratchDisk;
 use crate::sockets::SimulatedSockets;
@@ -377,9 +378,12 @@ impl Machine {
                 self.clock_rate(),
             )),
             entropy: Arc::new(SimulatedEntropy::new(seed)),
-            executor: Arc::new(SamplingExecutor {
-                inner: SimulatedExecutor::new(timer, cost),
-                sampler,
+            executor: Arc::new(LimitedExecutor {
+                inner: SamplingExecutor {
+                    inner: SimulatedExecutor::new(timer, cost),
+                    sampler,
+                },
+                world: self.world.clone(),
             }),
         }
     }
@@ -431,7 +435,7 @@ impl Machine {
             prove: backup.verify,
         });
         let scratch = self.scratch.join(boot.to_string());
-        let disk = ScratchDisk::new(disk, &scratch);
+        let disk = ScratchDisk::new(&self.world, disk, &scratch);
         options.scratch_directory = Some(scratch);
         options.surroundings = Some(Platform {
             disk: Arc::new(disk) as Arc<dyn Disk>,

@@ -3,9 +3,12 @@
 //! A load lets SQLite open its scratch files by path, so their contents must be in real files.
 //! Every change goes to the simulated disk first, which injects its faults as usual.
 
+use crate::limits::{REOPENED_FILES, lowered};
+use crate::world::World;
 use sqlrep_disk::{Disk, DiskError, File, OpenMode, RealDisk, SimulatedDisk};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use tempfile::TempDir;
 
 /// Creates a temporary directory on the host. It is placed in memory if possible, because restores
@@ -27,24 +30,38 @@ fn is_scratch(path: &str) -> bool {
 pub(crate) struct ScratchDisk {
     simulated: SimulatedDisk,
     host: RealDisk,
+    world: World,
+    /// The existing files of further databases that the process has opened.
+    opened: Mutex<BTreeSet<String>>,
 }
 
 impl ScratchDisk {
     /// Creates a disk that stores its scratch files under `directory`. No earlier process may have
     /// used that directory.
-    pub(crate) fn new(simulated: SimulatedDisk, directory: &Path) -> Self {
+    pub(crate) fn new(world: &World, simulated: SimulatedDisk, directory: &Path) -> Self {
         let host = RealDisk::open(directory).and_then(|host| {
             host.create_dir("tmp")?;
             Ok(host)
         });
         let host = host.expect("failed to create the scratch directory");
-        Self { simulated, host }
+        Self {
+            simulated,
+            host,
+            world: world.clone(),
+            opened: Mutex::default(),
+        }
     }
 }
 
 impl Disk for ScratchDisk {
     fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         let simulated = self.simulated.open(path, mode)?;
+        if path.starts_with("db/tenants/") && mode == OpenMode::Existing {
+            let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+            if !opened.insert(path.to_owned()) {
+                self.world.count(REOPENED_FILES);
+            }
+        }
         if !is_scratch(path) {
             return Ok(simulated);
         }
@@ -85,6 +102,10 @@ impl Disk for ScratchDisk {
 
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError> {
         self.simulated.lock()
+    }
+
+    fn idle_files_max(&self) -> Option<usize> {
+        lowered(self.world.seed, "descriptors")
     }
 }
 

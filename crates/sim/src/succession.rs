@@ -230,7 +230,11 @@ impl Scenario {
             prove: None,
         });
         options.surroundings = Some(Platform {
-            disk: Arc::new(ScratchDisk::new(disks[position].clone(), &scratch)),
+            disk: Arc::new(ScratchDisk::new(
+                &self.world,
+                disks[position].clone(),
+                &scratch,
+            )),
             network: Net::Sockets(Arc::new(SimulatedSockets)),
             env: self.env(),
         });

@@ -57,6 +57,35 @@ fn every_database_passes_the_checks_in_statement_mode() {
     }
 }
 
+/// Runs a seed with three databases whose limits are all 1.
+fn assert_limits_are_reached(seed: u64, counter_of_mode: &str) {
+    let report = sqlrep_sim::run(seed);
+    assert_eq!(report.problems, Vec::<String>::new());
+    for counter in [
+        "evicted databases",
+        "reopened files of databases",
+        "writers above the limit",
+        "queued uploads",
+        counter_of_mode,
+    ] {
+        assert!(
+            report.counts.contains_key(counter),
+            "{counter}: {:?}",
+            report.counts
+        );
+    }
+}
+
+#[test]
+fn databases_are_evicted_and_queued_in_page_mode() {
+    assert_limits_are_reached(37, "page commits");
+}
+
+#[test]
+fn databases_are_evicted_and_queued_in_statement_mode() {
+    assert_limits_are_reached(46, "urgent cuts");
+}
+
 #[test]
 fn generated_statements_behave_as_in_sqlite() {
     let mut statements = 0;

@@ -542,7 +542,8 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn publish(&mut self, id: EntryId) {
-        let need = self.unsettled.need(&self.state.machine);
+        let executor = &*self.state.env.executor;
+        let need = self.unsettled.need(&self.state.machine, executor);
         (self.state.cut).send_if_modified(|old| std::mem::replace(old, need) != need);
         self.state.contact.applied(Some(id.index));
         if (self.state.applied.borrow()).is_none_or(|applied| applied.term != id.term) {

@@ -12,12 +12,9 @@ use crate::{
     AppliedState, Binding, CatalogChange, CatalogError, Contents, DatabaseId, EntryId,
     MachineError, StateMachine, codec,
 };
-use sqlrep_env::UnixMillis;
+use sqlrep_env::{Capacity, Executor, UnixMillis};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Number of unsettled databases at which a cut is urgent. Each of them may have a connection.
-const UNSETTLED_MAX: usize = 128;
 
 /// Whether the leader has to propose a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,11 +81,11 @@ impl<M: StateMachine> Unsettled<M> {
     }
 
     /// Returns the need for a cut, once the `default` database has finished an entry.
-    pub(super) fn need(&mut self, default: &M) -> CutNeed {
+    pub(super) fn need(&mut self, default: &M, executor: &dyn Executor) -> CutNeed {
         self.has_changed = self.has_changed && !(self.machines.is_empty() && default.is_settled());
         match self.machines.len() {
             _ if !self.has_changed => CutNeed::None,
-            UNSETTLED_MAX.. => CutNeed::Now,
+            count if executor.exceeds(Capacity::UnsettledDatabases, count + 1) => CutNeed::Now,
             _ => CutNeed::Soon,
         }
     }

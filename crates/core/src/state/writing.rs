@@ -18,13 +18,10 @@
 use crate::state::epochs::{Admission, lock};
 use crate::state::{Epochs, InFlight, Keyed, Origin};
 use crate::{DatabaseId, EpochId, StateMachine, Term, WriteError};
-use sqlrep_env::{Env, Executor, InlineExecutor, PooledExecutor};
+use sqlrep_env::{Capacity, Env, Executor, InlineExecutor, PooledExecutor};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-
-/// Number of further databases whose writes can execute at the same time.
-const THREADS: usize = 16;
 
 /// The epochs of one database, and its proposed entries.
 pub(crate) struct WriteState<M: StateMachine> {
@@ -103,7 +100,8 @@ impl<M: StateMachine> Writing<M> {
         if installs != self.installs() {
             return None;
         }
-        let pool = || PooledExecutor::start(&*self.executor, "writer", THREADS);
+        let threads = self.executor.capacity(Capacity::WriterThreads);
+        let pool = || PooledExecutor::start(&*self.executor, "writer", threads);
         let executor: &dyn Executor = match machine.executes_ahead() {
             true => self.pool.get_or_init(pool),
             false => &InlineExecutor,

@@ -14,6 +14,7 @@ use crate::state::WriteState;
 use crate::write::requests::Requests;
 use crate::write::{Counters, Proposer};
 use crate::{DatabaseId, StateMachine, WriteError};
+use sqlrep_env::Capacity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,9 +22,7 @@ use std::time::Duration;
 /// Maximum number of further databases that are being written at the same time.
 const WRITERS_MAX: usize = 1024;
 
-/// Number of writers above which an idle one is removed almost at once. An epoch may have a
-/// connection with its own cache.
-const IDLE_WRITERS_MAX: usize = 128;
+/// Time after which an idle writer is removed, up to [`Capacity::IdleWriters`] and above it.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 const CROWDED_IDLE_MAX: Duration = Duration::from_millis(2);
 
@@ -152,7 +151,8 @@ impl<M: StateMachine> Writers<M> {
 
     /// Returns the time after which an idle writer of a further database is removed.
     pub(super) fn idle_max(&self) -> Duration {
-        match self.state().further.len() > IDLE_WRITERS_MAX {
+        let executor = &self.raft.state().env.executor;
+        match executor.exceeds(Capacity::IdleWriters, self.state().further.len()) {
             true => CROWDED_IDLE_MAX,
             false => IDLE_MAX,
         }

@@ -99,6 +99,10 @@ impl Disk for LockedDisk {
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError> {
         self.disk.lock()
     }
+
+    fn idle_files_max(&self) -> Option<usize> {
+        self.disk.idle_files_max()
+    }
 }
 
 struct LockedFile {

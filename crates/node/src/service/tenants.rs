@@ -12,11 +12,9 @@ use crate::changes::Feed;
 use crate::peer::Peers;
 use crate::storage::Storage;
 use sqlrep_core::{Binding, DatabaseId, ReadBound, ReadError, ReadLevel};
+use sqlrep_env::Capacity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// Number of recently used databases that keep their reader connections.
-const OPEN_MAX: usize = 128;
 
 #[derive(Default)]
 struct Open {
@@ -115,7 +113,8 @@ impl Tenants {
             let entry = (service.clone(), open.uses);
             closed.extend(open.services.insert(binding.id, entry));
         }
-        if open.services.len() > OPEN_MAX {
+        let executor = &self.default.storage.env().executor;
+        if executor.exceeds(Capacity::OpenDatabases, open.services.len()) {
             let oldest = open.services.iter().min_by_key(|(_, (_, used))| *used);
             let oldest = oldest.map_or(binding.id, |(id, _)| *id);
             closed.extend(open.services.remove(&oldest));

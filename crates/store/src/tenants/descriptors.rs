@@ -52,7 +52,7 @@ impl CachedFile {
         let file = self.descriptors.disk.open(&self.path, OpenMode::Existing)?;
         *open = Some(Arc::downgrade(&file));
         let mut recent = lock(&self.descriptors.recent);
-        if recent.len() == OPEN_MAX {
+        if recent.len() == self.descriptors.disk.idle_files_max().unwrap_or(OPEN_MAX) {
             recent.pop_front();
         }
         recent.push_back(file.clone());

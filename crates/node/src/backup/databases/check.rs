@@ -3,12 +3,11 @@
 //! An upload trusts the manifest, and leaves it to a later visit to notice lost files. When the
 //! last node stops, there is no later visit.
 
-use super::uploader::UPLOADS_MAX;
 use crate::backup::manager::BackupManager;
 use futures_util::{StreamExt, stream};
 use sqlrep_backup::databases::{Listed, database_store, find_damage, read_cluster_manifest};
 use sqlrep_backup::{BackupError, Damage, Provenance};
-use sqlrep_env::Retry;
+use sqlrep_env::{Capacity, Retry};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
@@ -63,7 +62,7 @@ impl BackupManager {
             (&rows[at], depth, self.check_row(&rows[at], depth).await)
         };
         let checks = stream::iter(turns).flat_map(stream::iter).map(check);
-        let mut checks = checks.buffer_unordered(UPLOADS_MAX);
+        let mut checks = checks.buffer_unordered(self.env.executor.capacity(Capacity::Uploads));
         while Instant::now() < deadline
             && let Ok(Some((row, depth, result))) = timeout_at(deadline, checks.next()).await
         {

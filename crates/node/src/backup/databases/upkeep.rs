@@ -11,13 +11,11 @@ use sqlrep_backup::databases::{
 };
 use sqlrep_backup::{BackupError, VerifyError};
 use sqlrep_core::ClusterId;
+use sqlrep_env::Capacity;
 use sqlrep_service::{Task, TaskOutcome};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::task::JoinSet;
-
-/// Maximum number of concurrent jobs.
-const JOBS_MAX: usize = 4;
 
 /// Delay before a failed visit is repeated, in milliseconds.
 const RETRY_MS: i64 = 60_000;
@@ -60,15 +58,14 @@ impl Jobs {
 
     /// Starts the jobs that are due.
     pub(super) fn start(&mut self, rows: &mut Rows) {
-        let (now_ms, free) = (
-            self.manager.now_ms(),
-            JOBS_MAX.saturating_sub(self.busy.len()),
-        );
+        let (now_ms, executor) = (self.manager.now_ms(), &self.manager.env.executor);
         let due = rows
             .writer
             .due(now_ms)
-            .filter(|row| !self.busy.contains(&row.id));
-        for row in due.take(free).cloned().collect::<Vec<_>>() {
+            .filter(|row| !self.busy.contains(&row.id))
+            .zip(self.busy.len() + 1..)
+            .take_while(|(_, jobs)| !executor.exceeds(Capacity::MaintenanceJobs, *jobs));
+        for row in due.map(|(row, _)| row.clone()).collect::<Vec<_>>() {
             let levels = &self.manager.backup.levels;
             let keep_ms = i64::try_from(levels.keep.as_millis()).unwrap_or(i64::MAX);
             match row.purged_ms.map(|purged| purged.saturating_add(keep_ms)) {

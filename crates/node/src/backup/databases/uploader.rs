@@ -12,15 +12,13 @@ use crate::backup::{BACKOFF_MAX, BACKOFF_MIN};
 use sqlrep_backup::databases::{ManifestWriter, Upload};
 use sqlrep_backup::{BackupError, Compactor, Txid};
 use sqlrep_core::{ClusterId, DatabaseId, LogIndex, ReadLevel};
+use sqlrep_env::Capacity;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-
-/// Maximum number of concurrent uploads.
-pub(super) const UPLOADS_MAX: usize = 16;
 
 /// Maximum time for which the manifest waits for uploads in progress.
 const ROUND_MAX: Duration = Duration::from_secs(1);
@@ -221,7 +219,10 @@ impl Uploader {
     /// Returns whether an upload can begin. An outage would otherwise make every database fail in
     /// each round.
     fn can_start(&self) -> bool {
-        self.backlog.has_ready() && self.uploads.len() < UPLOADS_MAX && self.failures < UPLOADS_MAX
+        let executor = &self.manager.env.executor;
+        self.backlog.has_ready()
+            && !executor.exceeds(Capacity::Uploads, self.uploads.len() + 1)
+            && self.failures < executor.capacity(Capacity::Uploads)
     }
 
     /// Runs the waiting uploads, but doesn't wait for those of earlier rounds.
