@@ -4,10 +4,14 @@
 use crate::command::{Run, sqlrep};
 use crate::waiting::until;
 use serde_json::Value;
+use std::sync::{Mutex, PoisonError};
 
 /// Runs a benchmark, and retries while it exits with code 1 because the machine is too busy for a
 /// stable round.
 fn bench(arguments: &[&str]) -> Run {
+    // A benchmark saturates the disk. Several at once cause elections, which end a measurement.
+    static MACHINE: Mutex<()> = Mutex::new(());
+    let _alone = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = format!("--dir={}", temp_dir.path().display());
     let short = ["--rounds=3", "--slice-ms=50", &dir];

@@ -98,7 +98,8 @@ fn connections_follow_their_name_through_a_failover_and_a_replacement() {
 
 /// Starts one node, with the database `a` mounted.
 fn start_one() -> (Cluster, PathBuf) {
-    let mut cluster = Cluster::with_flags(1, &["--mode=page", "--databases"]);
+    crate::mode::select("page");
+    let mut cluster = Cluster::with_flags(1, &["--databases"]);
     cluster.start_all();
     db(&cluster, 0, &["create", "a"]);
     let path = marker(&cluster, 0, "a");
