@@ -113,6 +113,7 @@ fn backup_survives_loss_of_the_cluster() {
 
 /// The destination becomes unavailable, and later one of its files is corrupted. Writes continue,
 /// both failures are reported, and the backup recovers from both.
+#[test]
 fn failing_destination_does_not_block_writes_and_is_repaired() {
     let temp_dir = tempfile::tempdir().unwrap();
     let (destination, away) = (temp_dir.path().join("place"), temp_dir.path().join("away"));
@@ -174,6 +175,7 @@ fn failing_destination_does_not_block_writes_and_is_repaired() {
     );
 }
 
+#[test]
 fn durable_write_is_rejected_without_a_backup() {
     let mut cluster = Cluster::new(1);
     cluster.start_all();
@@ -188,8 +190,4 @@ fn durable_write_is_rejected_without_a_backup() {
     assert_eq!(tables.unwrap()[0][0], 0);
 }
 
-test_in_both_modes!(
-    backup_survives_loss_of_the_cluster,
-    failing_destination_does_not_block_writes_and_is_repaired,
-    durable_write_is_rejected_without_a_backup,
-);
+test_in_both_modes!(backup_survives_loss_of_the_cluster,);

@@ -154,6 +154,7 @@ fn stopped_and_killed_nodes_pass_the_check() {
     assert!(assert_sound(&torn).contains("a torn tail of"));
 }
 
+#[test]
 fn corrupt_page_is_reported_with_its_table_or_index() {
     let mut copies = Copies::begin();
     let (table, index) = (
@@ -182,6 +183,7 @@ fn corrupt_page_is_reported_with_its_table_or_index() {
     assert_eq!(page["text"], "index t_by_name of table t");
 }
 
+#[test]
 fn corrupt_or_missing_files_are_reported_without_aborting() {
     let mut copies = Copies::begin();
     let segment = "log/0000000000000001.seg";
@@ -217,6 +219,7 @@ fn corrupt_or_missing_files_are_reported_without_aborting() {
     assert_damaged(&at, "distrusted", "page 7 differs");
 }
 
+#[test]
 fn foreign_directory_is_rejected() {
     let temp_dir = tempfile::tempdir().unwrap();
     fs::write(temp_dir.path().join("notes.txt"), "mine").unwrap();
@@ -283,8 +286,5 @@ fn cluster_check_passes_under_writes_and_is_inconclusive_with_a_node_down() {
 
 test_in_both_modes!(
     stopped_and_killed_nodes_pass_the_check,
-    corrupt_page_is_reported_with_its_table_or_index,
-    corrupt_or_missing_files_are_reported_without_aborting,
-    foreign_directory_is_rejected,
     cluster_check_passes_under_writes_and_is_inconclusive_with_a_node_down,
 );

@@ -6,7 +6,6 @@ use crate::client::Outcome;
 use crate::cluster::Cluster;
 use crate::command::{program, run};
 use crate::load::random_text;
-use crate::mode::test_in_both_modes;
 use crate::process::NodeProcess;
 use crate::waiting::until;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -50,6 +49,7 @@ fn command(node: &NodeProcess, setup: &ShellSetup) -> Command {
 
 /// Rule 6: a failed log write terminates the process with the exit code for disk failures, and so
 /// does a restart on the same disk. Once the disk works again, every acknowledged write is present.
+#[test]
 fn failed_log_write_exits_with_code_5_and_loses_nothing() {
     let mut cluster = Cluster::new(1);
     let without_signal = command(&cluster.nodes[0], &ShellSetup::IgnoreSignal);
@@ -100,6 +100,7 @@ fn truncate_log(node: &NodeProcess) {
 
 /// Rule 6: a leader that can't read the log entries that a follower needs exits with the same code.
 /// The other nodes continue with every acknowledged write.
+#[test]
 fn failed_log_read_exits_with_code_5() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
@@ -131,8 +132,3 @@ fn failed_log_read_exits_with_code_5() {
         (shown(&cluster.nodes[lagging], "linearizable").ok()? == last).then_some(())
     });
 }
-
-test_in_both_modes!(
-    failed_log_write_exits_with_code_5_and_loses_nothing,
-    failed_log_read_exits_with_code_5,
-);

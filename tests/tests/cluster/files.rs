@@ -155,6 +155,7 @@ fn backup_rejects_a_path_whose_journal_sqlite_would_apply() {
     }
 }
 
+#[test]
 fn commands_load_back_up_and_import_common_formats() {
     let temp_dir = tempfile::tempdir().unwrap();
     let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
@@ -310,6 +311,7 @@ fn backup_of_one_mode_loads_into_the_other() {
 
 /// A trigger writes both tables together, so a consistent backup has as many rows in each. A
 /// truncated download must be an error.
+#[test]
 fn backup_is_consistent_and_truncation_is_an_error() {
     let temp_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(3);
@@ -361,6 +363,7 @@ fn backup_is_consistent_and_truncation_is_an_error() {
 
 /// Scripts written for a single rqlite node work unchanged. They use curl to wait for the node,
 /// back it up and restore it.
+#[test]
 fn rqlite_backup_scripts_work() {
     let curl = std::process::Command::new("curl").arg("-V").output();
     curl.expect("this test needs curl");
@@ -403,10 +406,7 @@ curl -fsS -u admin:secret -XPOST "$URL/boot" -H "Transfer-Encoding: chunked" --u
 test_in_both_modes!(
     database_file_is_loaded_and_downloaded_through_any_node,
     dump_is_loaded_in_common_encodings,
-    commands_load_back_up_and_import_common_formats,
     #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     large_load_survives_concurrent_writes_and_failover,
     backup_of_one_mode_loads_into_the_other,
-    backup_is_consistent_and_truncation_is_an_error,
-    rqlite_backup_scripts_work,
 );

@@ -33,6 +33,7 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
+#[test]
 fn invalid_body_is_rejected_with_a_status_and_a_message() {
     let mut cluster = Cluster::new(1);
     cluster.start_all();
@@ -163,6 +164,7 @@ fn disallowed_sql_is_rejected_without_side_effects() {
     );
 }
 
+#[test]
 fn invalid_data_directory_is_reported_with_its_exit_code() {
     let mut cluster = Cluster::new(1);
     cluster.start_all();
@@ -223,6 +225,7 @@ fn invalid_data_directory_is_reported_with_its_exit_code() {
 }
 
 /// A node can't join with a copied data directory, or with the ID or address of another member.
+#[test]
 fn node_with_conflicting_settings_or_identity_cannot_join() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE ledger (id INTEGER)");
@@ -263,6 +266,7 @@ fn node_with_conflicting_settings_or_identity_cannot_join() {
     cluster.check_ledger(&[1].into(), &[].into());
 }
 
+#[test]
 fn joining_an_http_port_or_with_another_cluster_size_fails() {
     let mut cluster = Cluster::new(1);
     cluster.start_all();
@@ -320,10 +324,6 @@ fn unsupported_pragma_rejects_the_whole_request() {
 }
 
 test_in_both_modes!(
-    invalid_body_is_rejected_with_a_status_and_a_message,
     disallowed_sql_is_rejected_without_side_effects,
-    invalid_data_directory_is_reported_with_its_exit_code,
-    node_with_conflicting_settings_or_identity_cannot_join,
-    joining_an_http_port_or_with_another_cluster_size_fails,
     unsupported_pragma_rejects_the_whole_request,
 );

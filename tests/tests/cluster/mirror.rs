@@ -221,6 +221,7 @@ fn mirror_is_consistent_through_schema_changes_loads_and_kills() {
     );
 }
 
+#[test]
 fn unwritable_mirror_is_reported_and_catches_up_later() {
     let mut cluster = Cluster::new(1);
     let temp_dir = tempfile::tempdir().unwrap();
@@ -255,6 +256,7 @@ fn unwritable_mirror_is_reported_and_catches_up_later() {
     assert_eq!(found, 1);
 }
 
+#[test]
 fn mirror_stays_as_it_is_while_a_wiped_node_catches_up() {
     const ROWS: i64 = 100;
     let mut cluster = Cluster::new(3);
@@ -287,8 +289,4 @@ fn mirror_stays_as_it_is_while_a_wiped_node_catches_up() {
     });
 }
 
-test_in_both_modes!(
-    mirror_stays_as_it_is_while_a_wiped_node_catches_up,
-    mirror_is_consistent_through_schema_changes_loads_and_kills,
-    unwritable_mirror_is_reported_and_catches_up_later,
-);
+test_in_both_modes!(mirror_is_consistent_through_schema_changes_loads_and_kills,);

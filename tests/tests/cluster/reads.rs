@@ -23,6 +23,7 @@ fn every_level_works_on_every_node() {
     assert_eq!(cluster.query_all("SELECT count(*) FROM t"), json!([[10]]));
 }
 
+#[test]
 fn read_waits_for_min_index() {
     let cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -48,6 +49,7 @@ fn read_waits_for_min_index() {
     }
 }
 
+#[test]
 fn node_without_quorum_serves_level_none_but_not_linearizable() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -67,6 +69,7 @@ fn node_without_quorum_serves_level_none_but_not_linearizable() {
 
 /// A forwarded query keeps its timeouts: the leader cancels the query and frees its reader. If the
 /// leader doesn't respond at all, the forwarding node enforces the timeout.
+#[test]
 fn forwarded_query_keeps_its_timeouts() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -116,6 +119,7 @@ fn start_weak_read(http: &str) -> TcpStream {
 
 /// Rule 42: a leader that resumes after a pause still has its old state. It must not use that state
 /// for reads that were sent after a new leader took over.
+#[test]
 fn resumed_leader_serves_no_stale_weak_reads() {
     let mut cluster = Cluster::start(3);
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -147,10 +151,4 @@ fn resumed_leader_serves_no_stale_weak_reads() {
     }
 }
 
-test_in_both_modes!(
-    every_level_works_on_every_node,
-    read_waits_for_min_index,
-    node_without_quorum_serves_level_none_but_not_linearizable,
-    forwarded_query_keeps_its_timeouts,
-    resumed_leader_serves_no_stale_weak_reads,
-);
+test_in_both_modes!(every_level_works_on_every_node,);

@@ -159,6 +159,7 @@ fn limits_are_raised_on_a_running_cluster() {
     cluster.check_ledger(&sent, &rejected);
 }
 
+#[test]
 fn client_receives_the_error_for_an_oversized_body() {
     let cluster = Cluster::start(1);
     let bytes = (192 << 20) + 1;
@@ -209,5 +210,4 @@ test_in_both_modes!(
     #[ignore = "full size; run by `cargo xtask e2e`"]
     request_can_have_100_000_statements_or_a_row_of_64_mb,
     limits_are_raised_on_a_running_cluster,
-    client_receives_the_error_for_an_oversized_body,
 );

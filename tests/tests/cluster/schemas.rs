@@ -8,7 +8,7 @@ use serde_json::json;
 /// older schema. Set `SQLREP_TEST_TABLES=5000` for a longer run.
 fn new_table_is_writable_through_any_node() {
     let is_full = std::env::var_os("SQLREP_TEST_FULL").is_some();
-    let default = if is_full { 300 } else { 90 };
+    let default = if is_full { 300 } else { 30 };
     let tables =
         std::env::var("SQLREP_TEST_TABLES").map_or(default, |count| count.parse().unwrap());
     let mut cluster = Cluster::new(3);

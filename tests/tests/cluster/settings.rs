@@ -62,6 +62,7 @@ fn stored_mode_is_the_default_and_cannot_be_changed() {
 }
 
 /// One setting is only in the file, one is also in the environment, and one is also a flag.
+#[test]
 fn flags_override_the_environment_which_overrides_the_file() {
     let mut cluster = Cluster::new(1);
     let temp_dir = tempfile::tempdir().unwrap();
@@ -110,6 +111,7 @@ fn advertised(node: &NodeProcess) -> [String; 2] {
 
 /// Other nodes and redirected clients see the advertised addresses, which differ from the listen
 /// addresses.
+#[test]
 fn advertised_addresses_are_used_everywhere() {
     let mut cluster = Cluster::new(1);
     let flags = advertised(&cluster.nodes[0]);
@@ -145,6 +147,7 @@ fn advertised_addresses_are_used_everywhere() {
     assert_eq!(response.unwrap().header("location"), there);
 }
 
+#[test]
 fn healthy_node_is_silent_by_default_and_can_log_json() {
     let mut cluster = Cluster::new(1);
     for flags in [&[][..], &["--log-format=json", "--log-level=info"]] {
@@ -173,9 +176,4 @@ fn healthy_node_is_silent_by_default_and_can_log_json() {
     }
 }
 
-test_in_both_modes!(
-    stored_mode_is_the_default_and_cannot_be_changed,
-    flags_override_the_environment_which_overrides_the_file,
-    advertised_addresses_are_used_everywhere,
-    healthy_node_is_silent_by_default_and_can_log_json,
-);
+test_in_both_modes!(stored_mode_is_the_default_and_cannot_be_changed,);

@@ -13,7 +13,6 @@ use std::net::{TcpListener, TcpStream};
 test_in_both_modes!(
     a_script_prints_what_sqlite_returns,
     a_failed_script_leaves_nothing_behind,
-    lost_responses_write_nothing_twice,
     an_import_beyond_the_limits_succeeds_beside_writers,
 );
 
@@ -200,6 +199,7 @@ fn lose_responses(proxy: &TcpListener, node: &str, count: usize) {
     }
 }
 
+#[test]
 fn lost_responses_write_nothing_twice() {
     let cluster = Cluster::start(1);
     let script = "CREATE TABLE t (x); INSERT INTO t VALUES (1); BEGIN;

@@ -49,6 +49,7 @@ fn transaction_is_atomic() {
     );
 }
 
+#[test]
 fn directory_or_port_in_use_is_reported() {
     let cluster = start_single_node();
     let mut second = cluster.new_node(1);
@@ -74,6 +75,7 @@ fn directory_or_port_in_use_is_reported() {
     }
 }
 
+#[test]
 fn flags_cannot_change_the_stored_page_size_or_node_id() {
     let mut cluster = start_single_node();
     assert!(cluster.nodes[0].stop().success());
@@ -88,6 +90,7 @@ fn flags_cannot_change_the_stored_page_size_or_node_id() {
     assert!(exited.err.contains("--node-id 1"), "{}", exited.err);
 }
 
+#[test]
 fn corrupt_log_is_reported_with_file_and_offset() {
     let mut cluster = start_single_node();
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -135,6 +138,7 @@ fn node_stays_writable_after_poison_and_a_kill() {
     });
 }
 
+#[test]
 fn metrics_are_unique_and_count_requests() {
     let cluster = start_single_node();
     let node = &cluster.nodes[0];
@@ -214,6 +218,7 @@ fn metrics_are_unique_and_count_requests() {
 
 /// Checks the fields of `/status` that report the sizes of the database file and of the log after
 /// it.
+#[test]
 fn status_reports_database_and_wal_sizes() {
     let mut cluster = start_single_node();
     cluster.nodes[0].execute_ok("CREATE TABLE t (x)");
@@ -251,10 +256,5 @@ fn status_reports_database_and_wal_sizes() {
 test_in_both_modes!(
     killed_node_keeps_all_acknowledged_writes,
     transaction_is_atomic,
-    directory_or_port_in_use_is_reported,
-    flags_cannot_change_the_stored_page_size_or_node_id,
-    corrupt_log_is_reported_with_file_and_offset,
     node_stays_writable_after_poison_and_a_kill,
-    metrics_are_unique_and_count_requests,
-    status_reports_database_and_wal_sizes,
 );

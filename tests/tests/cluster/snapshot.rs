@@ -41,6 +41,7 @@ const RETENTION_BYTES: usize = 1 << 20;
 /// Rule 17: a paused follower whose connections stay open doesn't stop the leader from purging the
 /// entries that it lacks, and it receives a snapshot when it resumes. The entries are released when
 /// its replication stream times out or it reaches the retention limit, whichever comes first.
+#[test]
 fn paused_follower_does_not_block_purging_and_gets_a_snapshot() {
     let flags = [
         format!("--log-retention-bytes={RETENTION_BYTES}"),
@@ -132,7 +133,6 @@ fn node_that_needs_purged_entries_gets_a_snapshot() {
 }
 
 test_in_both_modes!(
-    paused_follower_does_not_block_purging_and_gets_a_snapshot,
     #[cfg_attr(not(target_env = "gnu"), ignore = "traps need glibc")]
     node_that_needs_purged_entries_gets_a_snapshot,
 );

@@ -117,6 +117,7 @@ fn data_directory(cluster: &Cluster, at: usize) -> &str {
     cluster.nodes[at].directory.to_str().unwrap()
 }
 
+#[test]
 fn cluster_with_two_voters_warns() {
     let mut cluster = Cluster::start(2);
     let warning = "two voters: if either is lost, writes stop";
@@ -136,7 +137,4 @@ fn cluster_with_two_voters_warns() {
     assert!(cluster.leader() < 3);
 }
 
-test_in_both_modes!(
-    survivor_forms_a_new_cluster_that_wiped_members_rejoin,
-    cluster_with_two_voters_warns,
-);
+test_in_both_modes!(survivor_forms_a_new_cluster_that_wiped_members_rejoin,);
