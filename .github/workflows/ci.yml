@@ -40,7 +40,7 @@ jobs:
       fail-fast: false
       matrix:
         suites:
-          - lint advisories test sim-short
+          - lint advisories test sweeps sim-short
           - e2e
           - clients console litestream apps dqlite drivers replicas django
           - packages
@@ -51,8 +51,8 @@ jobs:
           - install install-git
     container:
       image: rust:1.95.0-trixie
-      # `packages` mounts FUSE file systems, and `pods` creates network namespaces.
-      options: --init ${{ (matrix.suites == 'packages' || matrix.suites == 'pods') && '--privileged' || '' }}
+      # `e2e` and `packages` mount FUSE file systems, and `pods` creates network namespaces.
+      options: --init ${{ (matrix.suites == 'e2e' || matrix.suites == 'packages' || matrix.suites == 'pods') && '--privileged' || '' }}
     env:
       CARGO_INCREMENTAL: "0"
     steps:

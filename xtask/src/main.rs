@@ -67,6 +67,7 @@ Tests:
   full [--resume] [SUITE...] | --list
                           run all suites or the named ones; --resume skips those that passed
   select                  show which suites CI runs for the recent commits, and why
+  select --since COMMIT   list every suite that the changes since that commit affect
   e2e                     run all of cargo test, including the slow and full-size tests
   install [--git]         package the crates and install the binary, as a user would
   clients                 test rqlite's client libraries
@@ -107,6 +108,7 @@ fn run(words: &[&str]) -> ExitCode {
     match *words {
         ["full", ref words @ ..] => suites::full::run(&Tree::read(), words),
         ["select"] => suites::select::print(&Tree::read()),
+        ["select", "--since", commit] => suites::affected::print(&Tree::read(), commit),
         ["tidy"] => tidy(),
         // `stories` is the old name of `e2e`.
         ["e2e" | "stories"] => e2e::run(&Tree::read()),

@@ -1,8 +1,12 @@
 //! The list of all test suites. `cargo xtask full` runs them, and `cargo xtask select` chooses
 //! among them for CI.
 
+pub(crate) mod affected;
 pub(crate) mod full;
 pub(crate) mod select;
+
+use std::path::Path;
+use std::process::Command;
 
 /// A part of `cargo xtask full`.
 struct Suite {
@@ -11,11 +15,12 @@ struct Suite {
     command: &'static str,
     /// What the suite needs that not every machine can offer, and a command that tests for it.
     requirement: Option<(&'static str, &'static str)>,
-    /// Prefixes of the paths whose changes make CI consider the suite.
-    paths: &'static [&'static str],
+    /// Prefixes of the paths whose changes affect the suite, in groups.
+    paths: &'static [Paths],
     /// Estimated cost on a new machine with two cores, after the tests are built. It is declared
-    /// instead of measured, so that every machine selects the same suites.
-    minutes: u32,
+    /// instead of measured, so that every machine selects the same suites. CI never runs a suite
+    /// that has none.
+    minutes: Option<u32>,
 }
 
 impl Suite {
@@ -25,7 +30,7 @@ impl Suite {
             command,
             requirement: None,
             paths: &[],
-            minutes: 0,
+            minutes: None,
         }
     }
 
@@ -34,129 +39,251 @@ impl Suite {
         self
     }
 
-    const fn in_ci(mut self, minutes: u32, paths: &'static [&'static str]) -> Self {
-        (self.minutes, self.paths) = (minutes, paths);
+    const fn watches(mut self, paths: &'static [Paths]) -> Self {
+        self.paths = paths;
         self
+    }
+
+    const fn in_ci(mut self, minutes: u32) -> Self {
+        self.minutes = Some(minutes);
+        self
+    }
+
+    fn prefixes(&self) -> impl Iterator<Item = &'static str> {
+        self.paths.iter().copied().flatten().copied()
+    }
+
+    fn is_affected_by(&self, path: &str) -> bool {
+        self.prefixes().any(|prefix| path.starts_with(prefix))
     }
 }
 
+/// Returns a Git command for the repository in `root`.
+fn git(root: &Path) -> Command {
+    let mut git = Command::new("git");
+    // Without --git-dir, an unpacked archive could get the history of an enclosing repository.
+    git.current_dir(root)
+        .args(["--git-dir=.git", "-c", "core.quotePath=false"]);
+    git
+}
+
+type Paths = &'static [&'static str];
+
+const EVERYTHING: Paths = &[""];
+const MANIFESTS: Paths = &["Cargo.toml", "Cargo.lock"];
+const REPLICATION: Paths = &[
+    "crates/changes/src/",
+    "crates/core/src/",
+    "crates/disk/src/",
+    "crates/env/src/",
+    "crates/node/src/",
+    "crates/raft-log/src/",
+    "crates/replica/src/",
+    "crates/row-diff/src/",
+    "crates/statement-sm/src/",
+    "crates/store/src/",
+    "crates/transport-tcp/src/",
+    "crates/wal-sm/src/",
+];
+const SQL: Paths = &[
+    "crates/alter/src/",
+    "crates/lexer/src/",
+    "crates/script/src/",
+    "crates/sql/src/",
+    "crates/vfs/src/",
+];
+const SIMULATION: &[Paths] = &[
+    REPLICATION,
+    SQL,
+    BACKUP,
+    &[
+        "crates/page-client/src/",
+        "crates/sim/src/",
+        "xtask/src/sim",
+    ],
+];
+const BACKUP: Paths = &[
+    "crates/backup/src/",
+    "crates/ltx/src/",
+    "crates/node/src/backup/",
+];
+const LITESTREAM: &[Paths] = &[
+    BACKUP,
+    &[
+        "crates/cli/src/replicas/",
+        "tests/replicas/",
+        "xtask/src/replicas",
+    ],
+];
+const HTTP: Paths = &["crates/access/src/", "crates/http-api/src/"];
+/// What every client protocol relies on, and the code that installs and runs the clients.
+const SERVICE: Paths = &[
+    "crates/node/src/requests/",
+    "crates/node/src/service/",
+    "crates/node/src/session/",
+    "crates/service/src/",
+    "xtask/src/clients",
+];
+const MOUNTS: Paths = &[
+    "crates/extension/src/",
+    "crates/file-format/src/",
+    "crates/node/src/mount/",
+    "crates/pages-wire/src/",
+    "crates/server/src/mount/",
+    "tests/apps/",
+    "xtask/src/apps",
+];
+const INSTALLATION: &[Paths] = &[
+    MANIFESTS,
+    &[
+        "crates/cli/build.rs",
+        "crates/extension/build.rs",
+        "crates/sqlrep/",
+        "xtask/src/install",
+    ],
+];
+
 /// `.ci/install` and `.github/workflows/ci.yml` use the same names.
 const SUITES: &[Suite] = &[
-    Suite::new("lint", ".ci/lint"),
+    Suite::new("lint", ".ci/lint").watches(&[EVERYTHING]),
     Suite::new("advisories", "cargo deny check advisories")
-        .requires("cargo-deny and its database", "cargo deny fetch db"),
-    Suite::new("test", "cargo test --locked --no-fail-fast"),
-    Suite::new("e2e", "cargo xtask e2e"),
-    Suite::new("clients", "cargo xtask clients").in_ci(
-        2,
-        &[
-            "crates/http-api/src/",
-            "crates/access/src/",
-            "tests/clients/",
-            "xtask/src/clients",
-        ],
-    ),
-    Suite::new("console", "cargo xtask console").in_ci(
-        2,
-        &[
+        .requires("cargo-deny and its database", "cargo deny fetch db")
+        .watches(&[MANIFESTS, &["deny.toml"]]),
+    Suite::new(
+        "test",
+        "SQLREP_TEST_SET=all cargo test --locked --no-fail-fast",
+    )
+    .watches(&[EVERYTHING]),
+    Suite::new("e2e", "cargo xtask e2e").watches(&[
+        MANIFESTS,
+        &[".cargo/", "crates/", "tests/tests/", "xtask/src/e2e"],
+    ]),
+    Suite::new(
+        "sweeps",
+        "SQLREP_TEST_SWEEP=1 cargo test --locked --test node -- ::crash:: ::races:: ::roles::",
+    )
+    .watches(&[
+        REPLICATION,
+        &["crates/node/tests/node/simulated/", "crates/vfs/src/"],
+    ])
+    // `cargo test` has only a sample of these, so they run outside the budget.
+    .in_ci(0),
+    Suite::new("clients", "cargo xtask clients")
+        .watches(&[HTTP, SERVICE, SQL, &["tests/clients/"]])
+        .in_ci(2),
+    Suite::new("console", "cargo xtask console")
+        .watches(&[&[
             "crates/http-api/console/",
             "crates/http-api/src/monitoring/",
             "biome.json",
             "tests/console/",
             "xtask/src/console",
-        ],
-    ),
-    Suite::new("litestream", "cargo xtask replicas --local").in_ci(
-        2,
-        &[
-            "crates/backup/src/",
-            "crates/ltx/src/",
-            "crates/cli/src/replicas/",
-            "tests/replicas/",
-            "xtask/src/replicas",
-        ],
-    ),
+        ]])
+        .in_ci(2),
+    Suite::new("litestream", "cargo xtask replicas --local")
+        .watches(LITESTREAM)
+        .in_ci(2),
     Suite::new(
         "sim-short",
         "cargo xtask sim --shared-build --seeds 12 && cargo xtask differential --seeds 200",
     )
-    .in_ci(
-        2,
+    .watches(SIMULATION)
+    .in_ci(2),
+    Suite::new("apps", "cargo xtask apps")
+        .watches(&[MOUNTS])
+        .in_ci(4),
+    Suite::new("dqlite", "cargo xtask dqlite")
+        .watches(&[
+            SERVICE,
+            SQL,
+            &[
+                "crates/connection/src/",
+                "crates/dqlite/src/",
+                "tests/dqlite/",
+                "xtask/src/dqlite",
+            ],
+        ])
+        .in_ci(4),
+    Suite::new("drivers", "cargo xtask drivers")
+        .watches(&[
+            HTTP,
+            SERVICE,
+            SQL,
+            &[
+                "crates/connection/src/",
+                "crates/hrana/src/",
+                "tests/drivers/",
+                "xtask/src/drivers",
+            ],
+        ])
+        .in_ci(4),
+    Suite::new("install", "cargo xtask install")
+        .watches(INSTALLATION)
+        .in_ci(4),
+    Suite::new("replicas", "cargo xtask replicas").watches(LITESTREAM),
+    Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
+    Suite::new("packages", "cargo xtask apps --packages")
+        .requires(
+            "root, FUSE, micromamba and x86-64",
+            r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
+           command -v micromamba"#,
+        )
+        .watches(&[MOUNTS, &["crates/fuse/src/"]]),
+    Suite::new("pods", "cargo xtask pods")
+        .requires(
+            "root and Rust's musl target",
+            r#"[ "$(id -u)" = 0 ] &&
+           [ -d "$(rustc --print target-libdir --target x86_64-unknown-linux-musl)" ]"#,
+        )
+        .watches(&[&[
+            "crates/cli/src/node/",
+            "crates/core/src/cluster/",
+            "deploy/kubernetes.yaml",
+            "xtask/src/pods",
+        ]]),
+    Suite::new("upgrade", "cargo xtask upgrade").watches(&[
+        MANIFESTS,
         &[
-            "crates/core/src/",
-            "crates/node/src/",
-            "crates/raft-log/src/",
-            "crates/replica/src/",
-            "crates/sim/src/",
-            "crates/sql/src/",
+            "crates/",
+            "tests/released/",
+            "tests/tests/",
+            "xtask/src/upgrade",
+        ],
+    ]),
+    Suite::new("planted", "cargo xtask planted").watches(&[&[
+        "crates/core/",
+        "crates/node/",
+        "crates/raft-log/",
+        "crates/store/",
+        "crates/vfs/",
+        "crates/wal-sm/",
+        "xtask/planted/",
+        "xtask/src/planted",
+    ]]),
+    Suite::new("valgrind", "cargo xtask valgrind")
+        .watches(&[SQL, &["crates/replica/src/", "xtask/src/valgrind"]]),
+    Suite::new("sim", "cargo xtask sim --seeds 500").watches(SIMULATION),
+    Suite::new("differential", "cargo xtask differential --seeds 10000").watches(&[
+        SQL,
+        &[
+            "crates/sim/src/differential/",
             "crates/statement-sm/src/",
-            "crates/store/src/",
-            "crates/vfs/src/",
             "crates/wal-sm/src/",
         ],
-    ),
-    Suite::new("apps", "cargo xtask apps").in_ci(
-        4,
-        &[
-            "crates/extension/src/",
-            "crates/pages-wire/src/",
-            "crates/server/src/mount/",
-            "tests/apps/",
-            "xtask/src/apps",
-        ],
-    ),
-    Suite::new("dqlite", "cargo xtask dqlite").in_ci(
-        6,
-        &["crates/dqlite/src/", "tests/dqlite/", "xtask/src/dqlite"],
-    ),
-    Suite::new("drivers", "cargo xtask drivers").in_ci(
-        6,
-        &[
-            "crates/hrana/src/",
-            "crates/connection/src/",
-            "tests/drivers/",
-            "xtask/src/drivers",
-        ],
-    ),
-    Suite::new("install", "cargo xtask install").in_ci(
-        6,
-        &[
-            "Cargo.toml",
-            "crates/cli/build.rs",
-            "crates/extension/build.rs",
-            "xtask/src/install",
-        ],
-    ),
-    Suite::new("replicas", "cargo xtask replicas"),
-    Suite::new("django", "cargo xtask apps --django-suite"),
-    Suite::new("packages", "cargo xtask apps --packages").requires(
-        "root, FUSE, micromamba and x86-64",
-        r#"[ "$(id -u)" = 0 ] && [ -w /dev/fuse ] && [ "$(uname -m)" = x86_64 ] &&
-           command -v micromamba"#,
-    ),
-    Suite::new("pods", "cargo xtask pods").requires(
-        "root and Rust's musl target",
-        r#"[ "$(id -u)" = 0 ] &&
-           [ -d "$(rustc --print target-libdir --target x86_64-unknown-linux-musl)" ]"#,
-    ),
-    Suite::new("upgrade", "cargo xtask upgrade"),
-    Suite::new("planted", "cargo xtask planted"),
-    Suite::new("valgrind", "cargo xtask valgrind"),
-    Suite::new("sim", "cargo xtask sim --seeds 500"),
-    Suite::new("differential", "cargo xtask differential --seeds 10000"),
+    ]),
     // Last, because it invalidates the build of the project's own crates.
-    Suite::new("install-git", "cargo xtask install --git"),
+    Suite::new("install-git", "cargo xtask install --git").watches(INSTALLATION),
 ];
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
     fn watched_paths_exist() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for path in SUITES.iter().flat_map(|suite| suite.paths) {
+        assert!(SUITES.iter().all(|suite| suite.prefixes().count() > 0));
+        for path in SUITES.iter().flat_map(Suite::prefixes) {
             let path = root.join(path);
             assert!(
                 path.exists() || path.with_extension("rs").exists(),

@@ -1,15 +1,16 @@
 //! `cargo xtask select`: chooses the suites that CI runs after `cargo test`.
 //!
-//! A clone doesn't say which commits are new. The suites are therefore ranked by how recently their
-//! paths changed, and taken in that order as long as they fit in the budget.
+//! A clone doesn't say which commits are new. Every suite that a recent commit affects is
+//! therefore a candidate, and candidates are taken as long as they fit in the budget. Each commit
+//! puts the next one first, because a costly suite would otherwise always lose to the cheap ones.
 
-use super::{SUITES, Suite};
+use super::{SUITES, Suite, git};
 use crate::task::{TaskResult, output_of};
 use crate::tree::Tree;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
-const BUDGET_MINUTES: u32 = 6;
+const BUDGET_MINUTES: u32 = 4;
 
 /// Number of commits that are recent. A commit that changes only documentation doesn't count.
 const RECENT_COMMITS: usize = 60;
@@ -28,8 +29,8 @@ struct Decision {
 pub(crate) fn print(tree: &Tree) -> ExitCode {
     let history = read_history(&tree.root).unwrap_or_else(|error| {
         eprintln!("assuming that every path changed: {}", error.trim_end());
-        let paths = SUITES.iter().flat_map(|suite| suite.paths);
-        vec![paths.map(|path| (*path).to_owned()).collect()]
+        let paths = SUITES.iter().flat_map(Suite::prefixes);
+        vec![paths.map(str::to_owned).collect()]
     });
     let decisions = select(SUITES, &history, BUDGET_MINUTES);
     for decision in &decisions {
@@ -52,10 +53,8 @@ fn selected_names(decisions: &[Decision]) -> String {
 
 /// Returns the commits, newest first. The oldest commit of a shallow clone changes every path.
 fn read_history(root: &Path) -> TaskResult<Vec<Commit>> {
-    let mut git = Command::new("git");
-    // Without --git-dir, an unpacked archive could get the history of an enclosing repository.
-    git.current_dir(root)
-        .args(["--git-dir=.git", "-c", "core.quotePath=false", "log"])
+    let mut git = git(root);
+    git.arg("log")
         .args([
             "--topo-order",
             "--root",
@@ -77,30 +76,26 @@ fn is_code(path: &str) -> bool {
     !path.starts_with("docs/") && !path.ends_with(".md")
 }
 
-/// Returns the age in commits and the path of the newest recent change that affects `suite`.
-fn newest_change<'a>(suite: &Suite, history: &'a [Commit]) -> Option<(usize, &'a String)> {
-    let is_watched =
-        |path: &&String| is_code(path) && suite.paths.iter().any(|prefix| path.starts_with(prefix));
-    history
-        .iter()
-        .filter(|commit| commit.iter().any(|path| is_code(path)))
-        .take(RECENT_COMMITS)
-        .enumerate()
-        .find_map(|(age, commit)| Some((age, commit.iter().find(is_watched)?)))
-}
-
-/// Decides on each suite that watches any paths. The order of `suites` breaks ties.
+/// Decides on each suite that CI can run.
 fn select(suites: &[Suite], history: &[Commit], mut minutes_left: u32) -> Vec<Decision> {
-    let mut ranked: Vec<_> = suites
+    let commits = history
         .iter()
-        .filter(|suite| !suite.paths.is_empty())
-        .map(|suite| (suite, newest_change(suite, history)))
-        .collect();
-    ranked.sort_by_key(|(_, change)| change.map_or(usize::MAX, |(age, _)| age));
+        .filter(|commit| commit.iter().any(|path| is_code(path)));
+    let newest_change = |suite: &Suite| {
+        let mut paths = commits.clone().take(RECENT_COMMITS).flatten();
+        paths.find(|path| is_code(path) && suite.is_affected_by(path))
+    };
+    let (mut candidates, unaffected): (Vec<_>, Vec<_>) = suites
+        .iter()
+        .filter_map(|suite| Some((suite.name, suite.minutes?, newest_change(suite))))
+        .partition(|(_, _, change)| change.is_some());
+    let turn = commits.count() % candidates.len().max(1);
+    candidates.rotate_left(turn);
     let mut decisions = Vec::new();
-    for (&Suite { name, minutes, .. }, change) in ranked {
+    for (name, minutes, change) in candidates.into_iter().chain(unaffected) {
         let reason = match change {
-            Some((_, path)) => format!("{path} changed; costs {minutes} min, {minutes_left} left"),
+            Some(path) if minutes == 0 => format!("{path} changed; outside the budget"),
+            Some(path) => format!("{path} changed; costs {minutes} min, {minutes_left} left"),
             None => format!("not affected by the last {RECENT_COMMITS} commits of code"),
         };
         let is_selected = change.is_some() && minutes <= minutes_left;
@@ -122,21 +117,25 @@ mod tests {
 
     fn decide(commits: &[&str]) -> Vec<Decision> {
         let suites = [
-            Suite::new("never", ""),
-            Suite::new("a", "").in_ci(2, &["a/"]),
-            Suite::new("b", "").in_ci(4, &["b/"]),
-            Suite::new("c", "").in_ci(3, &["c/"]),
+            Suite::new("never", "").watches(&[&["a/"]]),
+            Suite::new("a", "").watches(&[&["a/"]]).in_ci(2),
+            Suite::new("b", "").watches(&[&["b/"]]).in_ci(6),
+            Suite::new("c", "").watches(&[&["c/"]]).in_ci(3),
+            Suite::new("always", "").watches(&[&["d/"]]).in_ci(0),
         ];
         let paths = |commit: &&str| commit.split_whitespace().map(str::to_owned).collect();
         select(&suites, &commits.iter().map(paths).collect::<Vec<_>>(), 6)
     }
 
     #[test]
-    fn the_newest_changes_get_the_budget() {
-        let decisions = decide(&["c/x", "b/x", "a/x"]);
-        assert_eq!(selected_names(&decisions), "c a");
-        assert_eq!(decisions[1].reason, "b/x changed; costs 4 min, 3 left");
-        assert_eq!(selected_names(&decide(&["c/x b/x a/x"])), "a b");
+    fn affected_suites_take_turns() {
+        let after = |commits| decide(&vec!["a/x b/x c/x d/x"; commits]);
+        let selected = [1, 2, 3, 4].map(|commits| selected_names(&after(commits)));
+        assert_eq!(
+            selected,
+            ["b always", "c always a", "always a c", "a c always"]
+        );
+        assert_eq!(after(4)[1].reason, "b/x changed; costs 6 min, 4 left");
     }
 
     #[test]
@@ -161,6 +160,10 @@ mod tests {
 
     #[test]
     fn each_suite_fits_in_the_budget() {
-        assert!(SUITES.iter().all(|suite| suite.minutes <= BUDGET_MINUTES));
+        assert!(
+            SUITES
+                .iter()
+                .all(|suite| suite.minutes <= Some(BUDGET_MINUTES))
+        );
     }
 }

@@ -27,6 +27,13 @@ fn small_segments(options: &mut NodeOptions) {
     options.log_segment_bytes = SEGMENT_BYTES;
 }
 
+/// Returns whether a sweep over seeds or faults covers all of them, instead of a fixed sample.
+fn sweeps_all() -> bool {
+    ["SQLREP_TEST_SWEEP", "SQLREP_TEST_FULL"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some())
+}
+
 /// Polls `condition` until it holds, in real or simulated time. Panics with `what` on timeout.
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(200);

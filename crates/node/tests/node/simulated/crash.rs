@@ -6,11 +6,12 @@
 //! call (identity, votes, log, checkpoint, position, restart). The second is the repair of a
 //! diverged node in a three-node cluster (quarantine, snapshot installation, catching up). The log,
 //! the store and snapshots have their own crash tests, which cover far more states. These tests
-//! cover the combination.
+//! cover the combination. They try a fixed sample of the calls, except in the suite `sweeps`.
 
 use super::divergence::{alter_database, assert_rows_intact, wait_until_converged};
 use super::mode::test_in_mode;
 use super::world::{LIMIT, World, rows, simulated, write};
+use crate::sweeps_all;
 use sqlrep_core::{ReadLevel, Retry};
 use sqlrep_disk::{Fault, Loss, SimulatedDisk};
 use sqlrep_node::Node;
@@ -51,6 +52,12 @@ const INJECTIONS: [Injection; 6] = [
 /// Environment variable that tests every kind of fault at every call. By default, successive calls
 /// rotate through the kinds.
 const FULL_VARIABLE: &str = "SQLREP_TEST_FULL";
+
+/// Returns the distance between two calls that get a fault. The distance of the sample has no
+/// factor in common with the number of kinds, so that it includes each kind.
+fn stride() -> u8 {
+    if sweeps_all() { 1 } else { 7 }
+}
 
 fn injections(call: u64) -> Vec<Injection> {
     match std::env::var_os(FULL_VARIABLE) {
@@ -118,7 +125,7 @@ impl Coverage {
             "{scenario}: {injected} states over {calls} calls; {missed} runs ended before their fault"
         )
         .unwrap();
-        assert!(injected >= injected_min && missed <= injected / 10);
+        assert!(injected >= injected_min / u64::from(stride()) && missed <= injected / 10);
     }
 }
 
@@ -252,7 +259,7 @@ fn lifecycle_call_count() -> u64 {
 
 fn node_survives_a_fault_at_any_disk_call_of_its_lifecycle() {
     let (calls, mut coverage) = (lifecycle_call_count(), Coverage::default());
-    for call in 1..=calls {
+    for call in (1..=calls).step_by(stride().into()) {
         for injection in injections(call) {
             simulated(async || {
                 let (mut world, mut written) = (World::with_size(21, 1), Written::default());
@@ -331,7 +338,7 @@ fn node_survives_a_fault_at_any_disk_call_of_its_repair() {
     let mut calls = 0;
     simulated(async || calls = run_repair(&disks, u64::MAX, Injection::FailsOnce).await.0);
     let mut coverage = Coverage::default();
-    for call in 1..=calls {
+    for call in (1..=calls).step_by(stride().into()) {
         for injection in injections(call) {
             simulated(async || coverage.count(run_repair(&disks, call, injection).await.1));
         }

@@ -109,7 +109,8 @@ fn votes_stay_by_default_and_never_go_to_a_read_replica() {
 /// Kills and isolates nodes at random times, many of them during a change of roles.
 #[test]
 fn roles_settle_and_no_write_is_lost_under_random_faults() {
-    for seed in 10..13 {
+    let seeds = if crate::sweeps_all() { 3 } else { 1 };
+    for seed in 10..10 + seeds {
         simulated(async || {
             let (mut world, mut nodes) = start(seed, "3").await;
             let entropy = SimulatedEntropy::new(seed);

@@ -311,13 +311,14 @@ async fn race(seed: u64) {
     race.check_backup(&nodes[2]).await;
 }
 
-/// `SQLREP_TEST_SEEDS` selects more seeds than the usual six.
+/// `SQLREP_TEST_SEEDS` selects another number of seeds.
 #[expect(
     clippy::print_stdout,
     reason = "the output of a failure names its seed"
 )]
 fn every_acknowledged_write_is_in_a_database_that_had_its_name() {
-    let count = std::env::var("SQLREP_TEST_SEEDS").map_or(6, |it| it.parse().unwrap());
+    let usual = if crate::sweeps_all() { 6 } else { 2 };
+    let count = std::env::var("SQLREP_TEST_SEEDS").map_or(usual, |it| it.parse().unwrap());
     for seed in 0..count {
         println!("seed {seed}");
         simulated(async || Box::pin(race(seed)).await);
