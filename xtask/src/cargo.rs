@@ -24,6 +24,8 @@ pub(crate) fn cargo(directory: &Path) -> Command {
 pub(crate) fn without_package_variables(program: &str, directory: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(directory);
+    // A suite would otherwise pass without some of its tests.
+    command.env_remove("SQLREP_TEST_SET");
     for (name, _) in std::env::vars_os() {
         let name_text = name.to_string_lossy();
         if CARGO_PREFIXES
@@ -74,7 +76,7 @@ mod tests {
             .get_envs()
             .filter(|(_, value)| value.is_none())
             .collect();
-        for name in ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME"] {
+        for name in ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "SQLREP_TEST_SET"] {
             assert!(
                 removed.iter().any(|(removed, _)| *removed == name),
                 "{name}"

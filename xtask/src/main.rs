@@ -37,6 +37,9 @@ mod sim;
 mod source;
 mod suites;
 mod task;
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod test_sets_tests;
 mod tree;
 mod tuned;
 mod upgrade;

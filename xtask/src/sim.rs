@@ -13,6 +13,9 @@ use std::process::ExitCode;
 /// Makes the simulation fast enough for many seeds, while keeping assertions and overflow checks.
 const OPTIMIZED: &str = "profile.dev.opt-level=1";
 
+/// Makes openraft validate its state at every access, which is too slow for `cargo test`.
+const VALIDATED: &str = "profile.dev.package.validit.debug-assertions=true";
+
 /// The way in which the simulation is built.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Build {
@@ -31,6 +34,7 @@ pub(crate) fn run(tree: &Tree, build: Build, words: &[&str]) -> ExitCode {
         cargo
             .args(["--package", "sqlrep-sim"])
             .args(["--target", "host-tuple", "--config", OPTIMIZED])
+            .args(["--config", VALIDATED])
             .env("RUSTFLAGS", "--cfg tokio_unstable");
     }
     exit_code(

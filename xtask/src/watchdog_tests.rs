@@ -18,6 +18,7 @@ fn run(path: &str, timeout: &str, script: &str) -> (Output, String) {
     std::os::unix::fs::symlink("/bin/bash", &program).unwrap();
     let mut runner = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.cargo/runner"));
     runner.arg(program).args(["-c", script]);
+    runner.env("SQLREP_TEST_SET", "all");
     let output = runner.env("SQLREP_TEST_TIMEOUT", timeout).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!errors.contains("survived"));
