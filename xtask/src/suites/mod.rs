@@ -219,7 +219,7 @@ const SUITES: &[Suite] = &[
         .in_ci(4),
     Suite::new("install", "cargo xtask install")
         .watches(INSTALLATION)
-        .in_ci(4),
+        .in_ci(8),
     Suite::new("replicas", "cargo xtask replicas").watches(LITESTREAM),
     Suite::new("django", "cargo xtask apps --django-suite").watches(&[MOUNTS]),
     Suite::new("packages", "cargo xtask apps --packages")

@@ -1,8 +1,8 @@
 //! `cargo xtask select`: chooses the suites that CI runs after `cargo test`.
 //!
 //! A clone doesn't say which commits are new. Every suite that a recent commit affects is
-//! therefore a candidate, and candidates are taken as long as they fit in the budget. Each commit
-//! puts the next one first, because a costly suite would otherwise always lose to the cheap ones.
+//! therefore a candidate, and each commit selects the next one, because a costly suite would
+//! otherwise always lose to the cheap ones. Others follow as long as they fit in the budget.
 
 use super::{SUITES, Suite, git};
 use crate::task::{TaskResult, output_of};
@@ -98,9 +98,9 @@ fn select(suites: &[Suite], history: &[Commit], mut minutes_left: u32) -> Vec<De
             Some(path) => format!("{path} changed; costs {minutes} min, {minutes_left} left"),
             None => format!("not affected by the last {RECENT_COMMITS} commits of code"),
         };
-        let is_selected = change.is_some() && minutes <= minutes_left;
+        let is_selected = change.is_some() && (decisions.is_empty() || minutes <= minutes_left);
         if is_selected {
-            minutes_left -= minutes;
+            minutes_left = minutes_left.saturating_sub(minutes);
         }
         decisions.push(Decision {
             name,
@@ -119,7 +119,7 @@ mod tests {
         let suites = [
             Suite::new("never", "").watches(&[&["a/"]]),
             Suite::new("a", "").watches(&[&["a/"]]).in_ci(2),
-            Suite::new("b", "").watches(&[&["b/"]]).in_ci(6),
+            Suite::new("b", "").watches(&[&["b/"]]).in_ci(7),
             Suite::new("c", "").watches(&[&["c/"]]).in_ci(3),
             Suite::new("always", "").watches(&[&["d/"]]).in_ci(0),
         ];
@@ -135,7 +135,7 @@ mod tests {
             selected,
             ["b always", "c always a", "always a c", "a c always"]
         );
-        assert_eq!(after(4)[1].reason, "b/x changed; costs 6 min, 4 left");
+        assert_eq!(after(4)[1].reason, "b/x changed; costs 7 min, 4 left");
     }
 
     #[test]
@@ -156,14 +156,5 @@ mod tests {
         }
         commits.insert(0, "other");
         assert_eq!(selected_names(&decide(&commits)), "");
-    }
-
-    #[test]
-    fn each_suite_fits_in_the_budget() {
-        assert!(
-            SUITES
-                .iter()
-                .all(|suite| suite.minutes <= Some(BUDGET_MINUTES))
-        );
     }
 }
