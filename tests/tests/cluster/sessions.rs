@@ -131,14 +131,17 @@ fn commit_outcome_is_accurate_when_the_leader_is_killed() {
 
         let held_id = ids.next().unwrap();
         let session = open_and_insert(node, held_id, MARK, is_private).unwrap();
-        let mut commits = Vec::new();
+        let (mut commits, paused) = (Vec::new(), at(2));
         for (at, id) in (0..3).cycle().take(12).zip(&mut ids) {
             // While the marked session has the write lock, these can't commit, or can't even begin.
             let node = &cluster.nodes[at];
-            let session = (mode() == "statement").then(|| open_and_insert(node, id, "", true));
+            // A private marked session has no lock, so a session on the paused node could take the
+            // lock and keep it.
+            let avoids_lock = mode() == "statement" || (is_private && at == paused);
+            let session = avoids_lock.then(|| open_and_insert(node, id, "", true));
             commits.push((at, id, start_commit(node, id, session.map(Result::unwrap))));
         }
-        let hold = Hold::start(&cluster, at(holder), at(2));
+        let hold = Hold::start(&cluster, at(holder), paused);
         let client = node.client.clone();
         let held = hold.kill(&mut cluster, leader, move || commit(&client, &session));
 

@@ -366,14 +366,19 @@ fn a_name_is_reserved_until_its_file_is_imported_or_removed() {
 fn each_file_that_does_not_lead_to_its_database_is_reported() {
     let cluster = start(1);
     let directory = directory(&cluster, 0);
-    for name in ["first", "second"] {
+    // The node writes a placeholder again if it disappears half-written. The third one shows that
+    // the others are complete.
+    for name in ["first", "second", "third"] {
         db(&cluster, 0, &["create", name]);
         until("the placeholder exists", || {
-            fs::remove_file(directory.join(name)).ok()
+            directory.join(name).exists().then_some(())
         });
     }
+    for name in ["first", "second"] {
+        fs::remove_file(directory.join(name)).unwrap();
+        wait_for_problem(&cluster, Some(name));
+    }
     wait_for_problem(&cluster, Some("first"));
-    wait_for_problem(&cluster, Some("second"));
 }
 
 #[test]
