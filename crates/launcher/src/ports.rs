@@ -4,8 +4,9 @@
 //! restarted. A port that is free right now may therefore belong to another cluster. Processes
 //! that use this crate claim ports with a [`PortLock`] to keep out of each other's way.
 
+use socket2::{Domain, Socket, Type};
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
@@ -46,7 +47,14 @@ impl PortLock {
 
 /// Returns whether a process could listen on this loopback TCP port right now.
 pub fn is_port_free(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    // The probe must not listen. A child that another thread is starting holds a copy of every
+    // socket until its `exec`, and a copy of a listener would occupy the port.
+    let probe = || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(cfg!(unix))?;
+        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
+    };
+    probe().is_ok()
 }
 
 /// Allocates `count` addresses of the form `127.0.0.1:PORT` on which nothing listens.
@@ -116,6 +124,7 @@ impl Allocator {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::net::TcpListener;
 
     fn port_of(address: &str) -> u16 {
         address.strip_prefix("127.0.0.1:").unwrap().parse().unwrap()
@@ -143,6 +152,23 @@ mod tests {
         let block = allocator.unused.clone();
         let _listeners: Vec<_> = block.clone().filter_map(bind).collect();
         assert!(!block.contains(&allocator.allocate().unwrap()));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the race needs a real thread")]
+    fn probed_port_stays_free_while_another_thread_starts_processes() {
+        let port = port_of(&free_addresses(1).unwrap()[0]);
+        let spawner = std::thread::spawn(|| {
+            for _ in 0..100 {
+                let status = std::process::Command::new("true").status().unwrap();
+                assert!(status.success());
+            }
+        });
+        while !spawner.is_finished() {
+            assert!(is_port_free(port));
+        }
+        spawner.join().unwrap();
     }
 
     #[test]
