@@ -321,8 +321,11 @@ impl<M: StateMachine> Membership<M> {
 
     /// Completes a joint-consensus change that a previous leader left unfinished.
     async fn finish_joint_consensus(&self, lock: &ChangeLock) -> Result<(), ChangeError> {
-        if self.raft.members().voters.len() < 2 {
+        let [_, next] = &self.raft.members().voters[..] else {
             return Ok(());
+        };
+        if !next.contains(&self.state.node) {
+            return self.step_down_if_target(self.state.node).await;
         }
         self.commit(Change::Promote(None), lock).await
     }

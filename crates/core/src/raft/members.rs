@@ -20,7 +20,8 @@ pub(crate) enum Change {
     Add(NodeId, Peer),
     /// Updates a member's addresses.
     Move(NodeId, Peer),
-    /// Promotes a learner. `None` completes a change that a previous leader left unfinished.
+    /// Promotes a learner. `None` completes a change that a previous leader left unfinished. The
+    /// log doesn't say whether that was a removal or a demotion, so the voter stays as a learner.
     Promote(Option<NodeId>),
     /// Demotes a voter to a learner.
     Demote(NodeId),
@@ -58,7 +59,7 @@ impl Change {
             Self::Add(node, peer) => (ChangeMembers::AddNodes(peers(node, peer)), true),
             Self::Move(node, peer) => (ChangeMembers::SetNodes(peers(node, peer)), true),
             Self::Promote(Some(node)) => (ChangeMembers::AddVoterIds(ids(node)), true),
-            Self::Promote(None) => (ChangeMembers::AddVoterIds(BTreeSet::new()), false),
+            Self::Promote(None) => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
             Self::Demote(node) => (ChangeMembers::RemoveVoters(ids(node)), true),
             Self::RemoveLearner(node) => (ChangeMembers::RemoveNodes(ids(node)), false),
             Self::RemoveVoter(node) => (ChangeMembers::RemoveVoters(ids(node)), false),

@@ -1,6 +1,7 @@
 //! Cluster tests that run all members in one process, on one thread, with a paused clock.
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod administration;
 mod authorization;
 mod bootstrap;
 mod checkpoint;
