@@ -279,6 +279,7 @@ impl<M: StateMachine> Membership<M> {
         }
         if votes {
             drop(lock);
+            self.wait_until_fit(node).await?;
             self.wait_until_caught_up(node).await?;
             return self.promote(node).await;
         }

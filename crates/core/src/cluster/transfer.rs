@@ -25,7 +25,19 @@ impl<M: StateMachine> Membership<M> {
         let mut until = Some(self.successor_deadline());
         loop {
             let next = self.wait_for_successor(until, to).await?;
-            match self.attempt_transfer(next).await {
+            // Clients must not wait for a target that is dead or far behind.
+            let patience = Duration::from_millis(self.state.settings.drain_ms);
+            let attempt = match tokio::time::timeout(patience, self.wait_until_fit(next)).await {
+                Ok(Ok(())) => self.attempt_transfer(next).await,
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(ChangeError::Timeout { waited: patience }),
+            };
+            let leader = self.raft.view().leader;
+            match attempt {
+                // Another voter has won, so the caller repeats the request there.
+                Ok(()) if to.is_some() && leader != to => {
+                    return Err(ChangeError::NotLeader { leader });
+                }
                 // This node is still the leader, so it is safe to retry, possibly with a different
                 // voter.
                 Err(ChangeError::Timeout { .. }) if self.raft.leader_term().is_some() => {}
@@ -34,6 +46,19 @@ impl<M: StateMachine> Membership<M> {
             // A voter has responded before and may only be stalled on its disk, so wait without a
             // deadline.
             until = None;
+        }
+    }
+
+    /// Waits until `node` has the current entries, and has responded after this call. On an idle
+    /// cluster, a dead node has all entries too.
+    pub(super) async fn wait_until_fit(&self, node: NodeId) -> Result<(), ChangeError> {
+        let since = Instant::now();
+        loop {
+            self.wait_for_last_entry(node).await?;
+            if self.raft.has_responded(node, since.elapsed()) {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

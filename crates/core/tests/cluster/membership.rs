@@ -438,8 +438,8 @@ async fn writes_resume_after_a_failed_transfer() {
         "{transfer:?}"
     );
     assert!(
-        held.unwrap() >= 2 * SECOND,
-        "nothing is proposed during the transfer"
+        held.unwrap() < SECOND,
+        "writes don't wait for a target that doesn't respond"
     );
     assert_eq!(cluster.leader().await.id, leader.id);
     leader.push("c").await.unwrap();

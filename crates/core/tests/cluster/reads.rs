@@ -348,9 +348,13 @@ async fn lease_does_not_outlive_a_leadership_transfer() {
     let next = cluster.nodes.iter().find(|node| node.id != old.id).unwrap();
     tokio::time::sleep(SECOND).await;
     let permit = weak(old).await;
-    let since = tokio::time::Instant::now();
     let hand_over = old.member.transfer(Some(next.id), SECOND);
     let meanwhile = async {
+        // The lease lasts while the leader checks that the target responds.
+        while tokio::time::timeout(MS, old.member.recheck(&permit)).await == Ok(Ok(None)) {
+            tokio::time::sleep(MS).await;
+        }
+        let since = tokio::time::Instant::now();
         // The transfer message is in flight, but no vote request is, so no message tells the old
         // leader that it was replaced.
         tokio::time::sleep(way / 2).await;
@@ -364,6 +368,7 @@ async fn lease_does_not_outlive_a_leadership_transfer() {
         assert!(late.is_err(), "the read must not be confirmed: {late:?}");
         let new = old.member.permit(ReadLevel::Weak, within(way)).await;
         assert!(new.is_err(), "{new:?}");
+        assert_eq!(old.member.role(), sqlrep_core::Role::Leader);
     };
     let (_, ()) = tokio::join!(hand_over, meanwhile);
 }
