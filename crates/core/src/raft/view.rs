@@ -203,17 +203,23 @@ impl<M: StateMachine> Raft<M> {
         Some(acknowledged.map_or(Duration::MAX, |at| at.elapsed()))
     }
 
-    /// Waits for a limited time while this leader lacks a recent acknowledgement by a quorum, as it
-    /// does after a stall. Openraft would reject a proposal.
-    pub(crate) async fn wait_for_quorum(&self) {
-        let lease = self.election_timeout_max();
-        let is_silent = || self.quorum_age().is_some_and(|age| age > lease / 2);
-        if is_silent() {
-            let mut progress = self.progress();
-            let acknowledged = async { while is_silent() && progress.next().await {} };
-            // The proposal reports the failure.
-            tokio::time::timeout(lease, acknowledged).await.ok();
+    /// Returns whether this is a leader whose last acknowledgement by a quorum is so old that
+    /// openraft would reject a proposal, or is about to.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        let age_max = self.election_timeout_max() * 7 / 8;
+        self.quorum_age().is_some_and(|age| age > age_max)
+    }
+
+    /// Waits for up to this many election timeouts while this leader lacks a quorum. Returns false
+    /// if it still does.
+    pub(crate) async fn wait_for_quorum(&self, timeouts: u32) -> bool {
+        if !self.lacks_quorum() {
+            return true;
         }
+        let mut progress = self.progress();
+        let acknowledged = async { while self.lacks_quorum() && progress.next().await {} };
+        let wait_max = timeouts * self.election_timeout_max();
+        tokio::time::timeout(wait_max, acknowledged).await.is_ok()
     }
 
     /// Returns the term in which this node currently holds a valid leader lease, or `None` if no

@@ -57,6 +57,10 @@ const COMMAND_BYTES_MAX: usize = 32 << 20;
 /// on the leader and in its log.
 const PARTS_IN_FLIGHT_MAX: usize = 3;
 
+/// Number of election timeouts for which a command waits for a quorum. Its requests have left the
+/// queue, so they can't all be retried.
+const STALL_TIMEOUTS_MAX: u32 = 8;
+
 /// Polling interval for conditions that have no event to wait on.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -129,6 +133,12 @@ impl<M: StateMachine> Proposer<M> {
     /// Starts the oldest queued work while the writer is idle: either a batch or an interactive
     /// transaction.
     async fn start_first(&mut self, slots: &Arc<Semaphore>) -> Option<Round<M>> {
+        if !self.raft.wait_for_quorum(1).await {
+            // The callers retry until their deadlines, or send their clients to another node.
+            self.queue
+                .return_all(&WriteError::NotLeader { leader: None });
+            return None;
+        }
         if !self.queue.is_exclusive_next(|_| true) {
             self.wait_for_batch().await;
         }
@@ -298,6 +308,8 @@ impl<M: StateMachine> Proposer<M> {
         batch_result: BatchResult<Waiting<M>, M::Reply>,
         keys: Claims,
     ) {
+        // If the wait is in vain, Raft rejects the command. The epoch may end in the meantime.
+        self.raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
         let is_over = self.database.epochs.current() != Some(epoch);
         let sealed = match batch_result.sealed {
             // Invariant 2: the batch was computed on top of a rejected command.
@@ -513,6 +525,7 @@ impl<M: StateMachine> Proposer<M> {
                 return None;
             }
         }
+        raft.wait_for_quorum(STALL_TIMEOUTS_MAX).await;
         match self.database.epochs.next_part(epoch).await {
             Ok(part) => Some(part.body),
             Err(end) => {

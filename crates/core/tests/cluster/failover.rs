@@ -55,3 +55,44 @@ async fn open_transaction_commits_after_a_silence_that_causes_no_election() {
     writer.commit(SECOND).await.unwrap();
     assert_eq!(lab.agreed(2).await, ["first", "a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_and_commits_wait_out_a_stall_of_the_quorum() {
+    for is_transaction in [false, true] {
+        // A stalled process starts no election.
+        let mut lab = Lab::form((3, 0), 1, |id, traits| {
+            if id == 2 {
+                traits.settings = Settings::wide();
+            }
+        })
+        .await;
+        lab.kill(3).await;
+        let write = async {
+            if !is_transaction {
+                sleep(SECOND).await;
+                return lab.node(1).send("a").await.map(drop);
+            }
+            let mut writer = lab.node(1).member.reserve(None, SECOND).await?;
+            writer.run(ListRequest::Push("a".into())).await?;
+            sleep(SECOND).await;
+            writer.commit(5 * SECOND).await.map(drop)
+        };
+        let stall = async {
+            sleep(100 * MS).await;
+            lab.network.isolate(node(2));
+            sleep(2 * SECOND).await;
+            lab.network.heal();
+        };
+        tokio::join!(write, stall).0.unwrap();
+        assert_eq!(lab.agreed(2).await, ["first", "a"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_without_a_quorum_is_rejected_at_its_deadline() {
+    let lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    lab.network.isolate(node(1));
+    sleep(SECOND).await;
+    let error = lab.node(1).send("a").await.unwrap_err();
+    assert_eq!(error, WriteError::NotLeader { leader: None });
+}

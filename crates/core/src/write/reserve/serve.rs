@@ -234,14 +234,9 @@ impl<M: StateMachine> Proposer<M> {
         client: Waiting<M>,
     ) -> Result<Closed<M>, WriteError> {
         let epoch = group.epoch;
-        let ready = async {
-            group.acquire_slot().await;
-            // Unlike a request, a transaction can't be retried once it has lost the writer.
-            self.raft.wait_for_quorum().await;
-        };
         tokio::select! {
             biased;
-            () = ready => {}
+            () = group.acquire_slot() => {}
             error = self.wait_for_abort(epoch, Duration::ZERO) => return Err(error),
         }
         if self.state.log.is_full() {
