@@ -142,4 +142,10 @@ pub trait LogStore: Send + Sync {
         let _ = bytes;
         !self.is_full()
     }
+
+    /// Like [`has_room`](Self::has_room), but includes the space that a full log keeps in reserve.
+    #[doc(hidden)]
+    fn fits(&self, bytes: u64) -> bool {
+        self.has_room(bytes)
+    }
 }

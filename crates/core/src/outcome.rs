@@ -38,7 +38,7 @@ pub enum WriteError {
         /// The cluster's limit.
         limit_bytes: u64,
     },
-    /// Not proposed: this node's disk is full.
+    /// Not proposed: too few voters have disk space.
     #[error("the disk is full")]
     DiskFull,
     /// The write was committed to the log but rolled back on every node, because the state that it

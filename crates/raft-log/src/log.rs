@@ -379,6 +379,10 @@ impl LogStore for RaftLog {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        !self.is_full() && self.shared.buffer().has_room(bytes)
+        !self.is_full() && self.fits(bytes)
+    }
+
+    fn fits(&self, bytes: u64) -> bool {
+        self.shared.buffer().has_room(bytes)
     }
 }

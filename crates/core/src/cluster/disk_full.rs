@@ -1,23 +1,26 @@
 //! Handling of a full log disk: logging and leadership transfer.
 //!
 //! ```text
-//!   the leader's disk is full ─► does another voter have space? ── yes ─► transfer leadership
+//!   the leader's disk is full ─► does a majority have space? ── yes ─► transfer leadership
 //!                                  └─ no ─► reject writes with "disk full" and check again later
+//!   commits are stuck ─► do they need a full voter? ── yes ─► reject writes until they resume
 //! ```
 //!
-//! A follower whose disk is full accepts no entries (`raft::serve`), continues to vote, and catches
-//! up when space becomes available.
+//! A follower whose disk is full accepts no commands (`raft::serve`), continues to vote, and
+//! catches up when space becomes available.
 //!
 //! Invariant 1: leadership is transferred only to a voter that has just reported free space, so
-//! that it does not circulate among nodes whose disks are all full.
+//! that it does not circulate among nodes whose disks are all full. A majority must have space,
+//! because a leader that can't commit its first entry serves no reads either.
 //!
-//! Invariant 2: while no voter has space, the leader queries the others at most once per
+//! Invariant 2: while too few voters have space, a full leader tries a transfer at most once per
 //! [`QUERY_INTERVAL`], and rejects writes immediately.
 
 use crate::cluster::Membership;
 use crate::raft::StepDownRequests;
-use crate::{NodeId, StateMachine};
+use crate::{NodeId, StateMachine, WriteError};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -60,6 +63,27 @@ impl<M: StateMachine> Membership<M> {
         }
     }
 
+    /// Makes a leader reject writes while its entries wait for voters whose disks are full.
+    pub(super) async fn check_space_of_quorum(&self, is_stalled: bool) {
+        let committed = self.raft.committed();
+        let is_full =
+            is_stalled && self.needs_full_voter().await && self.raft.committed() == committed;
+        self.state.quorum_is_full.store(is_full, Ordering::Relaxed);
+        if is_full {
+            // A proposer whose slots are all in use doesn't look at its queue.
+            let writers = &self.writes.writers;
+            writers.for_each_queue(|queue| queue.return_all(&WriteError::DiskFull));
+        }
+    }
+
+    async fn needs_full_voter(&self) -> bool {
+        let mut space = self.peers.query_space().await;
+        space.insert(self.state.node, true);
+        let members = self.raft.members();
+        members.is_quorum(|node| space.contains_key(node))
+            && !members.is_quorum(|node| space.get(node) == Some(&true))
+    }
+
     /// Transfers leadership to a voter whose log has space. Returns whether this node is no longer
     /// the leader. `last_failure` is the time of the last unsuccessful attempt.
     async fn step_down(&self, last_failure: &mut Option<Instant>) -> bool {
@@ -69,9 +93,11 @@ impl<M: StateMachine> Membership<M> {
         if last_failure.is_some_and(|at| at.elapsed() < QUERY_INTERVAL) {
             return false;
         }
-        let transferred = match self.peers.able_successor().await {
-            Some(to) => self.transfer_to(to).await,
-            None => false,
+        let space = self.peers.query_space().await;
+        let has_space = |node: &NodeId| space.get(node) == Some(&true);
+        let transferred = match self.raft.successor(|node| has_space(&node)) {
+            Some(to) if self.raft.members().is_quorum(has_space) => self.transfer_to(to).await,
+            _ => false,
         };
         *last_failure = (!transferred).then(Instant::now);
         transferred

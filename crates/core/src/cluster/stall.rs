@@ -77,6 +77,8 @@ impl<M: StateMachine> Membership<M> {
                 Some(Event::Resumed) => tracing::warn!(%node, "commits have resumed"),
                 None => {}
             }
+            // At the first check, the entries may have only just been proposed.
+            self.check_space_of_quorum(detector.checks > 1).await;
         }
     }
 

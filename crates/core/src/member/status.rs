@@ -108,7 +108,7 @@ pub struct Status {
     /// The reason why this node is suspected of divergence, until the check has finished.
     pub in_doubt: Option<String>,
     /// Whether the log's disk is full. A node with a full disk accepts no entries, and remains the
-    /// leader only if no other voter has space.
+    /// leader unless a majority has space.
     pub is_full: bool,
     /// The reason why Raft has stopped, if it has. The process must then exit.
     pub failed: Option<String>,

@@ -163,7 +163,17 @@ fn check_space(
         EntryPayload::Normal(command) => command.0.len() as u64 + ENTRY_FRAME_BYTES,
         EntryPayload::Blank | EntryPayload::Membership(_) => ENTRY_FRAME_BYTES,
     };
-    if request.entries.is_empty() || log.has_room(request.entries.iter().map(bytes).sum()) {
+    let (entries, bytes) = (&request.entries, request.entries.iter().map(bytes).sum());
+    // A new leader serves no read until its blank entry is committed. While it searches for the
+    // end of this log, it also sends entries that are here already.
+    let is_essential = |entry: &RaftEntry| {
+        matches!(entry.payload, EntryPayload::Blank)
+            || (log.state().last).is_some_and(|last| entry.log_id.index <= last.index.0)
+    };
+    if entries.is_empty()
+        || log.has_room(bytes)
+        || (entries.iter().all(is_essential) && log.fits(bytes))
+    {
         Ok(())
     } else {
         Err(ServeError::Full)

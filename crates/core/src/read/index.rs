@@ -116,7 +116,7 @@ impl<M: StateMachine> RoundExecutor<M> {
         if state.metadata.borrow().cluster.0 == 0 {
             return Err(ReadError::NotLeader { leader: None });
         }
-        if state.log.is_full() {
+        if state.lacks_space() {
             return Err(match self.step_down.request().await {
                 true => ReadError::NotLeader { leader: None },
                 false => disk_full_error(

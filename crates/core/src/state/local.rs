@@ -11,7 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use sqlrep_env::{Env, Pool};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
@@ -87,6 +87,8 @@ pub(crate) struct LocalState<M: StateMachine> {
     pub trust: watch::Sender<Trust>,
     /// One past the last entry that Raft has delivered, whether or not it was applied.
     pub delivered: AtomicU64,
+    /// Whether this leader's entries are stuck because of other voters' full disks.
+    pub quorum_is_full: AtomicBool,
     /// The fatal error that requires the process to stop, if any.
     pub ended: watch::Sender<Option<MemberError>>,
     pub contact: Contact,
@@ -144,6 +146,7 @@ impl<M: StateMachine> LocalState<M> {
             loads: watch::channel(Loads::default()).0,
             trust: watch::channel(trust).0,
             delivered: AtomicU64::new(0),
+            quorum_is_full: AtomicBool::new(false),
             ended: watch::channel(None).0,
             contact,
             ticker,
@@ -298,6 +301,11 @@ impl<M: StateMachine> LocalState<M> {
             there = there => drop(there),
             stopped = trust.wait_for(|trust| !trust.applies()) => drop(stopped),
         }
+    }
+
+    /// Returns whether full disks keep this leader from committing a new entry.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.log.is_full() || self.quorum_is_full.load(Ordering::Relaxed)
     }
 
     /// Records that Raft has delivered all entries up to `last`.

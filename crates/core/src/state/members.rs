@@ -18,6 +18,12 @@ impl Members {
     pub(crate) fn votes(&self, node: NodeId) -> bool {
         self.voters.iter().any(|set| set.contains(&node))
     }
+
+    /// Returns whether the voters that satisfy `counts` can commit an entry.
+    pub(crate) fn is_quorum(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
+        let mut sets = self.voters.iter();
+        sets.all(|set| set.iter().filter(|node| counts(node)).count() * 2 > set.len())
+    }
 }
 
 /// A member's addresses and role.

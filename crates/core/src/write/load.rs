@@ -141,10 +141,11 @@ impl<M: StateMachine> Writes<M> {
         content: Content,
         body: &[u8],
     ) -> Result<EntryId, WriteError> {
-        if !self
-            .state
-            .log
-            .has_room(body.len() as u64 + ENTRY_FRAME_BYTES)
+        if self.state.lacks_space()
+            || !self
+                .state
+                .log
+                .has_room(body.len() as u64 + ENTRY_FRAME_BYTES)
         {
             return Err(WriteError::DiskFull);
         }

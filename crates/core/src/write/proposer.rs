@@ -24,7 +24,7 @@
 //! | result from Raft | result for the client |
 //! | --- | --- |
 //! | applied | its reply, from the apply worker |
-//! | not submitted: neither this node nor another voter has log space | `DiskFull` |
+//! | not submitted: too few voters have log space | `DiskFull` |
 //! | forward to another node | `NotLeader` |
 //! | forward to no node (no lease yet, or a transfer) | `NotDone` |
 //! | discarded | `Unknown`, because another leader may commit it |
@@ -143,7 +143,7 @@ impl<M: StateMachine> Proposer<M> {
             self.wait_for_batch().await;
         }
         let ready = self.slot_and_epoch(slots).await;
-        if ready.is_ok() && self.state.log.is_full() {
+        if ready.is_ok() && self.state.lacks_space() {
             drop(ready);
             // If leadership was transferred, the next iteration returns the queued requests for
             // forwarding.
@@ -202,7 +202,7 @@ impl<M: StateMachine> Proposer<M> {
     }
 
     async fn next_slot(&self, slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-        if !self.queues_ahead || self.state.log.is_full() {
+        if !self.queues_ahead || self.state.lacks_space() {
             return std::future::pending().await;
         }
         self.queue.filled_with_requests().await;

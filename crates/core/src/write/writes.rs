@@ -227,6 +227,12 @@ impl<M: StateMachine> Writes<M> {
             QueueResponse::Outcome(Err(error @ WriteError::Expired { .. })) => {
                 self.outcome_without_proposal(key.as_ref(), error)
             }
+            QueueResponse::Outcome(Err(WriteError::Unknown { cause }))
+                if self.state.lacks_space() =>
+            {
+                let cause = format!("{cause}; a disk is full");
+                Err(WriteError::Unknown { cause })
+            }
             QueueResponse::Outcome(outcome) => outcome,
             back => return back,
         };

@@ -104,3 +104,42 @@ async fn set_that_runs_out_of_space_is_not_executed() {
     while leader.send("new").await.is_err() {}
     assert_eq!(cluster.agreed(done + 1).await.len(), done + 1);
 }
+
+/// All nodes store the same data, so their disks fill at almost the same time.
+#[tokio::test(start_paused = true)]
+async fn full_majority_rejects_writes_and_serves_reads() {
+    for leader_has_space in [false, true] {
+        let (cluster, logs) = three(Style::Page).await;
+        let leader = cluster.leader().await;
+        logs.iter().for_each(FaultyLog::fill);
+        logs[(at(&cluster, leader.id) + usize::from(!leader_has_space)) % 3].empty();
+        let first = leader.send("first").await.unwrap_err();
+        assert!(first.to_string().contains("disk"), "{first}");
+        assert_eq!(first.is_rejection(), !leader_has_space);
+        for node in cluster.nodes.iter().cycle().take(9) {
+            assert_eq!(node.send("a").await.unwrap_err(), WriteError::DiskFull);
+            assert_disk_full(read(node, ReadLevel::Strong).await);
+            read(node, ReadLevel::Linearizable).await.unwrap();
+            tokio::time::sleep(SECOND).await;
+        }
+        assert_eq!(leader.member.status().term, sqlrep_core::Term(1));
+        logs.iter().for_each(FaultyLog::empty);
+        tokio::time::sleep(4 * SECOND).await;
+        leader.push("b").await.unwrap();
+        let expected = &["first", "b"][usize::from(!leader_has_space)..];
+        assert_eq!(cluster.agreed(expected.len()).await, expected);
+    }
+}
+
+/// A voter's disk can fill just after it has reported space.
+#[tokio::test(start_paused = true)]
+async fn reads_continue_after_a_change_of_the_leader_on_full_disks() {
+    let (cluster, logs) = three(Style::Page).await;
+    logs.iter().for_each(FaultyLog::fill);
+    let leader = cluster.leader().await;
+    leader.member.transfer(None, 5 * SECOND).await.unwrap();
+    for node in &cluster.nodes {
+        read(node, ReadLevel::Linearizable).await.unwrap();
+        assert_eq!(node.send("a").await.unwrap_err(), WriteError::DiskFull);
+    }
+}

@@ -116,6 +116,9 @@ impl LogStore for FaultyLog {
     fn is_full(&self) -> bool {
         self.left.lock().unwrap().is_some()
     }
+    fn fits(&self, _: u64) -> bool {
+        *self.left.lock().unwrap() != Some(0)
+    }
     fn is_syncing(&self) -> bool {
         let fewer = |syncing_checks: u64| syncing_checks.checked_sub(1);
         let previous = self

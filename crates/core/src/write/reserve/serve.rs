@@ -239,7 +239,7 @@ impl<M: StateMachine> Proposer<M> {
             () = group.acquire_slot() => {}
             error = self.wait_for_abort(epoch, Duration::ZERO) => return Err(error),
         }
-        if self.state.log.is_full() {
+        if self.state.lacks_space() {
             return Err(WriteError::DiskFull);
         }
         let claims = self.claim_key(client.1.as_ref())?;
