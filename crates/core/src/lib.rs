@@ -59,6 +59,8 @@ mod write;
 
 #[doc(hidden)]
 pub use cancellation::Cancellation;
+#[doc(hidden)]
+pub use cluster::OUTDATED_DIRECTORY;
 pub use cluster::{
     BootstrapPlan, Genesis, JoinOutcome, force_new_cluster, has_host_name, members_in_metadata,
     members_in_payload, peer_in_metadata, peer_in_payload,

@@ -10,6 +10,10 @@ use crate::peers::ElectionState;
 use crate::state::Members;
 use std::collections::BTreeSet;
 
+/// The diagnosis and the remedy for a node whose log has gone backwards.
+pub const OUTDATED_DIRECTORY: &str = "this node's data directory is outdated, as after the \
+    restore of a disk snapshot; stop the node, empty the directory, and start it with --join";
+
 /// The results of one round of probes by a node that has no leader.
 pub(crate) struct SearchReport<'a> {
     pub node: NodeId,

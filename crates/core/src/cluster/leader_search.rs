@@ -13,11 +13,12 @@
 
 use crate::cluster::Membership;
 use crate::cluster::bootstrap::ProbeResult;
-use crate::cluster::diagnostics::SearchReport;
+use crate::cluster::diagnostics::{OUTDATED_DIRECTORY, SearchReport};
 use crate::cluster::probe::probe_all;
 use crate::peers::{ElectionState, NodeInfo};
 use crate::{NodeId, Peer, Role, StateMachine};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -220,7 +221,11 @@ impl<M: StateMachine> Membership<M> {
             members: &members,
             probes,
         };
-        let (answers, advice) = (search.describe_probes(), search.advice());
+        let answers = search.describe_probes();
+        let advice = match self.raft.shared.is_outdated.load(Ordering::Relaxed) {
+            true => OUTDATED_DIRECTORY.to_owned(),
+            false => search.advice(),
+        };
         match self.raft.view().role {
             Role::Leader => {
                 tracing::warn!(

@@ -37,6 +37,7 @@ mod settings;
 mod stall;
 mod transfer;
 
+pub use diagnostics::OUTDATED_DIRECTORY;
 pub use force_new_cluster::{
     force_new_cluster, members_in_metadata, members_in_payload, peer_in_metadata, peer_in_payload,
 };

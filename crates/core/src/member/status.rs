@@ -110,6 +110,9 @@ pub struct Status {
     /// Whether the log's disk is full. A node with a full disk accepts no entries, and remains the
     /// leader unless a majority has space.
     pub is_full: bool,
+    /// Whether this node's log lacks entries that the node has acknowledged.
+    #[doc(hidden)]
+    pub is_outdated: bool,
     /// The reason why Raft has stopped, if it has. The process must then exit.
     pub failed: Option<String>,
     /// Counters since the member started.
@@ -156,6 +159,7 @@ impl<M: StateMachine> Member<M> {
             out_of_service: trust.fault().map(|fault| fault.why.clone()),
             in_doubt: trust.suspicion().map(|suspicion| suspicion.why.clone()),
             is_full: state.log.is_full(),
+            is_outdated: raft.shared.is_outdated.load(Ordering::Relaxed),
             failed: raft.failure(),
             counts: self.counts(),
         }

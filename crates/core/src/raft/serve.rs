@@ -214,6 +214,10 @@ async fn handle_request<M: StateMachine>(
             if response.is_success() {
                 shared.state.contact.record_heartbeat(not_before, committed);
                 shared.timers.record_heartbeat();
+                shared.is_outdated.store(false, Ordering::Relaxed);
+            } else if response.is_conflict() {
+                // A heartbeat names the last entry that this node has acknowledged.
+                shared.is_outdated.store(true, Ordering::Relaxed);
             }
             ControlResponse::Heartbeat(HeartbeatResponse::out(&response))
         }

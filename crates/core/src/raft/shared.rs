@@ -48,6 +48,8 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// Whether Raft has started. This determines which snapshot is reported to Raft (safety rule
     /// 15: snapshot position).
     pub running: AtomicBool,
+    /// Whether this node lacks entries that it has acknowledged to the current leader.
+    pub is_outdated: AtomicBool,
     /// Number of commands proposed by this node.
     pub proposed: AtomicU64,
 }
@@ -104,6 +106,7 @@ impl<M: StateMachine> RaftShared<M> {
             snapshots: Snapshots::default(),
             foreign_membership: AtomicU64::new(0),
             running: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             proposed: AtomicU64::new(0),
         })
     }

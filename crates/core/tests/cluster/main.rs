@@ -23,6 +23,7 @@ mod list_snapshot;
 mod loads;
 mod membership;
 mod moved;
+mod outdated;
 mod pacing;
 mod peer_calls;
 mod priority;

@@ -158,6 +158,7 @@ fn of_cluster(raft: &sqlrep_core::Status) -> Vec<Problem> {
     if raft.leader.is_none() {
         all.push(Kind::NoLeader.with(match raft.removed {
             true => "this node was removed from its cluster",
+            false if raft.is_outdated => sqlrep_core::OUTDATED_DIRECTORY,
             false => {
                 "this node has no leader, so writes fail; a majority of the voters must be \
                       running and able to reach each other"
