@@ -126,7 +126,7 @@ pub const METRICS: [(&str, &str); 101] = [
     ("webhook_sent_bytes_total", "Bytes of the request bodies that the webhook accepted"),
     ("backup_index", "Log index up to which the continuous backup (--backup) is complete"),
     ("backup_age_seconds", "Time since the last upload to the continuous backup"),
-    ("backup_behind_seconds", "Time for which the backup has lagged behind this node; 0 if it is up to date"),
+    ("backup_behind_seconds", "Age of the oldest write on this node that the backup lacks; 0 if it is up to date"),
     ("backup_proof_age_seconds", "Time since the backup was last read back and verified"),
     ("backup_failing", "1 while uploads to the continuous backup are failing; the node logs the cause"),
     ("backup_*_failing", "1 if the last snapshot, compaction or retention run of the continuous backup on this node failed; /status shows the cause"),

@@ -29,6 +29,7 @@ mod chain;
 mod changes;
 mod databases;
 mod history;
+mod lag;
 mod manager;
 mod shutdown;
 mod status;

@@ -1,5 +1,6 @@
 //! This node's view of the backup status, and requests for an immediate upload.
 
+use super::lag::Lag;
 use sqlrep_backup::FileId;
 use sqlrep_core::LogIndex;
 use sqlrep_service::BackupStatus;
@@ -9,14 +10,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
-
-/// The applied state, from which the backup's lag is computed.
-#[derive(Default)]
-struct Applied {
-    last: Option<LogIndex>,
-    /// The Unix time in milliseconds at which the oldest entry not yet backed up was applied.
-    missing_unix_ms: u64,
-}
 
 /// Damage at the destination that no snapshot has repaired yet.
 #[derive(Clone)]
@@ -50,7 +43,7 @@ pub(crate) struct BackupState {
     status: watch::Sender<BackupStatus>,
     /// The highest backed-up index that the status has had.
     highest_index: AtomicU64,
-    applied: Mutex<Applied>,
+    lag: Mutex<Lag>,
     urgent: Notify,
     urgent_databases: Notify,
     /// Asks a paused upload loop for one more attempt before the node stops.
@@ -73,7 +66,7 @@ impl BackupState {
         Self {
             status: watch::Sender::new(status),
             highest_index: AtomicU64::new(0),
-            applied: Mutex::default(),
+            lag: Mutex::default(),
             urgent: Notify::new(),
             urgent_databases: Notify::new(),
             shutdown: Notify::new(),
@@ -84,25 +77,21 @@ impl BackupState {
         }
     }
 
-    fn applied(&self) -> MutexGuard<'_, Applied> {
-        // A panic cannot leave these two numbers in an invalid state.
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lag(&self) -> MutexGuard<'_, Lag> {
+        // A panic cannot leave the queue in an invalid state.
+        self.lag.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records the last applied index.
     pub(super) fn record_applied(&self, last: Option<LogIndex>, now_unix_ms: u64) {
-        let mut applied = self.applied();
-        if self.index() >= applied.last {
-            applied.missing_unix_ms = now_unix_ms;
+        if let (Some(last), stored) = (last, self.index()) {
+            self.lag().record(last, stored, now_unix_ms);
         }
-        applied.last = last;
     }
 
     pub(crate) fn status(&self, now_unix_ms: u64) -> BackupStatus {
-        let (mut status, applied) = (self.status.borrow().clone(), self.applied());
-        if status.index < applied.last {
-            status.behind_ms = now_unix_ms.saturating_sub(applied.missing_unix_ms);
-        }
+        let mut status = self.status.borrow().clone();
+        status.behind_ms = self.lag().millis(status.index, now_unix_ms);
         status
     }
 

@@ -400,4 +400,21 @@ fn idle_databases_cause_no_requests_and_a_purged_one_expires() {
     assert!(many <= few + 2 && few <= 200, "{few} {many}");
 }
 
+#[test]
+fn steady_writes_do_not_add_up_to_a_lag() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        let node = start(&mut world, &["default"]).await.remove(0);
+        back_up(&node).await;
+        store.contents().upload_time = Duration::from_millis(500);
+        for _ in 0..100 {
+            insert(&node, "default", 1).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+        let lag = node.status().backup.unwrap().behind_ms;
+        assert!((1..4000).contains(&lag), "{lag}");
+    });
+}
+
 test_in_both_modes!(every_leader_continues_the_backups_with_only_the_changes);
