@@ -39,7 +39,7 @@ pub(crate) struct RewindArguments {
     #[arg(long)]
     yes: bool,
 
-    /// Rewind even while writes keep arriving. The last of those writes can't be recovered
+    /// Don't pause writes, or read back the replaced state. Its last writes can't be recovered
     #[arg(long)]
     force: bool,
 

@@ -235,7 +235,7 @@ impl Loads {
 
     /// Waits until this node has applied all acknowledged writes, because a script runs on a copy
     /// of its local state.
-    async fn catch_up(&self) -> Result<(), FileError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), FileError> {
         let bound = ReadBound {
             wait_max: Some(crate::QUERY_WAIT_MAX),
             ..ReadBound::default()

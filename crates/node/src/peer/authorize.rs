@@ -13,6 +13,7 @@
 use super::changes_calls::ChangesCall;
 use super::messages::{self, PeerRequest, PeerResponse};
 use super::monitor_calls::MonitorCall;
+use super::rewind_calls::RewindFailure;
 use crate::JoinAuthorizer;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,9 @@ impl Authorizer {
             | PeerRequest::SessionIn { .. } => |error| PeerResponse::Session(Err(error.into())),
             PeerRequest::Load(_) | PeerRequest::Compact { .. } => {
                 |error| PeerResponse::Loaded(Err(error))
+            }
+            PeerRequest::Rewind { .. } => {
+                |error| PeerResponse::Rewound(Err(RewindFailure::Failed(error.to_string())))
             }
             PeerRequest::Writer(_) => |error| PeerResponse::Writer(Err(error)),
             // A false cursor would make the webhook skip events.
@@ -202,6 +206,13 @@ mod tests {
             (PeerRequest::Monitor(MonitorCall::Activity), true),
             (PeerRequest::Monitor(MonitorCall::Problems), false),
             (PeerRequest::Role, true),
+            (
+                PeerRequest::Rewind {
+                    txid: 1,
+                    wait_max: std::time::Duration::ZERO,
+                },
+                true,
+            ),
             (PeerRequest::Describe, false),
         ] {
             let rejection = leader.rejection(node(7), b"", &request).await;

@@ -6,6 +6,7 @@
 
 use super::changes_calls::{ChangesCall, ChangesResult};
 use super::monitor_calls::{MonitorCall, MonitorResponse, RoleOffer};
+use super::rewind_calls::{RewindFailure, RewindResult};
 use super::writer_calls::{WriterCall, WriterResult};
 use crate::machine::Member;
 use bytes::Bytes;
@@ -87,6 +88,11 @@ pub(crate) enum PeerRequest {
         session: SessionId,
         call: SessionCall,
     },
+    /// Replaces the database with a transaction of its backup, while the leader pauses writes.
+    Rewind {
+        txid: u64,
+        wait_max: Duration,
+    },
 }
 
 impl PeerRequest {
@@ -100,6 +106,9 @@ impl PeerRequest {
             }
             Self::Load(_) | Self::Compact { .. } => {
                 Some(|error| PeerResponse::Loaded(Err(unopened(error))))
+            }
+            Self::Rewind { .. } => {
+                Some(|error| PeerResponse::Rewound(Err(RewindFailure::Failed(error.to_string()))))
             }
             // A hold knows its database from then on.
             Self::Writer(WriterCall::Reserve { .. } | WriterCall::Reclaim { .. }) => {
@@ -149,6 +158,7 @@ pub(crate) enum PeerResponse {
     HasWriter(bool),
     Monitor(MonitorResponse),
     Role(RoleOffer),
+    Rewound(RewindResult),
 }
 
 /// A call to a session on another node.

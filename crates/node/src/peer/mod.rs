@@ -7,6 +7,7 @@ mod changes_calls;
 mod messages;
 mod monitor_calls;
 mod peers;
+mod rewind_calls;
 pub(crate) mod rules;
 pub(crate) mod sql_memory;
 mod writer_calls;
@@ -20,6 +21,7 @@ pub(crate) use messages::{
 };
 pub(crate) use monitor_calls::{MonitorCall, MonitorResponse, Reported, RoleOffer};
 pub(crate) use peers::Peers;
+pub(crate) use rewind_calls::RewindResult;
 pub(crate) use writer_calls::{
     Chunk, CommitHeader, HoldId, Progress, WriterCall, WriterResult, commit_key,
 };

@@ -2,6 +2,7 @@
 
 use super::admin::NodeService;
 use super::database::DatabaseService;
+use super::rewind::Rewind;
 use crate::peer::{self, Authorizer, PeerRequest, PeerResponse, SessionResponse};
 use bytes::Bytes;
 use sqlrep_async_impl::async_impl;
@@ -168,6 +169,11 @@ async fn dispatch(
         }
         PeerRequest::Compact { wait_max } => {
             PeerResponse::Loaded(database.vacuum.compact_as_leader(wait_max).await)
+        }
+        PeerRequest::Rewind { txid, wait_max } => {
+            let backups = &extras.backups;
+            let rewind = Rewind { database, backups };
+            PeerResponse::Rewound(Box::pin(rewind.serve(txid, wait_max)).await)
         }
         PeerRequest::BackedUp {
             index,

@@ -7,17 +7,26 @@
 
 use super::database::DatabaseService;
 use crate::backup::Backups;
+use crate::peer::{self, PeerRequest, PeerResponse, RewindResult};
 use sqlrep_backup::databases::{Listed, database_store, read_manifest};
-use sqlrep_backup::{BackupError, Goal, Plan, Provenance, Store, Txid, restore};
-use sqlrep_core::{DatabaseId, LogIndex};
+use sqlrep_backup::{BackupError, FileId, Goal, Plan, Provenance, Store, Txid, restore};
+use sqlrep_core::{DatabaseId, LogIndex, ReserveOptions, Retry};
 use sqlrep_service::catalog::RESERVED;
 use sqlrep_service::{FileError, NO_BACKUP, RewindOptions, RewindTarget, Rewound};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of times that the load is tried while other writes arrive.
-const ATTEMPTS: u32 = 3;
+/// A follower's wait ends earlier if the connection fails or another leader is elected.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How a load treats the writes that arrive after the current state was backed up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    Pause,
+    Conflict,
+    Discard,
+}
 
 /// The state of a further database before its first write, which has no files.
 const EMPTY: Plan = Plan {
@@ -45,18 +54,27 @@ pub(super) struct Rewind<'a> {
 }
 
 impl Rewind<'_> {
-    pub(super) async fn run(&self, options: RewindOptions) -> Result<Rewound, FileError> {
+    /// Returns the destination, and this database's backup there.
+    fn stores(&self) -> Result<(&dyn Store, Arc<dyn Store>), FileError> {
         let Some(root) = &self.backups.destination else {
             return Err(FileError::Input(NO_BACKUP.to_owned()));
         };
-        let store = &match self.database.member.binding().id {
+        let store = match self.database.member.binding().id {
             DatabaseId::DEFAULT => root.clone(),
             id => database_store(&**root, id.0).map_err(backup_error)?,
         };
-        let selected = self.select_state(&**root, store, options.target).await;
+        Ok((&**root, store))
+    }
+
+    pub(super) async fn run(&self, options: RewindOptions) -> Result<Rewound, FileError> {
+        let ((root, store), wait_max) = (self.stores()?, options.wait_max);
+        let selected = self.select_state(root, &store, options.target).await;
         let (plan, mut rewound) = selected.map_err(backup_error)?;
         if !options.dry_run {
-            let (index, replaced) = self.load_state(store, plan, options).await?;
+            let (index, replaced) = match options.force {
+                true => Box::pin(self.load_state(&store, plan, Writes::Discard, wait_max)).await?,
+                false => Box::pin(self.load_on_leader(&store, plan, wait_max)).await?,
+            };
             tracing::warn!(restored = %Txid(rewound.txid), %replaced, "rewound the database");
             rewound.replaced = Some((index, replaced.0));
         }
@@ -138,57 +156,130 @@ impl Rewind<'_> {
         Ok(row.filter(|row| manifest.is_filled_in(row)))
     }
 
+    /// Has the leader load `plan`, because only the leader can pause writes.
+    async fn load_on_leader(
+        &self,
+        store: &Arc<dyn Store>,
+        plan: Plan,
+        wait_max: Duration,
+    ) -> Result<(LogIndex, Txid), FileError> {
+        let member = &self.database.member;
+        let leader = member
+            .leader(wait_max)
+            .await
+            .map_err(|_| FileError::NoLeader)?;
+        if leader == self.database.peers.node {
+            return self.load_state(store, plan, Writes::Pause, wait_max).await;
+        }
+        // The transaction means the same to the leader only if both use one destination.
+        self.database.loads.catch_up().await?;
+        self.back_up_current_state(store, wait_max).await?;
+        let request = PeerRequest::Rewind {
+            txid: plan.txid.0,
+            wait_max,
+        };
+        match peer::call_leader(member, leader, &request, LEADER_WAIT_MAX).await {
+            Ok(PeerResponse::Rewound(result)) => result
+                .map(|(index, txid)| (index, Txid(txid)))
+                .map_err(FileError::from),
+            // The leader runs an earlier release.
+            Ok(PeerResponse::Rejected(_)) => {
+                self.load_state(store, plan, Writes::Conflict, wait_max)
+                    .await
+            }
+            Ok(_) => Err(FileError::Unknown(
+                "the leader sent an unexpected response".to_owned(),
+            )),
+            Err(error) if error.retry() == Retry::Safe => Err(failed(error)),
+            Err(error) => Err(FileError::Unknown(error.to_string())),
+        }
+    }
+
+    /// Serves [`PeerRequest::Rewind`].
+    pub(super) async fn serve(&self, txid: u64, wait_max: Duration) -> RewindResult {
+        let (root, store) = self.stores()?;
+        let selected = self
+            .select_state(root, &store, RewindTarget::Txid(txid))
+            .await;
+        let plan = selected.map_err(backup_error)?.0;
+        let (index, replaced) = self
+            .load_state(&store, plan, Writes::Pause, wait_max)
+            .await?;
+        Ok((index, replaced.0))
+    }
+
     /// Restores and loads `plan`. Returns the load's entry, and the transaction that it replaced.
     async fn load_state(
         &self,
         store: &Arc<dyn Store>,
         plan: Plan,
-        options: RewindOptions,
+        writes: Writes,
+        wait_max: Duration,
     ) -> Result<(LogIndex, Txid), FileError> {
         let loads = &self.database.loads;
         let replacer = loads.start_replacement().await?;
-        let restored = match plan == EMPTY {
-            true => None,
-            false => Some(restore(store.clone(), plan, loads.scratch_path()?).await),
+        let prepared = if plan == EMPTY {
+            replacer.prepare_empty().await?
+        } else {
+            let file = restore(store.clone(), plan, loads.scratch_path()?).await;
+            let file = file.map_err(backup_error)?;
+            replacer.prepare(file.open().map_err(failed)?).await?
         };
-        let restored = restored.transpose().map_err(backup_error)?;
-        let mut verified = BTreeSet::new();
-        for _ in 0..ATTEMPTS {
-            // The slow part comes first, so that few writes can fall between the next two steps.
-            let prepared = match &restored {
-                Some(file) => replacer.prepare(file.open().map_err(failed)?).await?,
-                None => replacer.prepare_empty().await?,
-            };
-            let (current, checksum) = self.back_up_current_state(store, options.wait_max).await?;
-            let txid = current.txid;
-            if !options.force {
-                let read = current.verify_files(store, &mut verified).await;
-                read.map_err(|error| {
-                    failed(format!(
-                        "the database wasn't rewound, because the backup of its current state \
-                         can't be read: {error}; save that state with sqlrep backup, and use --force"
-                    ))
-                })?;
-            }
-            let base = (!options.force).then_some(checksum);
-            match replacer.replace(prepared, base).await {
-                Ok(index) if options.force => {
-                    let last = self.find_state_before(store, index, options.wait_max).await;
-                    // The load is done, so a failure only makes the result less exact.
-                    let last = last.inspect_err(|error| {
-                        tracing::warn!(%error, "failed to find the last state before the rewind");
-                    });
-                    return Ok((index, last.unwrap_or(txid)));
-                }
-                Ok(index) => return Ok((index, txid)),
-                Err(FileError::Conflict) => {}
-                Err(error) => return Err(error),
-            }
+        if writes == Writes::Discard {
+            let current = self.back_up_current_state(store, wait_max).await?.0;
+            let index = replacer.replace(prepared, None).await?;
+            let last = self.find_state_before(store, index, wait_max).await;
+            // The load is done, so a failure only makes the result less exact.
+            let last = last.inspect_err(|error| {
+                tracing::warn!(%error, "failed to find the last state before the rewind");
+            });
+            return Ok((index, last.unwrap_or(current.txid)));
         }
-        Err(failed(
-            "the database wasn't rewound, because new writes kept arriving before the backup had \
-             them; pause the writes, or use --force to discard the last of them for good",
-        ))
+        // Writes wait only while the files after these are read, and not for a failing backup.
+        let mut verified = BTreeSet::new();
+        self.secure_current_state(store, &mut verified, wait_max)
+            .await?;
+        let replace = Box::pin(async {
+            let (txid, base) = self
+                .secure_current_state(store, &mut verified, wait_max)
+                .await?;
+            match replacer.replace(prepared, Some(base)).await {
+                Err(FileError::Conflict) => Err(failed(
+                    "the database wasn't rewound, because a write arrived while the leader changed \
+                     or ran an earlier release; try again, or use --force to lose that write",
+                )),
+                result => Ok((result?, txid)),
+            }
+        });
+        if writes == Writes::Conflict {
+            return replace.await;
+        }
+        let mut options = ReserveOptions::new(wait_max);
+        options.client = "rewind".to_owned();
+        let paused = self.database.member.pause_writes(options, replace).await;
+        paused.map_err(|error| failed(format!("failed to pause writes for the rewind: {error}")))?
+    }
+
+    /// Backs up the current state, and reads back its files that aren't `verified` yet. Returns its
+    /// transaction and checksum.
+    async fn secure_current_state(
+        &self,
+        store: &Arc<dyn Store>,
+        verified: &mut BTreeSet<FileId>,
+        wait_max: Duration,
+    ) -> Result<(Txid, u64), FileError> {
+        let (current, checksum) = self.back_up_current_state(store, wait_max).await?;
+        let txid = current.txid;
+        current
+            .verify_files(store, verified)
+            .await
+            .map_err(|error| {
+                failed(format!(
+                    "the database wasn't rewound, because the backup of its current state can't be \
+                 read: {error}; save that state with sqlrep backup, and use --force"
+                ))
+            })?;
+        Ok((txid, checksum))
     }
 
     /// Waits until the backup has every committed write. Returns the plan of its newest state, and

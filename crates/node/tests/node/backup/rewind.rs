@@ -241,18 +241,11 @@ async fn concurrent_writes_are_lost_only_by_force() {
         };
         let current = fixture.ids_after_write(0).await;
         fixture.age().await;
-        let kept = match rewound {
-            Ok(Rewound { replaced, .. }) => {
-                let (load, txid) = replaced.unwrap();
-                acknowledged.retain(|(_, index)| *index < load);
-                assert!(acknowledged.iter().all(|(id, _)| !current.contains(id)));
-                fixture.ids_at(Goal::Txid(Txid(txid))).await
-            }
-            Err(error) => {
-                assert!(!force && error.to_string().contains("--force"), "{error}");
-                current
-            }
-        };
+        let (load, txid) = rewound.unwrap().replaced.unwrap();
+        let is_current_if_later = |(id, index): &(i64, _)| current.contains(id) == (*index > load);
+        assert!(acknowledged.iter().all(is_current_if_later));
+        acknowledged.retain(|(_, index)| *index < load);
+        let kept = fixture.ids_at(Goal::Txid(Txid(txid))).await;
         assert!(force || acknowledged.iter().all(|(id, _)| kept.contains(id)));
         fixture.cluster.stop().await;
     }
