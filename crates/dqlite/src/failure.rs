@@ -6,7 +6,8 @@
 //! | not executed, because this node is not the leader | 10250 |
 //! | not executed, can be retried on this node | 5 |
 //! | transaction conflict, can be retried as a whole | 517 |
-//! | may or may not have been executed | 10506 |
+//! | may or may not have been executed, in a transaction | 10506 |
+//! | may or may not have been executed, or only in part, outside a transaction | 10 |
 //! | the cluster rolled back the transaction | 516 |
 //! | the message is invalid | 1005 |
 
@@ -54,6 +55,19 @@ impl Failure {
 
     pub(crate) fn not_leader() -> Self {
         Self::new(code::NOT_LEADER, "not leader")
+    }
+
+    /// Adapts the failure of a request that began outside a transaction. Go's driver reports both
+    /// leadership codes as a bad connection, and `database/sql` then silently repeats the request.
+    pub(crate) fn without_repetition(self, is_partly_done: bool) -> Self {
+        match self.code {
+            code::LEADERSHIP_LOST => Self::new(code::IO, self.message),
+            code::NOT_LEADER if is_partly_done => {
+                let text = format!("only the first statements were executed: {}", self.message);
+                Self::new(code::IO, text)
+            }
+            _ => self,
+        }
     }
 }
 

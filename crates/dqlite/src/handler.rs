@@ -276,21 +276,28 @@ impl<'a> RequestHandler<'a> {
         values: Vec<Value>,
         result_kind: ResultKind,
     ) -> Result<Response, Failure> {
+        let is_repeatable = self.sqlite.is_autocommit() && !commits(sql);
+        let adapt = |failure: Failure, is_partly_done| match is_repeatable {
+            true => failure.without_repetition(is_partly_done),
+            false => failure,
+        };
         if result_kind == ResultKind::Rows {
             let only = first(sql, false)?;
             check_count(parameters(only), &values)?;
-            let result = self.statement(only, values).await?;
-            return self.rows(result);
+            let result = self.statement(only, values).await;
+            return self.rows(result.map_err(|failure| adapt(failure, false))?);
         }
         // Check the number of values first, so that a mismatch doesn't leave the statements half
         // executed.
         if !values.is_empty() {
             check_count(statements(sql).map(parameters).sum(), &values)?;
         }
-        let mut values = values.into_iter();
+        let (mut values, mut is_partly_done) = (values.into_iter(), false);
         for statement in statements(sql) {
             let own = values.by_ref().take(parameters(statement)).collect();
-            let result = self.statement(statement, own).await?;
+            let result = self.statement(statement, own).await;
+            let result = result.map_err(|failure| adapt(failure, is_partly_done))?;
+            is_partly_done |= self.sqlite.is_autocommit();
             // Applications set `busy_timeout` with EXEC, although the pragma returns its value.
             let expects_rows = result.changes_rows || pragmas::sets_busy_timeout(statement);
             if !expects_rows && !result.rows.is_empty() {

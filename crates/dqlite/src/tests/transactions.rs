@@ -81,3 +81,20 @@ async fn disconnect_rolls_back_the_transaction() {
         tokio::task::yield_now().await;
     }
 }
+
+#[tokio::test]
+async fn no_error_invites_the_repetition_of_a_request_that_may_have_written() {
+    let mock = mock_leader();
+    let mut client = Client::open(&mock).await;
+    client.exec("CREATE TABLE t (a)").await;
+    let cause = "timed out".to_owned();
+    for (before, error, code) in [
+        ("", WriteError::Unknown { cause }, 10),
+        ("INSERT INTO t VALUES (1);", WriteError::NotDone, 10),
+        ("", WriteError::NotDone, 10_250),
+    ] {
+        mock.sqlite().commit_error = Some(error);
+        let sql = format!("{before} BEGIN; INSERT INTO t VALUES (2); COMMIT");
+        assert_eq!(client.exec(&sql).await.1, code, "{sql}");
+    }
+}
