@@ -18,7 +18,7 @@ use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -72,22 +72,48 @@ impl Https {
 
     /// Creates a client with a connection pool of its own.
     pub(crate) fn client(&self) -> HttpClient {
-        HttpClient::new(Service(Client::new(self.0.clone())))
+        HttpClient::new(Service(Arc::new(Pool {
+            dialer: self.0.clone(),
+            client: Mutex::default(),
+        })))
     }
 }
 
 #[derive(Debug)]
-struct Service(Client<MeteredBody>);
+struct Pool {
+    dialer: Dialer,
+    client: Mutex<Option<Arc<Client<MeteredBody>>>>,
+}
+
+impl Pool {
+    fn client(&self) -> Arc<Client<MeteredBody>> {
+        let mut client = self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        let create = || Arc::new(Client::new(self.dialer.clone()));
+        client.get_or_insert_with(create).clone()
+    }
+
+    /// Makes later requests use new connections. Whatever has silenced one connection, such as the
+    /// failover of a NAT gateway, has probably silenced the idle ones too.
+    fn discard(&self) {
+        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+}
+
+#[derive(Debug)]
+struct Service(Arc<Pool>);
 
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let agent = HeaderValue::from_static(concat!("sqlrep/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(USER_AGENT).or_insert(agent);
-        let response = send_while_moving(request, |request| self.0.send(request)).await?;
+        let client = self.0.client();
+        let response = send_while_moving(request, |request| client.send(request)).await;
+        let response = response.inspect_err(|_| self.0.discard())?;
         Ok(response.map_err(to_http_error)?.map(|body| {
             HttpResponseBody::new(TimedBody {
                 body,
+                pool: self.0.clone(),
                 is_waiting: false,
                 stall: Box::pin(sleep(STALL_TIMEOUT)),
             })
@@ -167,6 +193,7 @@ impl Body for MeteredBody {
 /// A response body that fails if the server stops sending.
 struct TimedBody {
     body: Incoming,
+    pool: Arc<Pool>,
     /// Whether the reader is waiting for data. The stall timer runs only then.
     is_waiting: bool,
     stall: Pin<Box<Sleep>>,
@@ -189,10 +216,10 @@ impl Body for TimedBody {
             self.is_waiting = true;
             self.stall.as_mut().reset(Instant::now() + STALL_TIMEOUT);
         }
-        let elapsed =
-            || io::Error::new(ErrorKind::TimedOut, "timed out while reading the response");
-        let failed = |()| Some(Err(HttpError::new(HttpErrorKind::Timeout, elapsed())));
-        self.stall.as_mut().poll(context).map(failed)
+        ready!(self.stall.as_mut().poll(context));
+        self.pool.discard();
+        let elapsed = io::Error::new(ErrorKind::TimedOut, "timed out while reading the response");
+        Poll::Ready(Some(Err(HttpError::new(HttpErrorKind::Timeout, elapsed))))
     }
 }
 
@@ -263,6 +290,35 @@ mod tests {
             assert!(sent.await.is_err());
             assert_eq!(began.elapsed().as_secs(), seconds, "{method} {bytes}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_timeout_discards_the_idle_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let client = Https::new(&lookup(&[])).client();
+        let get = || client.execute(Request::get(&url).body(HttpRequestBody::empty()).unwrap());
+        // Each connection gets one response, and then stays silent.
+        let serve = async |count| {
+            let mut streams = Vec::new();
+            for _ in 0..count {
+                let mut stream = listener.accept().await.unwrap().0;
+                stream.read_u8().await.unwrap();
+                streams.push(stream);
+            }
+            for stream in &mut streams {
+                stream
+                    .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                    .await
+                    .unwrap();
+            }
+            Ok(streams)
+        };
+        let _silent = tokio::try_join!(serve(3), get(), get(), get()).unwrap();
+        tokio::time::pause();
+        assert_eq!(get().await.unwrap_err().kind(), HttpErrorKind::Timeout);
+        tokio::time::resume();
+        assert_eq!(tokio::try_join!(serve(1), get()).unwrap().1.status(), 204);
     }
 
     /// Requests `url` through a proxy that responds with `status`. Returns the header that the
