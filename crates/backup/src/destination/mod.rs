@@ -26,7 +26,7 @@ pub use secret::Secret;
 
 use crate::encryption::BackupKey;
 use crate::error::{BackupError, settings};
-use crate::store::{DirectoryStore, Login, NamedFiles, Sftp, Store};
+use crate::store::{DirectoryStore, EitherLayout, Login, NamedFiles, Sftp, Store};
 use settings::Settings;
 use std::fmt;
 use std::path::PathBuf;
@@ -148,9 +148,14 @@ impl Destination {
     /// Fails if credentials are missing or invalid.
     pub fn open(&self) -> Result<Arc<dyn Store>, BackupError> {
         let store: Arc<dyn Store> = match &self.kind {
-            Kind::Directory(path) => Arc::new(DirectoryStore::new(path.clone())),
-            Kind::Cloud(cloud) => Arc::new(cloud.open()?),
-            Kind::Sftp(login, path) => Arc::new(Sftp::new((**login).clone(), path.clone())),
+            Kind::Directory(path) => {
+                EitherLayout::wrap(DirectoryStore::new(path.clone()), |it| &mut it.names)
+            }
+            Kind::Cloud(cloud) => EitherLayout::wrap(cloud.open()?, |it| &mut it.names),
+            Kind::Sftp(login, path) => {
+                let sftp = Sftp::new((**login).clone(), path.clone());
+                EitherLayout::wrap(sftp, |it| &mut it.names)
+            }
         };
         Ok(match &self.key {
             Some(key) => key.wrap(store),

@@ -2,7 +2,7 @@
 
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::temp_file::{create_locked, create_temp_file, remove_abandoned, sync_directory};
-use super::{Content, ContentWriter, FileId, Level, NamedFiles, Store, StoredFile};
+use super::{Content, ContentWriter, FileId, KeyLayout, Level, NamedFiles, Store, StoredFile};
 use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A store that keeps its files in `<directory>/ltx/<level>/`.
+/// A store that keeps its files in a subdirectory for each level.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectoryStore {
     directory: PathBuf,
+    pub(crate) names: KeyLayout,
     /// The deletion of abandoned files, which would be too slow to repeat for each upload.
     cleanup: Arc<Once>,
 }
@@ -24,11 +25,15 @@ pub(crate) struct DirectoryStore {
 impl DirectoryStore {
     pub(crate) fn new(directory: PathBuf) -> Self {
         let cleanup = Arc::new(Once::new());
-        Self { directory, cleanup }
+        Self {
+            directory,
+            names: KeyLayout::Decimal,
+            cleanup,
+        }
     }
 
     fn level(&self, level: Level) -> PathBuf {
-        self.directory.join("ltx").join(level.0.to_string())
+        self.directory.join(self.names.directory(level))
     }
 
     fn path(&self, file: FileId) -> PathBuf {
@@ -53,7 +58,10 @@ impl Store for DirectoryStore {
     }
 
     fn below(&self, path: &str) -> Option<Arc<dyn Store>> {
-        Some(Arc::new(Self::new(self.directory.join(path))))
+        Some(Arc::new(Self {
+            names: self.names,
+            ..Self::new(self.directory.join(path))
+        }))
     }
 
     async fn list(&self, level: Level) -> Result<Vec<StoredFile>, BackupError> {

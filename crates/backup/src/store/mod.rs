@@ -12,6 +12,8 @@ mod foreign;
 #[cfg(feature = "places")]
 mod http;
 #[cfg(feature = "places")]
+mod layout;
+#[cfg(feature = "places")]
 mod object;
 #[cfg(feature = "places")]
 mod s3;
@@ -35,7 +37,9 @@ pub(crate) use downloads::SharedClient;
 #[cfg(feature = "places")]
 pub(crate) use http::{Https, read_small_body};
 #[cfg(feature = "places")]
-pub(crate) use object::{KeyLayout, ObjectStorage, database_bytes};
+pub(crate) use layout::{EitherLayout, KeyLayout};
+#[cfg(feature = "places")]
+pub(crate) use object::{ObjectStorage, database_bytes};
 #[cfg(feature = "places")]
 pub(crate) use s3::{S3Client, S3Options};
 #[cfg(feature = "places")]

@@ -2,7 +2,7 @@
 
 use super::bucket::{Bucket, Failure, PartReader};
 use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
-use super::{Content, FileId, Level, NamedFiles, Store, StoredFile};
+use super::{Content, FileId, KeyLayout, Level, NamedFiles, Store, StoredFile};
 use crate::destination::Secret;
 use crate::error::{BackupError, settings};
 use async_trait::async_trait;
@@ -16,15 +16,6 @@ use sqlrep_ltx::{HEADER_BYTES, Header};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// The naming scheme of object keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyLayout {
-    /// `0000/<file>`, used on S3.
-    Hexadecimal,
-    /// `ltx/0/<file>`, used on all other object stores.
-    Decimal,
-}
 
 /// A store that keeps its files below a path in a bucket.
 #[derive(Clone)]
@@ -53,10 +44,7 @@ impl fmt::Debug for ObjectStorage {
 
 impl ObjectStorage {
     fn level(&self, level: Level) -> String {
-        match self.names {
-            KeyLayout::Hexadecimal => format!("{}/{:04x}", self.path, level.0),
-            KeyLayout::Decimal => format!("{}/ltx/{}", self.path, level.0),
-        }
+        format!("{}/{}", self.path, self.names.directory(level))
     }
 
     fn path(&self, path: &str) -> Result<Path, BackupError> {
@@ -185,8 +173,9 @@ impl Store for ObjectStorage {
             .parts
             .bytes_for(database_bytes(&first).unwrap_or(content.expected_bytes()));
         let parts = PartReader::new(first, content, part_bytes);
-        // Only S3 is searched for abandoned uploads. Its keys have the form `000L/NAME`.
-        let prefix = self.key("000");
+        // Only S3 is searched for abandoned uploads. The prefix lacks the level's one digit.
+        let mut prefix = self.key(&self.names.directory(file.level));
+        prefix.pop();
         let is_own = |key: &str| {
             let below = key
                 .strip_prefix(&prefix)

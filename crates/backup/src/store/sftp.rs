@@ -6,7 +6,7 @@
 use super::foreign::{GENERATIONS, VERSION_0_3, is_generation};
 use super::sftp_session::{SftpSession, has_status};
 use super::ssh::{HostKey, Login, connect};
-use super::{ABANDONED_AFTER, Content, FileId, Level, Store, StoredFile};
+use super::{ABANDONED_AFTER, Content, FileId, KeyLayout, Level, Store, StoredFile};
 use crate::credentials::time_until;
 use crate::error::BackupError;
 use async_trait::async_trait;
@@ -37,6 +37,7 @@ pub(crate) struct Sftp {
     directory: String,
     /// The path of this backup within that directory. It is empty, or begins with a slash.
     subdirectory: String,
+    pub(crate) names: KeyLayout,
     /// The session for the configured directory, which all backups below it share.
     session: Arc<Mutex<Option<Session>>>,
 }
@@ -46,6 +47,7 @@ struct Session {
     sftp: Arc<SftpSession>,
     /// The directory that contains the backup.
     directory: String,
+    names: KeyLayout,
     connection: Arc<Handle<HostKey>>,
 }
 
@@ -72,6 +74,7 @@ impl Session {
         Ok(Self {
             sftp: Arc::new(sftp),
             directory,
+            names: KeyLayout::Decimal,
             connection: Arc::new(connection),
         })
     }
@@ -89,7 +92,7 @@ impl Session {
     }
 
     fn level(&self, level: Level) -> String {
-        self.below(&format!("ltx/{}", level.0))
+        self.below(&self.names.directory(level))
     }
 
     fn path(&self, file: FileId) -> String {
@@ -164,6 +167,7 @@ impl Sftp {
             login,
             directory,
             subdirectory: String::new(),
+            names: KeyLayout::Decimal,
             session: Arc::default(),
         }
     }
@@ -179,6 +183,7 @@ impl Sftp {
     async fn session(&self) -> Result<Session, BackupError> {
         let mut session = self.shared_session().await?;
         session.directory = self.within(&session.directory);
+        session.names = self.names;
         Ok(session)
     }
 
