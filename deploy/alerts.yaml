@@ -97,6 +97,10 @@ groups:
         for: 5m
         annotations:
           summary: "The backup is lagging behind {{ $labels.instance }}; see the leader's log"
+      - alert: SqlrepBackupFilesLost
+        expr: sqlrep_problem{kind="backup_files_lost"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} found backup files deleted; check lifecycle rules"
       - alert: SqlrepBackupUnproven
         expr: sqlrep_problem{kind="backup_unverified"} == 1
         annotations:

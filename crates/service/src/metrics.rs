@@ -151,6 +151,7 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("http_certificate_expiry_seconds", "Time until the certificate of --http-cert expires; negative afterwards"),
     ("node_certificate_expiry_seconds", "Time until the certificate of --node-cert expires; negative afterwards"),
     ("slow_queries_total", "Requests that took at least --slow-query-time"),
+    ("backup_lost_databases_total", "Named databases whose backup files were missing from a listing of the destination"),
 ];
 
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.

@@ -58,6 +58,29 @@ pub fn database_store(root: &dyn Store, id: u64) -> Result<Arc<dyn Store>, Backu
     below(root, &database_path(id))
 }
 
+/// Returns the databases whose listed files don't lead to the transaction that `expected` has for
+/// their ID. A concurrent compaction can cause a false result.
+///
+/// # Errors
+///
+/// Fails if a request to the destination fails.
+pub async fn find_incomplete(
+    root: &dyn Store,
+    expected: Vec<(u64, Txid)>,
+) -> Result<Vec<u64>, BackupError> {
+    let (mut all, mut incomplete) = (root.list_below("dbs").await?, Vec::new());
+    for (id, txid) in expected {
+        let files = match &mut all {
+            Some(all) => all.remove(&format!("{id:016x}")).unwrap_or_default(),
+            None => list_files(&*database_store(root, id)?).await?,
+        };
+        if !Plan::newest(root, &files).is_ok_and(|plan| plan.txid >= txid) {
+            incomplete.push(id);
+        }
+    }
+    Ok(incomplete)
+}
+
 /// Returns the backup of the manifest at the destination `root`, if there is one.
 ///
 /// # Errors

@@ -6,7 +6,7 @@
 use super::range::{Parts, stored_range};
 use super::{BackupKey, HEADER_BYTES_MAX};
 use crate::error::BackupError;
-use crate::store::{Content, FileId, Level, Store, StoredFile, database_bytes};
+use crate::store::{Content, FileId, Level, Listings, Store, StoredFile, database_bytes};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -118,6 +118,10 @@ impl Store for EncryptedStore {
         sizes.retain(|file, _| file.level != level);
         sizes.extend(files.iter().map(|file| (file.id, file.bytes)));
         Ok(files)
+    }
+
+    async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
+        self.inner.list_below(path).await
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {

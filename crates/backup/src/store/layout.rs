@@ -3,7 +3,7 @@
 //! Litestream uses one on S3 and the other everywhere else, so a backup that was copied between the
 //! two kinds of destination has the wrong one. Such a backup is read and continued as it is.
 
-use super::{Content, FileId, Level, Store, StoredFile};
+use super::{Content, FileId, Level, Listings, Store, StoredFile};
 use crate::error::BackupError;
 use crate::plan::list_files;
 use async_trait::async_trait;
@@ -105,6 +105,10 @@ impl Store for EitherLayout {
         }
     }
 
+    async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
+        self.current().list_below(path).await
+    }
+
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
         self.current().read(file, range).await
     }
@@ -179,6 +183,22 @@ mod tests {
             .destination("s3://b/app?region=us-east-1", &variables)
             .open();
         (cloud, store.unwrap())
+    }
+
+    #[tokio::test]
+    async fn one_request_lists_all_databases_in_either_layout() {
+        for level in ["0009", "ltx/9"] {
+            let key = |path| format!("app/{path}{level}/{}", snapshot(1).name());
+            let (cloud, store) = bucket(["", "dbs/a/", "dbs/b/", "dbs/c/d/"].map(key).into());
+            let files = list_files(&*store).await.unwrap();
+            cloud.take();
+            let expected = ["a", "b"].map(|name| (name.to_owned(), files.clone()));
+            assert_eq!(
+                store.list_below("dbs").await.unwrap(),
+                Some(expected.into())
+            );
+            assert_eq!(cloud.take().len(), 1);
+        }
     }
 
     #[tokio::test]

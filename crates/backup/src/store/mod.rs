@@ -53,6 +53,7 @@ use crate::error::BackupError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_ltx::Txid;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -129,6 +130,9 @@ pub struct StoredFile {
     /// uploads can change this time, so the time in the file's header is authoritative.
     pub unix_ms: i64,
 }
+
+/// The files of several backups, by their names.
+pub(crate) type Listings = BTreeMap<String, Vec<StoredFile>>;
 
 /// Storage for the files of one backup.
 ///
@@ -212,6 +216,13 @@ pub trait Store: fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn below(&self, _path: &str) -> Option<Arc<dyn Store>> {
         None
+    }
+
+    /// Lists the files of all backups directly below `path`, by the names of their directories.
+    /// Returns `None` if that is no cheaper than listing each. A wrapper must forward this method.
+    #[doc(hidden)]
+    async fn list_below(&self, _path: &str) -> Result<Option<Listings>, BackupError> {
+        Ok(None)
     }
 
     /// Returns whether the last byte of a listed file can be read, without a listing.

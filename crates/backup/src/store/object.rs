@@ -2,7 +2,7 @@
 
 use super::bucket::{Bucket, Failure, PartReader};
 use super::foreign::{VERSION_0_3, generation_prefixes, is_generation, level_prefixes};
-use super::{Content, FileId, KeyLayout, Level, NamedFiles, Store, StoredFile};
+use super::{Content, FileId, KeyLayout, Level, Listings, NamedFiles, Store, StoredFile};
 use crate::destination::Secret;
 use crate::error::{BackupError, settings};
 use async_trait::async_trait;
@@ -11,7 +11,9 @@ use futures_util::TryStreamExt;
 use jiff::Timestamp;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, Error, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use object_store::{
+    Attribute, Attributes, Error, ObjectMeta, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+};
 use sqlrep_ltx::{HEADER_BYTES, Header};
 use std::fmt;
 use std::ops::Range;
@@ -102,6 +104,14 @@ impl ObjectStorage {
     }
 }
 
+fn stored_file(level: Level, object: &ObjectMeta) -> Option<StoredFile> {
+    Some(StoredFile {
+        id: FileId::parse(level, object.location.filename()?)?,
+        bytes: object.size,
+        unix_ms: object.last_modified.timestamp_millis(),
+    })
+}
+
 /// Returns the size of the database that an LTX file describes, given the start of the file.
 pub(crate) fn database_bytes(start: &[u8]) -> Option<u64> {
     let header = Header::decode(start.first_chunk::<HEADER_BYTES>()?).ok()?;
@@ -136,16 +146,34 @@ impl Store for ObjectStorage {
         let directory = self.path(&self.level(level))?;
         let objects = self.bucket.list(&directory).await;
         let objects = objects.map_err(|error| self.store_error(error))?;
-        let files = objects.into_iter().filter_map(|object| {
-            Some(StoredFile {
-                id: FileId::parse(level, object.location.filename()?)?,
-                bytes: object.size,
-                unix_ms: object.last_modified.timestamp_millis(),
-            })
-        });
+        let files = objects
+            .into_iter()
+            .filter_map(|object| stored_file(level, &object));
         let mut files = Vec::from_iter(files);
         files.sort_unstable_by_key(|file| file.id);
         Ok(files)
+    }
+
+    async fn list_below(&self, path: &str) -> Result<Option<Listings>, BackupError> {
+        let top = self.path(&self.key(path))?;
+        let parse = |object: ObjectMeta| {
+            let key = object.location.as_ref().strip_prefix(top.as_ref())?;
+            let (name, rest) = key.strip_prefix('/')?.split_once('/')?;
+            let directory = rest.rsplit_once('/')?.0;
+            let level = Level::all().find(|level| self.names.directory(*level) == directory)?;
+            Some((name.to_owned(), stored_file(level, &object)?))
+        };
+        let (mut objects, mut all) = (self.bucket.store.list(Some(&top)), Listings::new());
+        while let Some(object) = objects
+            .try_next()
+            .await
+            .map_err(|it| self.store_error(it))?
+        {
+            if let Some((name, file)) = parse(object) {
+                all.entry(name).or_default().push(file);
+            }
+        }
+        Ok(Some(all))
     }
 
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {

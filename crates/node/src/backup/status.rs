@@ -44,6 +44,7 @@ pub(crate) struct BackupState {
     /// The highest backed-up index that the status has had.
     highest_index: AtomicU64,
     lag: Mutex<Lag>,
+    lost_databases: AtomicU64,
     urgent: Notify,
     urgent_databases: Notify,
     /// Asks a paused upload loop for one more attempt before the node stops.
@@ -67,6 +68,7 @@ impl BackupState {
             status: watch::Sender::new(status),
             highest_index: AtomicU64::new(0),
             lag: Mutex::default(),
+            lost_databases: AtomicU64::new(0),
             urgent: Notify::new(),
             urgent_databases: Notify::new(),
             shutdown: Notify::new(),
@@ -120,12 +122,20 @@ impl BackupState {
                 status.proven_unix_ms.map(since).map(seconds),
             ),
             (
+                "backup_lost_databases_total",
+                Some(number(self.lost_databases.load(Ordering::Relaxed))),
+            ),
+            (
                 "backup_failing",
                 Some(f64::from(u8::from(status.failing.is_some()))),
             ),
         ]
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+
+    pub(super) fn count_lost_database(&self) {
+        self.lost_databases.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn index(&self) -> Option<LogIndex> {

@@ -20,7 +20,13 @@ const UNVERIFIED_AFTER: Duration = Duration::from_secs(48 * 3600);
 const RESTORE_REPORTED_FOR: Duration = Duration::from_secs(3600);
 
 /// The metrics that count failures, and what an increase means.
-const COUNTERS: [(&str, Kind, &str); 2] = [
+const COUNTERS: [(&str, Kind, &str); 3] = [
+    (
+        "backup_lost_databases_total",
+        Kind::BackupFilesLost,
+        "backup files of named databases were deleted, so their current states are stored again; \
+         remove any lifecycle rule that expires the destination's objects",
+    ),
     (
         "checkpoint_failures_total",
         Kind::CheckpointFailed,

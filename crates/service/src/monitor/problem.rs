@@ -50,6 +50,7 @@ kinds! {
     QueuedWriteFailed = "queued_write_failed",
     BackupFailing = "backup_failing",
     BackupBehind = "backup_behind",
+    BackupFilesLost = "backup_files_lost",
     BackupUnverified = "backup_unverified",
     BackupMaintenanceFailing = "backup_maintenance_failing",
     AutoBackupFailing = "auto_backup_failing",

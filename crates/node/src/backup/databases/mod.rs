@@ -13,11 +13,13 @@
 //!    notice the loss of the names and first uploads in that manifest.
 //! 3. The manifest never lists a live database as empty because its first upload is outstanding.
 //!    A new manifest is marked as partial until it lists the databases that preceded it.
-//! 4. A database that is unchanged, and whose files are all compacted, causes no request.
+//! 4. A database that is unchanged, and whose files are all compacted, causes no request of its
+//!    own to an object store.
 //! 5. A database whose uploads fail holds back the backed-up index, but not the other uploads.
 //! 6. Without a majority, a node replaces a manifest only if it is known not to be newer.
 
 mod backlog;
+mod census;
 mod check;
 mod further;
 mod rows;

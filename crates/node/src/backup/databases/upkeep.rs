@@ -2,6 +2,7 @@
 //! verification.
 
 use super::backlog::{Backlog, Care, Pending};
+use super::census::Census;
 use super::rows::Rows;
 use super::upload::TenantBackup;
 use crate::backup::manager::BackupManager;
@@ -41,6 +42,7 @@ pub(super) struct Jobs {
     cluster: ClusterId,
     pub(super) running: JoinSet<Finished>,
     busy: BTreeSet<u64>,
+    census: Census,
     /// The number of the last period in which a verification was considered.
     verified: i64,
 }
@@ -53,11 +55,13 @@ impl Jobs {
             cluster,
             running: JoinSet::new(),
             busy: BTreeSet::new(),
+            census: Census::new(),
         }
     }
 
     /// Starts the jobs that are due.
     pub(super) fn start(&mut self, rows: &mut Rows) {
+        self.census.poll(&self.manager, rows);
         let (now_ms, executor) = (self.manager.now_ms(), &self.manager.env.executor);
         let due = rows
             .writer
@@ -157,6 +161,9 @@ impl Jobs {
             Need::Snapshot => u64::MAX,
             Need::Repair(error) => {
                 tracing::error!(%error, "a backup can't be restored; storing a new snapshot");
+                if self.census.record_damage(id) {
+                    self.manager.shared.count_lost_database();
+                }
                 0
             }
         };

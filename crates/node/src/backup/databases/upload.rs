@@ -27,6 +27,12 @@ pub(super) struct TenantBackup {
     pub(super) listed: Option<Upload>,
 }
 
+pub(super) fn task_failed(error: tokio::task::JoinError) -> BackupError {
+    BackupError::Source {
+        source: error.into(),
+    }
+}
+
 impl TenantBackup {
     fn view(&self) -> Result<TenantView, BackupError> {
         let manager = &self.manager;

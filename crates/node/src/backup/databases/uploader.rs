@@ -4,7 +4,7 @@ use super::backlog::{Backlog, Care, Pending};
 use super::further::Further;
 use super::rows::Rows;
 use super::upkeep::Jobs;
-use super::upload::{Raft, TenantBackup};
+use super::upload::{Raft, TenantBackup, task_failed};
 use crate::backup::authority::confirm_leadership;
 use crate::backup::manager::BackupManager;
 use crate::backup::status::Progress;
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Maximum time for which the manifest waits for uploads in progress.
@@ -51,12 +51,6 @@ pub(super) struct Uploader {
     failures: usize,
     /// The time at which failed uploads are repeated, and the delay before the time after that.
     retry: (Instant, Duration),
-}
-
-fn task_failed(error: JoinError) -> BackupError {
-    BackupError::Source {
-        source: error.into(),
-    }
 }
 
 impl Uploader {

@@ -81,6 +81,22 @@ impl Store for MemoryStore {
         Ok(files.collect())
     }
 
+    async fn list_below(
+        &self,
+        path: &str,
+    ) -> Result<Option<BTreeMap<String, Vec<StoredFile>>>, BackupError> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for ((backup, id), (unix_ms, bytes)) in &self.bill().files {
+            if let Some(name) = backup.strip_prefix(&format!("{path}/")) {
+                let (id, bytes, unix_ms) = (*id, bytes.len() as u64, *unix_ms);
+                all.entry(name.to_owned())
+                    .or_default()
+                    .push(StoredFile { id, bytes, unix_ms });
+            }
+        }
+        Ok(Some(all))
+    }
+
     async fn read(&self, file: FileId, range: Range<u64>) -> Result<Bytes, BackupError> {
         let found = self
             .contents()

@@ -439,3 +439,19 @@ fn the_deletion_of_a_damaged_file_leaves_a_gap() {
         assert!(planned.as_ref().is_err_and(is_gap), "{planned:?}");
     });
 }
+
+#[test]
+fn one_loss_leads_to_the_repair_of_all_idle_databases() {
+    select(Mode::Page);
+    simulated(async || {
+        let (mut world, store) = world_with_backup(1);
+        world.backup.as_mut().unwrap().levels.merge.truncate(1);
+        let node = start(&mut world, &["a", "b", "c"]).await.remove(0);
+        sleep(Duration::from_secs(400)).await;
+        (store.contents().files).retain(|key, _| ["", MANIFEST].contains(&&*key.0));
+        insert(&node, "a", 1).await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(sums(&store).await, named([("a", 1), ("b", 0), ("c", 0)]));
+        assert!(node.status().metrics["backup_lost_databases_total"] >= 2.0);
+    });
+}
