@@ -36,6 +36,10 @@ groups:
         expr: sqlrep_problem{kind="disk_full"} == 1
         annotations:
           summary: "{{ $labels.instance }} has no disk space for its Raft log"
+      - alert: SqlrepDiskLow
+        expr: sqlrep_problem{kind="disk_low"} == 1
+        annotations:
+          summary: "{{ $labels.instance }} is running out of disk space"
       - alert: SqlrepCheckpointsFail
         expr: sqlrep_problem{kind="checkpoint_failed"} == 1
         annotations:

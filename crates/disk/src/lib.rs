@@ -180,6 +180,12 @@ pub trait Disk: Send + Sync {
     /// Returns [`DiskError::Locked`] if another process holds the lock.
     fn lock(&self) -> Result<Box<dyn Send + Sync>, DiskError>;
 
+    /// Returns the number of bytes in use on the file system, unless the disk is simulated.
+    #[doc(hidden)]
+    fn used_bytes(&self) -> Result<Option<u64>, DiskError> {
+        Ok(None)
+    }
+
     /// Returns how many idle files a cache may keep open, if a simulation lowers that number.
     #[doc(hidden)]
     fn idle_files_max(&self) -> Option<usize> {

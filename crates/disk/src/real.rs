@@ -189,6 +189,14 @@ impl Disk for RealDisk {
         system::sync_directory(&self.full(dir)).map_err(failed(Operation::SyncDir, dir))
     }
 
+    #[cfg(unix)]
+    fn used_bytes(&self) -> Result<Option<u64>, DiskError> {
+        let stat = rustix::fs::statvfs(&self.directory).map_err(io::Error::from);
+        let stat = stat.map_err(failed(Operation::FreeBytes, ""))?;
+        let blocks = stat.f_blocks.saturating_sub(stat.f_bfree);
+        Ok(Some(blocks.saturating_mul(stat.f_frsize)))
+    }
+
     fn free_bytes(&self) -> Result<u64, DiskError> {
         system::free_bytes(&self.directory).map_err(failed(Operation::FreeBytes, ""))
     }

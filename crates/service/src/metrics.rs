@@ -152,6 +152,8 @@ const ADDED_METRICS: &[(&str, &str)] = &[
     ("node_certificate_expiry_seconds", "Time until the certificate of --node-cert expires; negative afterwards"),
     ("slow_queries_total", "Requests that took at least --slow-query-time"),
     ("backup_lost_databases_total", "Named databases whose backup files were missing from a listing of the destination"),
+    ("disk_free_bytes", "Space that the node can still use on its data directory's file system"),
+    ("disk_used_bytes", "Space in use on the data directory's file system"),
 ];
 
 /// Renamed metrics, as pairs of the deprecated name and the current name. Both names are exported.

@@ -92,6 +92,10 @@ impl Disk for LockedDisk {
         self.disk.sync_dir(dir)
     }
 
+    fn used_bytes(&self) -> Result<Option<u64>, DiskError> {
+        self.disk.used_bytes()
+    }
+
     fn free_bytes(&self) -> Result<u64, DiskError> {
         self.disk.free_bytes()
     }

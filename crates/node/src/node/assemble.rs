@@ -99,6 +99,7 @@ fn node_info(options: &NodeOptions, opened: &Opened) -> NodeInfo {
     NodeInfo {
         directory: opened.identity.directory,
         directory_path: options.directory.display().to_string(),
+        disk: opened.disk.clone(),
         link_tls: options.tls.clone(),
         engine: opened.engine.clone(),
         extensions: Arc::new(ExtensionState::new(opened.extensions.clone())),

@@ -109,10 +109,15 @@ impl Problems {
         for ((name, kind, message), recent) in COUNTERS.iter().zip(&self.counters) {
             all.extend(recent.observe(metric(name)).then(|| kind.with(*message)));
         }
+        all.extend(of_disk_space(
+            metric("disk_used_bytes"),
+            metric("disk_free_bytes"),
+        ));
         let syncs = status.histograms.get("log_sync_seconds");
         let mut window = self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
         if syncs.is_some_and(|syncs| window.is_slow(syncs)) {
-            let message = "more than 1% of the recent syncs of the log took over 100 ms";
+            let message = "more than 1% of the recent syncs of the log took over 100 ms; \
+                elections fail on such a disk unless all nodes use --profile=wide";
             all.push(Kind::SlowDisk.with(message));
         }
         let queues = [
@@ -157,6 +162,17 @@ impl Problems {
         }
         all
     }
+}
+
+fn of_disk_space(used: u64, free: u64) -> Option<Problem> {
+    let total = used.saturating_add(free);
+    // A small disk still needs room for new log segments, and a tenth of a large one is plenty.
+    (total > 0 && free < (total / 10).clamp(256 << 20, 10 << 30)).then(|| {
+        let mebibytes = free >> 20;
+        Kind::DiskLow.with(format!(
+            "the disk has {mebibytes} MiB left; writes fail once a majority of the voters has none"
+        ))
+    })
 }
 
 fn of_cluster(raft: &sqlrep_core::Status) -> Vec<Problem> {
@@ -253,6 +269,15 @@ impl SyncWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_is_reported_well_before_it_is_full() {
+        for (used, enough) in [(100, 256), (18_000, 2000), (1_000_000, 10_240)] {
+            assert_eq!(of_disk_space(used << 20, enough << 20), None);
+            assert!(of_disk_space(used << 20, (enough - 1) << 20).is_some());
+        }
+        assert_eq!(of_disk_space(0, 0), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn slow_syncs_and_counted_failures_are_reported_for_a_while() {

@@ -10,6 +10,7 @@ use crate::mirror::MirrorStatus;
 use crate::peer::Peers;
 use crate::tasks::Tasks;
 use sqlrep_core::{DirectoryId, LogIndex, LogStore, MemberStatus, NodeId, Role};
+use sqlrep_disk::{Disk, DiskError};
 use sqlrep_env::{Clock, LatencyCounts, Moment, UnixMillis};
 use sqlrep_raft_log::RaftLog;
 use sqlrep_service::{
@@ -25,6 +26,7 @@ use std::time::Duration;
 pub(crate) struct NodeInfo {
     pub(crate) directory: DirectoryId,
     pub(crate) directory_path: String,
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) link_tls: Option<crate::LinkTls>,
     pub(crate) engine: Engine,
     pub(crate) extensions: Arc<ExtensionState>,
@@ -221,6 +223,9 @@ impl NodeInfo {
         ];
         let mut metrics = database_metrics(database, extras, self.clock.wall());
         metrics.extend(values.map(|(name, value)| (name.to_owned(), value)));
+        if let Err(error) = self.add_disk_space(&mut metrics) {
+            tracing::debug!(%error, "failed to read the disk's free space");
+        }
         for (task, status) in self.tasks.statuses() {
             let values = [
                 ("failing", flag(status.failing.is_some())),
@@ -241,6 +246,17 @@ impl NodeInfo {
             metrics.insert(old.to_owned(), metrics[new]);
         }
         metrics
+    }
+
+    fn add_disk_space(&self, metrics: &mut BTreeMap<String, f64>) -> Result<(), DiskError> {
+        if let Some(used) = self.disk.used_bytes()? {
+            metrics.insert(
+                "disk_free_bytes".to_owned(),
+                number(self.disk.free_bytes()?),
+            );
+            metrics.insert("disk_used_bytes".to_owned(), number(used));
+        }
+        Ok(())
     }
 
     fn histograms(&self, database: &DatabaseService) -> BTreeMap<String, Histogram> {

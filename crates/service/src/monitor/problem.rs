@@ -37,6 +37,7 @@ kinds! {
     OutOfService = "out_of_service",
     Suspected = "suspected",
     DiskFull = "disk_full",
+    DiskLow = "disk_low",
     CheckpointFailed = "checkpoint_failed",
     SlowDisk = "slow_disk",
     Overloaded = "overloaded",
