@@ -37,6 +37,10 @@ pub(crate) struct StatusArguments {
     /// Print the whole status as one JSON object. Default: a short summary
     #[arg(long)]
     pub(crate) json: bool,
+
+    /// Exit with code 1 if any member has a problem, or can't be asked. Default: only list problems
+    #[arg(long, conflicts_with_all = ["database", "config"])]
+    pub(crate) check: bool,
 }
 
 /// Prints the status of a node, or of the backups in a Litestream configuration.
@@ -60,7 +64,26 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
     } else {
         summary(&client)
     };
-    terminal::print_result(text)
+    match terminal::print_result(text) {
+        Exit::Ok if arguments.check => {
+            terminal::print_result(check(&client).map(|()| String::new()))
+        }
+        exit => exit,
+    }
+}
+
+/// Fails unless all members report that they have no problem.
+fn check(client: &Client) -> Result<(), String> {
+    let all = client.json("/v1/problems");
+    let all = all.map_err(|error| format!("failed to list the problems: {error}"))?;
+    let items = |key: &str| all[key].as_array().into_iter().flatten();
+    let name = |item, what: &str| format!("node {}: {what}", text_at(item, "/node"));
+    let problems = items("problems").map(|it| name(it, &text_at(it, "/kind")));
+    let found = Vec::from_iter(problems.chain(items("missing").map(|it| name(it, "no response"))));
+    match found.is_empty() {
+        true => Ok(()),
+        false => Err(format!("the check failed; {}", found.join(", "))),
+    }
 }
 
 /// Formats the node's status and the member list as one JSON object.

@@ -149,3 +149,25 @@ fn a_node_that_has_formed_a_second_cluster_reports_it() {
     let node = &cluster.nodes[0];
     expect(node, node, "TwoClusters", "another cluster");
 }
+
+#[test]
+fn status_check_fails_for_a_problem_or_a_missing_member() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    let address = cluster.nodes[leader].http.clone();
+    let check = || sqlrep(&["status", "--check", "--json", "--addr", &address], "");
+    // The disk of the machine that runs this test may have a problem.
+    until("the exit code agrees with the list", || {
+        let run = check();
+        let shown: Value = serde_json::from_str(&run.out).unwrap();
+        let metrics = &shown["status"]["sqlrep"]["metrics"];
+        assert!(metrics["disk_free_bytes"].as_f64() > Some(0.0));
+        (run.code == Some((shown["problems"] != json!([])).into())).then_some(())
+    });
+    cluster.nodes[(leader + 1) % 3].kill();
+    until("the member is reported", || {
+        let run = check();
+        assert_eq!(run.code, Some(1), "{run:?}");
+        run.err.contains("member_unreachable").then_some(())
+    });
+}
