@@ -1,11 +1,11 @@
-//! Logging to standard error, as text or JSON lines. By default, only warnings and errors are
-//! logged.
+//! Logging to standard error, as text or JSON lines.
 
 use clap::ValueEnum;
 use serde::Deserialize;
 use sqlrep_vfs::{FatalLogFormat, log_fatal_signals};
 use std::io::{self, IsTerminal};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// The format of log lines.
@@ -19,17 +19,53 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The default log filter. It hides openraft's warnings, because openraft warns about every
-/// proposal whose response isn't awaited, and sqlrep never awaits those responses.
-pub(crate) const LEVEL_DEFAULT: &str = "warn,openraft=error";
+/// The default level of a node.
+pub(crate) const LEVEL_DEFAULT: &str = "info";
 
-/// Parses a level or filter such as `info` or `warn,sqlrep_core=debug`.
+/// The default level of the commands that run next to a user's program or at a terminal.
+pub(crate) const LEVEL_QUIET: &str = "warn";
+
+fn directives(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+fn parse_level(directive: &str) -> Option<LevelFilter> {
+    match directive.eq_ignore_ascii_case("warning") {
+        true => Some(LevelFilter::WARN),
+        false => directive.parse().ok(),
+    }
+}
+
+/// Returns the words that the filter takes for targets, although they look like mistyped levels.
+fn unknown_levels(text: &str) -> impl Iterator<Item = &str> {
+    let is_target =
+        |it: &str| it.contains(['=', ':', '_', '[']) || ["sqlrep", "openraft"].contains(&it);
+    directives(text).filter(move |it| parse_level(it).is_none() && !is_target(it))
+}
+
+/// Parses a level or filter such as `info` or `warn,sqlrep_core=debug`. Targets that the filter
+/// doesn't name keep the default level, so that no mistake silences the log.
 ///
 /// # Errors
 ///
 /// Fails with a message that lists the valid levels.
 pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
-    EnvFilter::builder().parse(text).map_err(|error| {
+    let level = directives(text)
+        .rev()
+        .find_map(parse_level)
+        .unwrap_or(LevelFilter::INFO);
+    let libraries = match level {
+        LevelFilter::INFO => LevelFilter::WARN,
+        level => level,
+    };
+    // Openraft warns about every proposal whose response isn't awaited, and logs every heartbeat.
+    let base = format!(
+        "{libraries},sqlrep={level},openraft={}",
+        level.min(LevelFilter::ERROR)
+    );
+    let targets = directives(text).filter(|it| parse_level(it).is_none());
+    let all = targets.fold(base, |all, target| all + "," + target);
+    EnvFilter::builder().parse(all).map_err(|error| {
         format!("invalid log level {text:?}: {error}; expected error, warn, info, debug or trace")
     })
 }
@@ -62,6 +98,8 @@ pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> R
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
         .with_writer(writer)
+        // The report of a failed write would panic if standard error is on a full disk.
+        .log_internal_errors(false)
         .with_file(output.source)
         .with_line_number(output.source)
         .with_ansi(is_terminal);
@@ -70,6 +108,9 @@ pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> R
         LogFormat::Json => builder.json().with_ansi(false).try_init(),
     };
     started.map_err(|error| format!("failed to initialize logging: {error}"))?;
+    for word in unknown_levels(level) {
+        tracing::warn!("unknown log level {word:?}; expected error, warn, info, debug or trace");
+    }
     let installed = log_fatal_signals(match format {
         LogFormat::Text => FatalLogFormat::Text,
         LogFormat::Json => FatalLogFormat::Json,
@@ -80,6 +121,21 @@ pub(crate) fn start_with(format: LogFormat, level: &str, output: LogOutput) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libraries_are_quiet_unless_named_and_no_mistake_silences_sqlrep() {
+        for (text, expected) in [
+            ("info", "openraft=error,sqlrep=info,warn"),
+            ("", "openraft=error,sqlrep=info,warn"),
+            (" Warning", "openraft=error,sqlrep=warn,warn"),
+            ("off", "openraft=off,sqlrep=off,off"),
+            ("inf", "openraft=error,sqlrep=info,inf=trace,warn"),
+            ("openraft=debug, error", "openraft=debug,sqlrep=error,error"),
+        ] {
+            assert_eq!(filter(text).unwrap().to_string(), expected);
+            assert_eq!(unknown_levels(text).count(), usize::from(text == "inf"));
+        }
+    }
 
     #[test]
     fn only_valid_levels_and_filters_are_accepted() {

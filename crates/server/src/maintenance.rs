@@ -79,7 +79,7 @@ async fn repeat(node: &Node, job: Job, interval: Option<Duration>) {
         let default = job.run_on_default(node).await;
         let outcome = match default.and(run_on_further(node, job, &mut visited).await) {
             Ok(()) => {
-                tracing::info!("automatic {statement} completed");
+                tracing::debug!("automatic {statement} completed");
                 TaskOutcome::Succeeded
             }
             Err(error) => {

@@ -166,7 +166,7 @@ async fn restore_newest(
         plan => plan?,
     };
     let (source, files) = (store.name(), plan.files.len());
-    tracing::warn!(%source, files, "restoring the initial database; clients have to wait");
+    tracing::info!(%source, files, "restoring the initial database; clients have to wait");
     let backup = RestoredBackup::read(store.clone()).await?;
     let to = directory.join(RESTORED);
     let restored = restore_goal(store, plan, Goal::Newest, to).await?;
@@ -313,7 +313,7 @@ async fn log_download(directory: &Path) -> Infallible {
         let bytes: u64 = files
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum();
-        tracing::warn!(bytes, "downloading the initial database");
+        tracing::info!(bytes, "downloading the initial database");
     }
 }
 
@@ -323,7 +323,7 @@ async fn log_replication(node: &Node) -> Infallible {
         let metrics = node.status().metrics;
         let (done, total) = (metrics["load_replicated_pages"], metrics["load_pages"]);
         if total > 0.0 {
-            tracing::warn!("replicating the initial database: {done} of {total} pages");
+            tracing::info!("replicating the initial database: {done} of {total} pages");
         }
     }
 }

@@ -148,14 +148,20 @@ fn advertised_addresses_are_used_everywhere() {
 }
 
 #[test]
-fn healthy_node_is_silent_by_default_and_can_log_json() {
+fn healthy_node_logs_only_its_story_and_can_log_json() {
     let mut cluster = Cluster::new(1);
-    for flags in [&[][..], &["--log-format=json", "--log-level=info"]] {
+    for flags in [&["--log-level=warn"], &["--log-format=json"]] {
         let before = cluster.nodes[0].directory.exists();
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         cluster.nodes[0].spawn(&flags);
         cluster.wait_until_ready();
+        crate::waiting::until("the log reports readiness", || {
+            (!before || cluster.nodes[0].stderr().contains("\"ready\"")).then_some(())
+        });
         cluster.nodes[0].execute_ok("CREATE TABLE IF NOT EXISTS t (x)");
+        for _ in (0..20).filter(|_| before) {
+            cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
+        }
         assert!(cluster.nodes[0].stop().success());
         if !before {
             assert_eq!(cluster.nodes[0].stderr(), "");
@@ -171,9 +177,31 @@ fn healthy_node_is_silent_by_default_and_can_log_json() {
     let serving = serving.unwrap_or_else(|| panic!("{log}"));
     assert_eq!(serving["level"], "INFO");
     assert_eq!(serving["fields"]["http"], cluster.nodes[0].http);
+    for event in [
+        env!("CARGO_PKG_VERSION"),
+        "voter at",
+        "a leader was elected",
+        "stopped",
+    ] {
+        assert!(log.contains(event), "{event}: {log}");
+    }
+    assert!(lines.len() < 20, "{log}");
     for line in &lines {
         assert!(line["timestamp"].is_string() && line["target"].is_string());
     }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn node_runs_although_its_log_cannot_be_written() {
+    let cluster = Cluster::new(1);
+    let (node, mut command) = (&cluster.nodes[0], crate::command::program());
+    command.args(["node", "--stop-with-stdin", "--log-segment-size=1MiB"]);
+    command.args(["--http-addr", &node.http, "--raft-addr", &node.raft]);
+    command.arg("--data-dir").arg(&node.directory);
+    command.stdin(std::process::Stdio::null());
+    command.stderr(std::fs::File::create("/dev/full").unwrap());
+    assert_eq!(command.status().unwrap().code(), Some(0));
 }
 
 test_in_both_modes!(stored_mode_is_the_default_and_cannot_be_changed,);

@@ -31,7 +31,7 @@ pub(crate) struct MountArguments {
 /// Runs `sqlrep mount`. With a command, the process exits with that command's status.
 pub(crate) fn run(arguments: &MountArguments) -> Exit {
     let level = arguments.log_level.as_deref();
-    if let Err(error) = logging::start(LogFormat::Text, level.unwrap_or(logging::LEVEL_DEFAULT)) {
+    if let Err(error) = logging::start(LogFormat::Text, level.unwrap_or(logging::LEVEL_QUIET)) {
         terminal::error(error);
         return Exit::Usage;
     }

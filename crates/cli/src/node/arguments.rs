@@ -613,7 +613,7 @@ pub(crate) struct NodeArguments {
     pub(crate) cdc_config: Option<String>,
 
     /// Log level (error, warn, info, debug or trace), or a filter such as warn,sqlrep_core=debug.
-    /// Default: warn, so that a healthy node logs nothing
+    /// Default: info
     #[arg(long, env = "SQLREP_LOG_LEVEL", value_name = "LEVEL", help_heading = TELEMETRY)]
     pub(crate) log_level: Option<String>,
 

@@ -1,5 +1,4 @@
-//! `--ready-fd`: tells the parent process that the node is ready, and at which addresses it can be
-//! reached.
+//! Reports that the node is ready: in the log, and with its addresses on `--ready-fd`.
 
 use sqlrep_node::{Node, NodeOptions};
 use std::fs::File;
@@ -9,25 +8,33 @@ use std::time::Duration;
 /// Delay between two health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// That delay if no process is waiting for the result.
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Timeout of one health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits until the node can serve requests, then writes one line of JSON to `descriptor`.
-pub(super) async fn report(node: &Node, options: &NodeOptions, descriptor: u32) -> io::Result<()> {
+/// Waits until the node can serve requests, then logs that and writes JSON to `descriptor`.
+pub(super) async fn report(
+    node: &Node,
+    options: &NodeOptions,
+    descriptor: Option<u32>,
+) -> io::Result<()> {
     let admin = node.admin();
     loop {
         let health = admin.health(false, HEALTH_TIMEOUT).await;
         if health.leader && health.store && health.database.is_ok() {
             break;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(descriptor.map_or(LOG_POLL_INTERVAL, |_| POLL_INTERVAL)).await;
     }
+    tracing::info!("ready");
     let line = serde_json::json!({
         "node": node.id().to_string(),
         "http": options.http_advertised,
         "raft": options.raft_advertised,
     });
-    write(descriptor, &format!("{line}\n"))
+    descriptor.map_or(Ok(()), |to| write(to, &format!("{line}\n")))
 }
 
 fn write(descriptor: u32, line: &str) -> io::Result<()> {

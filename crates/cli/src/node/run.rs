@@ -5,6 +5,7 @@ use super::sources::NodeCommand;
 use super::{allocator, choose_data, mistakes, ready};
 use crate::arguments::Program;
 use crate::exit::Exit;
+use crate::version::VERSION;
 use crate::{logging, terminal};
 use clap::CommandFactory;
 use sqlrep_access::AccessError;
@@ -148,8 +149,13 @@ fn run_with(
     if settings.has_memory_limit {
         allocator::release_freed_pages();
     }
+    let directory = settings.server.node.directory.display();
+    tracing::info!(version = *VERSION, %directory, "starting sqlrep");
     match serve(settings, started) {
-        Ok(()) => Exit::Ok,
+        Ok(()) => {
+            tracing::info!("stopped");
+            Exit::Ok
+        }
         Err(error) => {
             terminal::error(&error);
             error.exit()
@@ -165,10 +171,8 @@ fn serve(settings: NodeSettings, started: fn(&Path)) -> Result<(), RunError> {
     let application = async |server: &Server| {
         started(&node_options.directory);
         let report_ready = async {
-            if let Some(descriptor) = settings.ready_fd {
-                let reported = ready::report(server.node(), &node_options, descriptor).await;
-                reported.map_err(RunError::Ready)?;
-            }
+            let reported = ready::report(server.node(), &node_options, settings.ready_fd).await;
+            reported.map_err(RunError::Ready)?;
             std::future::pending().await
         };
         tokio::select! {

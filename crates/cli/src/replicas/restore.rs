@@ -84,7 +84,7 @@ async fn follow_until_signal(
     to: &Path,
     arguments: &RestoreArguments,
 ) -> Result<(), BackupError> {
-    let started = logging::start(LogFormat::Text, logging::LEVEL_DEFAULT);
+    let started = logging::start(LogFormat::Text, logging::LEVEL_QUIET);
     started.map_err(|what| BackupError::Settings { what })?;
     let followed = Followed::open(place, &arguments.address, to).await?;
     let mut signals = Signals::listen().map_err(os_error)?;

@@ -13,6 +13,7 @@
 //! | `stall` | warning about a leader that commits nothing |
 //! | `force_new_cluster` | recovery from quorum loss |
 //! | `disk_full` | transferring leadership when the leader's disk is full |
+//! | `events` | logging changes of the leader and the members |
 //! | `check_quorum` | allowing an election when the leader reaches only a minority |
 //! | `failover` | starting an election early when the leader's process has ended |
 //! | `priority` | transferring leadership to a preferred voter |
@@ -23,6 +24,7 @@ mod change;
 mod check_quorum;
 mod diagnostics;
 mod disk_full;
+mod events;
 mod failover;
 mod failure_detector;
 mod force_new_cluster;
@@ -115,6 +117,7 @@ impl<M: StateMachine> Membership<M> {
             );
         });
         tasks.spawn(membership.clone().run_leader_search());
+        tasks.spawn(events::log_changes(raft.clone()));
         membership
     }
 

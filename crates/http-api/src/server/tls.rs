@@ -39,7 +39,7 @@ pub(crate) async fn open(stream: TcpStream, options: &Options) -> Option<Transpo
     match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(stream) => Some(Transport::Encrypted(Box::new(stream))),
         Err(error) => {
-            tracing::info!(%error, "TLS handshake with a client failed");
+            tracing::debug!(%error, "TLS handshake with a client failed");
             None
         }
     }

@@ -163,7 +163,7 @@ impl AutoBackup {
                 None => TaskOutcome::Idle,
                 Some(Ok(None)) => TaskOutcome::Skipped,
                 Some(Ok(newer)) => {
-                    tracing::info!("the database was uploaded");
+                    tracing::debug!("the database was uploaded");
                     *self.uploaded.lock().await = newer;
                     status.stored_unix_ms = Some(Env::real().clock.wall().0);
                     TaskOutcome::Succeeded
