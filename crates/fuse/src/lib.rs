@@ -39,5 +39,5 @@ mod sizes;
 mod view;
 
 #[doc(hidden)]
-pub use place::linked_database;
+pub use place::{has_daemon, linked_database};
 pub use {error::MountError, mount::Mount};

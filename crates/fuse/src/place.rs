@@ -51,6 +51,20 @@ pub fn linked_database(path: &Path) -> io::Result<Option<String>> {
     Ok(Owner::load(&record)?.map(|owner| owner.database))
 }
 
+/// Returns whether a daemon is running for `path`.
+#[doc(hidden)]
+pub fn has_daemon(path: &Path) -> io::Result<bool> {
+    let home = match File::open(path.with_file_name(home_name(path))) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        home => home?,
+    };
+    match home.try_lock() {
+        Ok(()) => Ok(false),
+        Err(TryLockError::WouldBlock) => Ok(true),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
 /// Creates a directory that every user can search, whatever the umask is.
 fn create_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {

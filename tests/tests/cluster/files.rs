@@ -156,6 +156,29 @@ fn backup_rejects_a_path_whose_journal_sqlite_would_apply() {
 }
 
 #[test]
+fn backup_keeps_the_first_database_that_it_replaces() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::start(1));
+    let (original, _) = create_database(directory.path());
+    let path = directory.path().join("own.db").display().to_string();
+    let kept = format!("{path}.before-export");
+    let back_up = || sqlrep(&["backup", &path, "--addr", &cluster.nodes[0].http], "");
+    assert_eq!(back_up().err, "");
+    for (contents, notice) in [
+        (&original[..], "is kept as"),
+        (&original[..1024], "isn't kept"),
+    ] {
+        std::fs::remove_file(&path).unwrap();
+        std::fs::write(&path, contents).unwrap();
+        let run = back_up();
+        assert!(
+            run.code == Some(0) && run.out.is_empty() && run.err.contains(notice),
+            "{run:?}"
+        );
+        assert!(std::fs::read(&kept).unwrap() == original);
+    }
+}
+
+#[test]
 fn commands_load_back_up_and_import_common_formats() {
     let temp_dir = tempfile::tempdir().unwrap();
     let at = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();

@@ -7,6 +7,7 @@
 mod mounted;
 mod paced;
 mod progress;
+mod replaced;
 
 pub(crate) use progress::Progress;
 
@@ -170,6 +171,7 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
         return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
     mounted::check_same_database(client, file).map_err(file_error(file))?;
+    mounted::check_unused(file).map_err(file_error(file))?;
     check_no_journal(file)?;
     let directory = file
         .parent()
@@ -180,6 +182,9 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
         Mount::record_origin(new.path(), cluster);
     }
     new.as_file().sync_all().map_err(file_error(file))?;
+    // An application may have connected during a long download.
+    mounted::check_unused(file).map_err(file_error(file))?;
+    replaced::keep(file).map_err(file_error(file))?;
     let persisted = new.persist(file);
     persisted.map_err(|error| file_error(file)(error.error))?;
     // Replacing a marker moves the database out of its cluster.

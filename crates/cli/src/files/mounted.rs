@@ -1,10 +1,41 @@
-//! Keeps a backup from replacing the mount of another database.
+//! Keeps a backup from replacing a mount that is in use or belongs to another database.
 
 use crate::client::Client;
 use sqlrep_server::Mount;
 use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
+
+/// Time that a node gets to notice that an application has just exited, in steps.
+const EXIT_WAIT: (u32, Duration) = (40, Duration::from_millis(50));
+
+/// Fails if `file` is a mount with connections. They would keep writing to the cluster, while new
+/// ones would write to the file.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the command never runs in a simulation"
+)]
+pub(super) fn check_unused(file: &Path) -> io::Result<()> {
+    for _ in 0..EXIT_WAIT.0 {
+        if !is_in_use(file)? {
+            return Ok(());
+        }
+        std::thread::sleep(EXIT_WAIT.1);
+    }
+    Err(io::Error::other(
+        "this mount is in use; to export the database, name another file, and to move it out of \
+         the cluster, first stop its applications and any sqlrep mount",
+    ))
+}
+
+fn is_in_use(file: &Path) -> io::Result<bool> {
+    #[cfg(target_os = "linux")]
+    if file.is_symlink() {
+        return sqlrep_fuse::has_daemon(file);
+    }
+    Mount::is_in_use(file)
+}
 
 /// Fails if `file` is a marker or a link of `sqlrep mount` for a database that `client` doesn't
 /// select. Its application would continue with the wrong data.

@@ -8,6 +8,7 @@ use super::named::{Current, Follower};
 use super::placeholders::Placeholders;
 #[cfg(target_os = "linux")]
 use super::shared_memory::{SharedMemory, SharingStream};
+use super::usage::Usage;
 use super::watcher::{self, WatchedMarker};
 use super::{Mount, first_request, kept, reservations};
 use crate::{ServerError, ServerOptions};
@@ -191,10 +192,20 @@ impl Mounts {
                     None
                 }
             };
+            let usage = Usage::of(files.marker_path());
             self.tasks.spawn(async move {
                 reject_until_admitted(&listener, obstacle).await;
                 let follow = OptionFuture::from(follower.map(Follower::run));
-                let serve = |stream| serve(stream, service.borrow().clone(), cache.clone());
+                let serve = |stream| {
+                    let in_use = usage.enter().inspect_err(|error| {
+                        tracing::debug!(%error, "failed to mark the mount as used");
+                    });
+                    let served = serve(stream, service.borrow().clone(), cache.clone());
+                    async move {
+                        served.await;
+                        drop(in_use);
+                    }
+                };
                 tokio::join!(follow, accept(listener, serve));
             });
             tracing::info!(path = %mount.path.display(), mount.read_only, "mounted the database");

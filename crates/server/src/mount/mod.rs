@@ -44,6 +44,7 @@ mod reads;
 mod reservations;
 #[cfg(target_os = "linux")]
 mod shared_memory;
+mod usage;
 #[cfg(unix)]
 mod verdict;
 #[cfg(unix)]
@@ -142,6 +143,19 @@ impl Mount {
     #[doc(hidden)]
     pub fn record_origin(file: &Path, cluster: u64) {
         origin::record(file, sqlrep_core::ClusterId(cluster));
+    }
+
+    /// Returns whether `file` is known to be an export or a restored backup of a cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_origin(file: &Path) -> bool {
+        origin_of(file).is_some()
+    }
+
+    /// Returns whether `path` is a mount to which an application is connected.
+    #[doc(hidden)]
+    pub fn is_in_use(path: &Path) -> io::Result<bool> {
+        usage::Usage::of(path).is_used()
     }
 
     /// Returns whether transactions can begin without a request to the node.

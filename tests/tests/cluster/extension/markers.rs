@@ -110,6 +110,22 @@ fn moved_out_database_is_an_ordinary_file() {
     assert_eq!(Bundled.open(path(node)).run(READ), "kept");
 }
 
+#[test]
+fn mount_in_use_is_not_moved_out() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    start(node, &[]);
+    let connection = Bundled.open(path(node));
+    connection.run(CREATE);
+    let run = sqlrep(
+        &["backup", path(node).to_str().unwrap(), "--addr", &node.http],
+        "",
+    );
+    assert!(run.code == Some(1) && run.err.contains("in use"), "{run:?}");
+    Bundled.open(path(node)).run("UPDATE t SET v = 'shared'");
+    assert_eq!(connection.run(READ), "shared");
+}
+
 /// PHP-FPM clears the environment of its workers.
 #[test]
 fn listed_path_stays_guarded_after_the_environment_is_cleared() {
