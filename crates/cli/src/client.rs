@@ -194,6 +194,11 @@ impl Client {
         }
     }
 
+    /// Returns whether the user has named a database, which may be the default one.
+    pub(crate) fn has_selection(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
     /// Makes the client's statements cancelable with `key`.
     pub(crate) fn with_cancel_key(mut self, key: String) -> Self {
         self.cancel_key = Some(key);
@@ -386,12 +391,13 @@ impl Client {
         })
     }
 
-    /// Uploads a file of unlimited size for the node to load.
+    /// Uploads a file of unlimited size for the node to load. Returns whether the file has replaced
+    /// the database, which SQL text doesn't, and the node's warnings.
     pub(crate) fn upload(
         &self,
         path: &str,
         file: &mut dyn Read,
-    ) -> Result<Vec<String>, ClientError> {
+    ) -> Result<(bool, Vec<String>), ClientError> {
         let request = self.prepare(Request::builder().method("POST"), path, file)?;
         let sent = self.connections.upload(request);
         let response = sent.map_err(|error| self.failed_write(error))?;
@@ -400,15 +406,14 @@ impl Client {
         let (status, text) = read(response).map_err(ClientError::Unknown)?;
         check_status(status, &text)?;
         let outcomes = outcomes(&text, unknown)?;
+        let has_replaced = outcomes.is_empty();
         if let Some(error) = outcomes.into_iter().find_map(|outcome| outcome.error) {
             return Err(ClientError::Rejected(error));
         }
         let body: Value = serde_json::from_str(&text).unwrap_or_default();
         let warnings = body["warnings"].as_array().into_iter().flatten();
-        Ok(warnings
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect())
+        let warnings = warnings.filter_map(Value::as_str).map(str::to_owned);
+        Ok((has_replaced, warnings.collect()))
     }
 
     pub(crate) fn json(&self, path: &str) -> Result<Value, ClientError> {

@@ -17,9 +17,11 @@ use crate::remote::DatabaseAddress;
 use crate::replicas::KeyArgument;
 use crate::terminal;
 use clap::Args;
+use jiff::Timestamp;
 use paced::Paced;
 use sqlrep_backup::{BackupError, BackupKey, decrypt_if_encrypted};
 use sqlrep_server::{LocalFile, Mount};
+use sqlrep_service::catalog::DEFAULT_DATABASE;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -115,7 +117,30 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
         Err(exit) => return exit,
     };
     let key = arguments.key.read().map_err(FileError::from);
-    exit_code(key.and_then(|key| restore_with(&client, &arguments.file, key.as_ref())))
+    let began = Timestamp::now();
+    let loaded = key.and_then(|key| restore_with(&client, &arguments.file, key.as_ref()));
+    if let Ok(true) = loaded {
+        report_replacement(&client, &arguments.node, began);
+    }
+    exit_code(loaded.map(drop))
+}
+
+fn report_replacement(client: &Client, node: &DatabaseAddress, began: Timestamp) {
+    let name = node.database.as_deref().unwrap_or(DEFAULT_DATABASE);
+    let target = client.target();
+    terminal::note(&format!(
+        "note: replaced the database {name:?} of the cluster at {target}\n"
+    ));
+    // A user who may load a database needn't be allowed to read the status.
+    let status = client.quick().json("/status");
+    if !status.is_ok_and(|status| status["sqlrep"]["backup"].is_null()) {
+        let flags = [node.flags(), vec![format!("--to={began:.3}")]]
+            .concat()
+            .join(" ");
+        terminal::note(&format!(
+            "note: to return to the continuous backup from before the load: sqlrep rewind {flags}\n"
+        ));
+    }
 }
 
 fn exit_code(done: Result<(), FileError>) -> Exit {
@@ -276,16 +301,23 @@ pub(crate) fn download(
     if let Some(warning) = sqlrep_script::dump_warning(&start) {
         terminal::note(&format!("warning: {warning}\n"));
     }
+    if headers.contains_key("x-sqlrep-other-databases") && !client.has_selection() {
+        terminal::note(
+            "note: this is only the default database; sqlrep db list shows the others, and \
+             --database selects one\n",
+        );
+    }
     Ok(cluster)
 }
 
 /// Uploads a SQLite database or SQL script for the node to load, and prints the node's warnings.
 pub(crate) fn restore(client: &Client, file: &Path) -> Result<(), FileError> {
-    restore_with(client, file, None)
+    restore_with(client, file, None).map(drop)
 }
 
-fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result<(), FileError> {
-    let warnings = if file == Path::new(STDIO) {
+/// Returns whether the file has replaced the database.
+fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result<bool, FileError> {
+    let (has_replaced, warnings) = if file == Path::new(STDIO) {
         send(client, io::stdin().lock(), file, key)?
     } else {
         let local = LocalFile::open(file).map_err(file_error(file))?;
@@ -299,7 +331,7 @@ fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result
     for warning in warnings {
         terminal::note(&format!("warning: {warning}\n"));
     }
-    Ok(())
+    Ok(has_replaced)
 }
 
 fn send(
@@ -307,7 +339,7 @@ fn send(
     from: impl Read,
     file: &Path,
     key: Option<&BackupKey>,
-) -> Result<Vec<String>, FileError> {
+) -> Result<(bool, Vec<String>), FileError> {
     let mut from = BufReader::new(decrypt_if_encrypted(file, from, key)?);
     // Earlier releases accept an empty load, which hides a failed export.
     if from.fill_buf().map_err(file_error(file))?.is_empty() {

@@ -134,6 +134,14 @@ async fn download(
     if let Some(bytes) = backup.bytes {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
+    let catalog = router
+        .api
+        .admin
+        .catalog()
+        .filter(|_| call.handle.get().is_none());
+    if catalog.is_some_and(|catalog| catalog.watch().borrow().live().next().is_some()) {
+        headers.insert("x-sqlrep-other-databases", HeaderValue::from_static("true"));
+    }
     let cluster = router.api.admin.cluster();
     set_index_header(&mut response, backup.index.into());
     set_cluster_header(&mut response, cluster);

@@ -32,7 +32,12 @@ fn an_operator_creates_copies_renames_and_deletes_databases() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("a.db").display().to_string();
     write(one, "a", "INSERT INTO t VALUES (10, zeroblob(200000))");
+    let notice = |words: &[&str]| command(two, words, "").err;
+    assert!(notice(&["backup", &file]).contains("only the default database"));
+    assert!(!notice(&["backup", "--database=default", &file]).contains("only the default"));
     succeed(two, &["backup", "--database", "a", &file]);
+    let replaced = notice(&["load", "--database=a", &file]);
+    assert!(replaced.contains("replaced the database \"a\"") && !replaced.contains("rewind"));
     fail(two, &["load", "--database", odd, &file], "size limit");
     succeed(two, &["db", "limit", odd, "0"]);
     succeed(two, &["load", "--database", odd, &file]);
