@@ -151,8 +151,8 @@ impl Settings {
     }
 
     /// Returns the profile for high-latency networks or slow disks. It allows 187 ms for a
-    /// heartbeat response (default: 75 ms) and 750 ms for a vote, which is synced twice (default:
-    /// 225 ms). Failover takes 3 to 4 s.
+    /// heartbeat response (default: 75 ms) and 7.5 s for a vote, which is synced twice (default:
+    /// 2.25 s). Failover takes 3 to 4 s.
     #[must_use]
     pub fn wide() -> Self {
         Self {

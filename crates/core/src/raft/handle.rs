@@ -46,6 +46,7 @@ impl<M: StateMachine> Raft<M> {
             state.applied.borrow().map(|id| id.index),
         );
         let log = log.with_gate(shared.gate.clone());
+        let log = log.with_pace(shared.election_pace.clone());
         let log = log.with_committed(state.lookahead.committed.clone());
         let machine = MachineAdapter::new(shared.clone());
         let network = Network::new(shared.clone());

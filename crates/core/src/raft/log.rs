@@ -4,6 +4,7 @@
 use super::gate::Gate;
 use super::wire::{entry_in, entry_out};
 use super::{LogId, RaftEntry, RaftVote, TypeConfig, entry_id, log_id, vote_in, vote_out};
+use crate::raft::election_pace::ElectionPace;
 use crate::state::LogSize;
 use crate::worker::await_callback;
 use crate::{Done, Entry, LogIndex, LogStore, Payload, StorageError};
@@ -31,6 +32,7 @@ pub(crate) struct LogAdapter {
     /// One past the last entry that is replayed at startup. Set by `read_committed`.
     replayed: Arc<AtomicU64>,
     gate: Option<Arc<Gate>>,
+    pace: Arc<ElectionPace>,
     committed: watch::Sender<Option<LogIndex>>,
 }
 
@@ -56,6 +58,7 @@ impl LogAdapter {
             applied,
             replayed: Arc::new(AtomicU64::new(u64::MAX)),
             gate: None,
+            pace: Arc::default(),
             committed: watch::Sender::new(None),
         }
     }
@@ -64,6 +67,11 @@ impl LogAdapter {
     pub(super) fn with_gate(self, gate: Arc<Gate>) -> Self {
         let gate = Some(gate);
         Self { gate, ..self }
+    }
+
+    /// Tells `pace` how long it takes to store a vote.
+    pub(super) fn with_pace(self, pace: Arc<ElectionPace>) -> Self {
+        Self { pace, ..self }
     }
 
     /// Publishes the commit position in `committed`.
@@ -227,7 +235,10 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        wait(|done| self.log.save_vote(vote_out(vote), done)).await
+        let since = tokio::time::Instant::now();
+        wait(|done| self.log.save_vote(vote_out(vote), done)).await?;
+        self.pace.record_stored_vote(since.elapsed());
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

@@ -14,7 +14,8 @@
 //! `lease` checks the leader lease, `vote_guard` delays votes until leases have ended, and `gate`
 //! delays commits for the holders of read leases. `addresses` holds address overrides, and `timers`
 //! drives heartbeats and elections. `commit_notify` and `standby` reduce the number of messages to
-//! followers. `shared` holds the state that all of these share.
+//! followers. `runtime` and `election_pace` let elections succeed on slow disks. `shared` holds the
+//! state that all of these share.
 //!
 //! Node ids are plain `u64` inside openraft and [`NodeId`] outside. An out-of-range id from a peer
 //! is rejected when it is decoded.
@@ -28,6 +29,8 @@
 //! - Only the responses on append streams and the callbacks of the log advance the commit position,
 //!   and either may be delayed.
 //! - A transfer request that names a third node only ends the receiver's lease for that term.
+//! - The runtime's `timeout` limits only calls to other nodes and the wait for Raft's end. A late
+//!   vote counts only for the election that requested it, and a failed pre-vote ends no election.
 //! - The state machine may lag: the log is replayed from `applied_state`. Openraft asserts
 //!   `purged <= snapshot <= applied`.
 //! - `ForwardToLeader` means that the entry was never appended, and `LogEntryDiscarded` means that
@@ -37,6 +40,7 @@ mod addresses;
 mod client;
 mod commit_notify;
 mod describe;
+mod election_pace;
 mod gate;
 mod handle;
 mod lease;
@@ -46,6 +50,7 @@ mod members;
 mod network;
 mod propose;
 mod read_index;
+mod runtime;
 mod serve;
 mod shared;
 mod snapshot;
@@ -100,12 +105,11 @@ openraft::declare_raft_types!(
         R = (),
         Node = Peer,
         LeaderId = LeaderId<u64, u64>,
-        AsyncRuntime = openraft_rt::deterministic_rng::DeterministicRng<openraft_rt_tokio::TokioRuntime>,
+        AsyncRuntime = Runtime,
 );
 
 /// The runtime whose randomness is seeded by [`scoped`].
-pub(crate) type Runtime =
-    openraft_rt::deterministic_rng::DeterministicRng<openraft_rt_tokio::TokioRuntime>;
+pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<runtime::PatientRuntime>;
 
 pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;

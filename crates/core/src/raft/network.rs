@@ -2,6 +2,7 @@
 //! kind of request on its own lane.
 
 use super::client::{Client, Purpose, Rpc, failed};
+use super::runtime::TIMEOUT_FACTOR;
 use super::snapshot::{self, SnapshotPayload};
 use super::stream::stream;
 use super::wire::{AppendRequest, Ballot, ControlRequest, ControlResponse, ballot_in, transfer_in};
@@ -103,7 +104,10 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
             return Err(failed("the previous leader's lease may still be valid"));
         }
         let request = ControlRequest::Vote(Ballot::out(&request));
-        vote(self.call(request, option.soft_ttl()).await?)
+        vote(
+            self.call(request, TIMEOUT_FACTOR * option.soft_ttl())
+                .await?,
+        )
     }
 
     async fn pre_vote(
@@ -111,6 +115,9 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for Client<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        if !self.shared().election_pace.allows_pre_vote() {
+            return Err(failed("the previous election may still succeed"));
+        }
         let request = ControlRequest::PreVote(Ballot::out(&request));
         vote(self.call(request, option.soft_ttl()).await?)
     }

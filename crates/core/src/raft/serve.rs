@@ -237,7 +237,7 @@ async fn handle_request<M: StateMachine>(
         }
         ControlRequest::PreVote(ballot) => {
             let mut response = raft.pre_vote(ballot.into_raft()?).await.map_err(stopped)?;
-            response.vote_granted &= !is_promised();
+            response.vote_granted &= !is_promised() && shared.election_pace.allows_pre_vote();
             ballot_out(&response, &shared.lease)
         }
         ControlRequest::Transfer { from, to, last } => {

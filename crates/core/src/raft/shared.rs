@@ -2,6 +2,7 @@
 
 use crate::raft::addresses::Addresses;
 use crate::raft::commit_notify::CommitNotifier;
+use crate::raft::election_pace::ElectionPace;
 use crate::raft::gate::Gate;
 use crate::raft::lease::Lease;
 use crate::raft::snapshot::Inbox;
@@ -24,6 +25,7 @@ pub(crate) struct RaftShared<M: StateMachine> {
     /// Tracks lease revocations and the commit position that a lease read must include.
     pub lease: Arc<Lease>,
     pub vote_guard: VoteGuard,
+    pub election_pace: Arc<ElectionPace>,
     pub gate: Arc<Gate>,
     /// Decides when followers are notified of commits.
     pub commit_notifier: Arc<CommitNotifier>,
@@ -94,6 +96,7 @@ impl<M: StateMachine> RaftShared<M> {
             state,
             worker,
             transport,
+            election_pace: Arc::default(),
             lease: Arc::default(),
             commit_notifier: Arc::default(),
             timers: Timers::default(),

@@ -2,6 +2,7 @@
 
 use super::lab::{Lab, MS, timed};
 use super::*;
+use std::sync::atomic::Ordering;
 use tokio::time::sleep;
 
 /// This also checks the behavior of openraft that `Raft::end_lease_for` relies on.
@@ -19,6 +20,47 @@ async fn writes_resume_within_half_a_second_after_the_leader_dies() {
             let took = timed(lab.write_anywhere("new")).await;
             let expected = 300 * MS..450 * MS;
             assert!(expected.contains(&took), "{voters}, {restarts}: {took:?}");
+        }
+    }
+}
+
+/// This also checks the behavior of openraft that `raft::runtime` relies on.
+#[tokio::test(start_paused = true)]
+async fn slow_disks_elect_a_leader() {
+    let all: [&[u64]; 8] = [
+        &[150; 3],
+        &[300; 3],
+        &[1000; 3],
+        &[300; 5],
+        &[0, 0, 300],
+        &[0, 300, 0],
+        &[0, 100, 500],
+        &[0, 0, 300, 0, 300],
+    ];
+    for (seed, syncs_ms) in seeds(9).flat_map(|seed| all.map(|it| (seed, it))) {
+        for loss in ["kill", "partition", "restart"] {
+            let mut lab = Lab::form((syncs_ms.len() as u64, 0), seed, |_, _| {}).await;
+            lab.network.set_latency(MS);
+            for (traits, ms) in lab.traits.values().zip(syncs_ms) {
+                traits.log.sync_ms.store(*ms, Ordering::Relaxed);
+            }
+            lab.node(1).push("last").await.unwrap();
+            let term = lab.node(1).member.status().term;
+            match loss {
+                "partition" => lab.network.isolate(node(1)),
+                _ => lab.kill(1).await,
+            }
+            if loss == "restart" {
+                lab.boot(1).await;
+            }
+            let write = async { while lab.node(2).send("new").await.is_err() {} };
+            let limit = 2 * SECOND + 30 * Duration::from_millis(*syncs_ms.iter().max().unwrap());
+            let written = tokio::time::timeout(limit, write).await;
+            let terms = lab.node(2).member.status().term.0 - term.0;
+            assert!(
+                written.is_ok(),
+                "{seed}, {syncs_ms:?}, {loss}: {terms} terms"
+            );
         }
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct FaultyLog {
     left: Arc<Mutex<Option<u8>>>,
     /// The end of a stall. Appends complete only after this time.
     stalled_until: Arc<Mutex<Option<Instant>>>,
+    /// The time of one sync, in milliseconds.
+    pub(crate) sync_ms: Arc<AtomicU64>,
 }
 
 /// Number of appends that a full log still accepts, for a new leader's first entries and for
@@ -56,6 +58,17 @@ impl FaultyLog {
         }
     }
 
+    /// Queues this many syncs after the earlier ones, and delays `done` until they have ended.
+    fn after_syncs(&self, syncs: u64, done: Done<()>) -> Done<()> {
+        let time = Duration::from_millis(syncs * self.sync_ms.load(Ordering::Relaxed));
+        if time.is_zero() {
+            return done;
+        }
+        let (now, busy_until) = (Instant::now(), *self.stalled_until.lock().unwrap());
+        self.stall(busy_until.map_or(time, |end| end.duration_since(now) + time));
+        self.later(done)
+    }
+
     /// Delays `done` until the stall has ended.
     fn later(&self, done: Done<()>) -> Done<()> {
         let until = *self.stalled_until.lock().unwrap();
@@ -88,13 +101,15 @@ impl LogStore for FaultyLog {
     }
     fn append(&self, entries: Vec<Entry>, done: Done<()>) {
         match self.result().and_then(|()| self.check_space()) {
-            Ok(()) => self.log.append(entries, self.later(done)),
+            Ok(()) => self
+                .log
+                .append(entries, self.after_syncs(1, self.later(done))),
             Err(error) => done(Err(error)),
         }
     }
     fn save_vote(&self, vote: Vote, done: Done<()>) {
         match self.result() {
-            Ok(()) => self.log.save_vote(vote, done),
+            Ok(()) => self.log.save_vote(vote, self.after_syncs(2, done)),
             Err(error) => done(Err(error)),
         }
     }

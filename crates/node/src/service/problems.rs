@@ -116,8 +116,9 @@ impl Problems {
         let syncs = status.histograms.get("log_sync_seconds");
         let mut window = self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
         if syncs.is_some_and(|syncs| window.is_slow(syncs)) {
-            let message = "more than 1% of the recent syncs of the log took over 100 ms; \
-                elections fail on such a disk unless all nodes use --profile=wide";
+            let message = "more than 1% of the recent syncs of the log took over 100 ms, which \
+                delays writes and elections; use a faster disk, or --profile=wide on all nodes if \
+                the leader keeps changing";
             all.push(Kind::SlowDisk.with(message));
         }
         let queues = [
