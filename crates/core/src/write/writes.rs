@@ -224,7 +224,17 @@ impl<M: StateMachine> Writes<M> {
             Err(error) => return QueueResponse::Outcome(Err(error)),
         };
         let outcome = match ticket.response_unless_busy(since, deadline, busy_max).await {
-            QueueResponse::Outcome(Err(error @ WriteError::Expired { .. })) => {
+            QueueResponse::Outcome(Err(error @ WriteError::Expired { .. }))
+            | QueueResponse::Back(_, error @ WriteError::DiskFull) => {
+                let in_flight = &writer.database.in_flight;
+                let error = match key.as_ref().is_some_and(|key| in_flight.is_claimed(key)) {
+                    true => WriteError::Unknown {
+                        cause: format!(
+                            "an earlier request with this key may still commit: {error}"
+                        ),
+                    },
+                    false => error,
+                };
                 self.outcome_without_proposal(key.as_ref(), error)
             }
             QueueResponse::Outcome(Err(WriteError::Unknown { cause }))

@@ -260,3 +260,29 @@ async fn no_write_of_a_batch_overtakes_a_rejected_write() {
         assert_eq!(cluster.agreed(2).await, ["a", "b"]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_on_full_disks_does_not_deny_its_first_attempt() {
+    for style in BOTH {
+        let (cluster, logs) = disk_full::three(style).await;
+        let leader = cluster.leader().await;
+        keyed(leader, "done", "a").await.unwrap();
+        let others = cluster
+            .nodes
+            .iter()
+            .zip(&logs)
+            .filter(|(node, _)| node.id != leader.id);
+        others.for_each(|(_, log)| log.fill());
+        for _ in 0..2 {
+            let error = keyed(leader, "stuck", "b").await.unwrap_err();
+            assert!(
+                !error.is_rejection() && error.to_string().contains("disk"),
+                "{error}"
+            );
+        }
+        assert!(keyed(leader, "done", "a").await.unwrap().replayed);
+        assert_eq!(keyed(leader, "new", "c").await, Err(WriteError::DiskFull));
+        logs.iter().for_each(FaultyLog::empty);
+        assert_eq!(cluster.agreed(2).await, ["a", "b"]);
+    }
+}
