@@ -19,7 +19,7 @@ use std::time::Duration;
 use turmoil::Sim;
 
 /// The kinds of faults, by their names in the report.
-pub(crate) const KINDS: [&str; 17] = [
+pub(crate) const KINDS: [&str; 19] = [
     "partition",
     "isolation",
     "one-way partition",
@@ -32,6 +32,8 @@ pub(crate) const KINDS: [&str; 17] = [
     "failing disk",
     "full disk",
     "slow disk",
+    "unevenly full disks",
+    "failover on slow disks",
     "clock jump",
     "restart",
     "bit rot",
@@ -79,7 +81,7 @@ impl Faults {
         let full_disks = machines.iter().all(|machine| machine.shape.full_disks);
         let known: Vec<&str> = KINDS
             .into_iter()
-            .filter(|kind| full_disks || *kind != "full disk")
+            .filter(|kind| full_disks || !kind.contains("full disk"))
             .collect();
         let mut kinds = vec![*random.pick(&known)];
         kinds.extend(known.iter().filter(|_| random.chance(share)));
@@ -301,7 +303,38 @@ impl Faults {
                 sim.set_max_message_latency(self.random.millis(20, 400));
                 self.schedule(duration, Action::RestoreLatency);
             }
+            "unevenly full disks" => self.fill_all_disks(),
+            "failover on slow disks" => self.fail_over_on_slow_disks(sim),
             _ => self.inject_machine_fault(sim, kind, node, duration),
+        }
+    }
+
+    /// Leaves each disk another amount of space, so that the same writes fill them in turn.
+    fn fill_all_disks(&mut self) {
+        for node in 1..=NODES {
+            let free = *self.random.pick(&[0, 16 << 10, 128 << 10, 1 << 20]);
+            self.machine(node).disk().set_free_bytes(Some(free));
+            self.schedule(
+                self.random.millis(1_000, 6_000),
+                Action::RestoreFreeSpace(node),
+            );
+        }
+    }
+
+    /// Slows all disks for longer than the election takes.
+    fn fail_over_on_slow_disks(&mut self, sim: &mut Sim<'_>) {
+        for node in 1..=NODES {
+            let slow_us = *self.random.pick(&[150_000, 300_000, 600_000]);
+            self.machine(node).slow_us.store(slow_us, Ordering::Relaxed);
+            self.schedule(
+                self.random.millis(4_000, 7_000),
+                Action::RestoreDiskSpeed(node),
+            );
+        }
+        match self.leader() {
+            Some(leader) if self.random.chance(50) => self.restart(leader),
+            Some(leader) => self.kill(sim, leader, Loss::Nothing),
+            None => {}
         }
     }
 
