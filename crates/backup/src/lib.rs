@@ -41,7 +41,6 @@ mod follow;
 mod full_backup;
 #[cfg(feature = "places")]
 mod heartbeat;
-mod intermixed;
 mod lease;
 mod levels;
 mod log_index;
@@ -52,6 +51,7 @@ mod owner;
 mod plan;
 mod point_in_time;
 mod reader;
+mod recorded_checksum;
 mod redact;
 mod restore;
 mod sqlite;

@@ -11,7 +11,6 @@
 use crate::databases::Requirement;
 use crate::encryption::reject_ciphertext;
 use crate::error::BackupError;
-use crate::intermixed;
 use crate::losses;
 use crate::point_in_time::files_before;
 use crate::restore::check_name;
@@ -98,9 +97,7 @@ impl Plan {
     /// Fails if the backup can't reach `goal`, or if a request to the destination fails.
     pub async fn find(store: &Arc<dyn Store>, goal: Goal) -> Result<Self, BackupError> {
         let files = list_files(&**store).await?;
-        let plan = Self::select(&**store, &files, goal).await?;
-        Box::pin(intermixed::check(&**store, &files, &plan, goal)).await?;
-        Ok(plan)
+        Self::select(&**store, &files, goal).await
     }
 
     async fn select(

@@ -10,11 +10,12 @@
 use crate::error::{BackupError, local};
 use crate::plan::{Goal, Plan};
 use crate::reader::{Reader, SEQUENTIAL, classify_read_error};
+use crate::recorded_checksum;
 use crate::store::{FileId, Store, StoredFile};
 use sqlrep_ltx::{Decoder, Header, LtxError, PageSize, Txid, is_lock_page};
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
+use std::io::{self, BufReader, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::NamedTempFile;
@@ -185,13 +186,22 @@ pub async fn restore_goal(
             }
             plan = next;
         }
-        let Some(last) = last else {
+        let (Some(last), Some(newest)) = (last, plan.files.last()) else {
             return Err(BackupError::Empty {
                 place: store.name(),
             });
         };
         let bytes = u64::from(last.pages) * u64::from(last.page_size.bytes());
         database.end(bytes).map_err(local(&to))?;
+        let written = BufReader::with_capacity(WRITE_BYTES, file.reopen().map_err(local(&to))?);
+        if recorded_checksum::differs(&last, written).map_err(local(&to))? {
+            let what = "it records another checksum than that of the restored database, so it \
+                doesn't belong with the earlier files";
+            return Err(BackupError::Damaged {
+                file: format!("{} of {}", newest.id, store.name()),
+                source: invalid(what.to_owned()),
+            });
+        }
         Ok(Restored {
             file,
             to,

@@ -9,10 +9,10 @@
 use crate::blocking::{self, Kind};
 use crate::clock_steps::{ClockStep, SKEW_MAX_MS};
 use crate::error::BackupError;
-use crate::intermixed;
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{header, listed_header, newest};
 use crate::reader::{LOW_MEMORY, Reader, classify_read_error};
+use crate::recorded_checksum::for_merged_file;
 use crate::restore::GrowthCheck;
 use crate::store::{Content, ContentWriter, FileId, Level, Store, StoredFile};
 use sqlrep_ltx::{Encoder, Header, LtxError, PageSize, TRAILER_BYTES, Txid, Wal};
@@ -112,9 +112,6 @@ impl Writer {
     /// Fails if the destination can't be read.
     pub async fn resume(store: Arc<dyn Store>) -> Result<Self, BackupError> {
         let (mut files, mut damage) = Monitor::new(store.clone()).inspect(Txid(0), 1).await?;
-        if damage.is_none() {
-            damage = Box::pin(intermixed::find_damage(&*store, &files)).await?;
-        }
         files.sort_unstable_by_key(|file| (Reverse(file.id.max), file.id.level));
         let mut last = None;
         for file in &files {
@@ -551,7 +548,8 @@ pub(crate) fn merge(
     for (position, reader) in readers.into_iter().enumerate() {
         inputs.push(sqlrep_ltx::Decoder::new(reader).map_err(|error| named(position, error))?);
     }
-    match sqlrep_ltx::merge(inputs, to) {
+    let reserved = inputs.last().map(|last| for_merged_file(last.header()));
+    match sqlrep_ltx::merge_with_reserved(inputs, reserved.unwrap_or_default(), to) {
         Ok((_, to)) => Ok(to),
         Err(LtxError::Input { position, source }) => Err(named(position, *source)),
         Err(error) => Err(encode_error(error)),

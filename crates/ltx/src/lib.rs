@@ -49,6 +49,8 @@ pub use error::LtxError;
 pub use header::{Header, PageSize, Txid, Wal};
 pub use index::{Frame, IndexTail, page_index, page_of_frame};
 pub use merge::merge;
+#[doc(hidden)]
+pub use merge::merge_with_reserved;
 
 /// Length of a file's header, in bytes.
 pub const HEADER_BYTES: usize = 100;

@@ -36,7 +36,17 @@ impl<R: Read> Input<R> {
 ///
 /// Fails if the files are not consecutive, a file is damaged, or reading or writing fails.
 pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header, W), LtxError> {
-    let header = merged_header(&files)?;
+    merge_with_reserved(files, [0; 20], to)
+}
+
+/// Like [`merge`], with these reserved bytes in the new header.
+#[doc(hidden)]
+pub fn merge_with_reserved<R: Read, W: Write>(
+    files: Vec<Decoder<R>>,
+    reserved: [u8; 20],
+    to: W,
+) -> Result<(Header, W), LtxError> {
+    let header = merged_header(&files, reserved)?;
     let page = vec![0; header.page_size.length()];
     let mut inputs = Vec::with_capacity(files.len());
     for (position, file) in files.into_iter().enumerate() {
@@ -66,7 +76,7 @@ pub fn merge<R: Read, W: Write>(files: Vec<Decoder<R>>, to: W) -> Result<(Header
 }
 
 /// Verifies that `files` are consecutive, and returns the header of the merged file.
-fn merged_header<R: Read>(files: &[Decoder<R>]) -> Result<Header, LtxError> {
+fn merged_header<R: Read>(files: &[Decoder<R>], reserved: [u8; 20]) -> Result<Header, LtxError> {
     let headers = files.iter().map(Decoder::header);
     let pairs = headers.clone().zip(headers.skip(1));
     for (before, next) in pairs {
@@ -91,7 +101,7 @@ fn merged_header<R: Read>(files: &[Decoder<R>]) -> Result<Header, LtxError> {
         min: first.header().min,
         wal: Wal::default(),
         node: 0,
-        reserved: [0; 20],
+        reserved,
         checksum_before: 0,
         tracked: false,
         ..*last.header()

@@ -30,6 +30,16 @@ deleted_ms INTEGER, purged_ms INTEGER, due_ms INTEGER, txid TEXT, cluster TEXT, 
 checksum TEXT, page_bytes INTEGER, pages INTEGER, unix_ms INTEGER) WITHOUT ROWID;
 CREATE TABLE settings (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;";
 
+/// Returns whether this is the first page of a manifest.
+pub(crate) fn is_manifest(first_page: &[u8]) -> bool {
+    let has = |table: &str| {
+        first_page
+            .windows(table.len())
+            .any(|it| it == table.as_bytes())
+    };
+    SCHEMA.lines().all(|table| has(table.trim_end_matches(';')))
+}
+
 /// Returns the file that `plan` restores.
 pub(super) async fn download(
     store: &Arc<dyn Store>,

@@ -18,6 +18,7 @@ mod requirement;
 mod upkeep;
 
 pub use manifest::{Listed, Manifest, Upload, digest};
+pub(crate) use manifest_file::is_manifest;
 pub use manifest_writer::ManifestWriter;
 pub use requirement::Requirement;
 pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};

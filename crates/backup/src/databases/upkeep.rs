@@ -3,7 +3,6 @@
 
 use crate::compactor::{is_outdated, is_snapshot_overdue};
 use crate::error::BackupError;
-use crate::intermixed;
 use crate::levels::{Levels, compact, delete_expired};
 use crate::monitor::{Damage, Monitor};
 use crate::plan::{Plan, list_files, listed_header};
@@ -102,7 +101,7 @@ pub async fn maintain(
 }
 
 /// Checks that a backup has a base and no gap, and reaches the transaction `stored`. Also verifies
-/// the newest `depth` files that a restore needs, and for more than one, that they belong together.
+/// the newest `depth` files that a restore needs.
 ///
 /// # Errors
 ///
@@ -112,10 +111,7 @@ pub async fn find_damage(
     stored: Txid,
     depth: usize,
 ) -> Result<Option<Damage>, BackupError> {
-    match inspect(store, stored, depth).await? {
-        (files, None) if depth > 1 => Box::pin(intermixed::find_damage(&**store, &files)).await,
-        (_, damage) => Ok(damage),
-    }
+    Ok(inspect(store, stored, depth).await?.1)
 }
 
 /// Lists a backup, and checks its newest files and the header of its base. The default database's

@@ -5,24 +5,15 @@
 //! prove nothing: they repeat after a power loss or when files are replaced by older copies, and
 //! they are independent of the database file's contents.
 
+use crate::recorded_checksum::STANDALONE as MARK;
+pub(super) use crate::recorded_checksum::hash_standalone_page as hash_page;
 use crate::writer::PageSource;
-use sqlrep_ltx::{Header, PageSize, page_checksum};
+use sqlrep_ltx::{Header, PageSize};
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 type Failure = Box<dyn Error + Send + Sync>;
-
-/// Identifies the checksum, and its version, in the reserved bytes of a header.
-const MARK: [u8; 4] = *b"sqd1";
-
-/// Hashes one page. A CRC is linear, so the same change to two pages would cancel out in the XOR
-/// of their CRCs; the multiplications prevent that.
-pub(super) fn hash_page(number: u32, page: &[u8]) -> u64 {
-    const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mix = |value: u64| (value ^ (value >> 32)).wrapping_mul(ODD);
-    mix(mix(page_checksum(number, page)))
-}
 
 /// Encodes a database checksum for the reserved bytes of a header.
 pub(super) fn encode(checksum: u64) -> [u8; 20] {

@@ -184,7 +184,7 @@ impl Run {
         Err(lease.conflict_error(&rival))
     }
 
-    /// Describes a restore of the state with this checksum. Compacted files record no checksum.
+    /// Describes a restore of the state with this checksum. Only uploads are searched.
     async fn find_state(&self, wanted: u64) -> Result<Option<RestoreRecord>, BackupError> {
         for level in [Level::CHANGES, Level::SNAPSHOTS] {
             for file in self.store.list(level).await?.iter().rev() {

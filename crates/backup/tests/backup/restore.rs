@@ -1,11 +1,11 @@
 //! Tests a backup in a directory against a model that records the database's pages after each
 //! transaction.
 
+mod checksums;
 mod clock;
 mod concurrent;
 mod damage;
 mod encrypted;
-mod intermixed;
 mod local_files;
 
 use proptest::prelude::*;

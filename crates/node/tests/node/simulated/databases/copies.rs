@@ -7,7 +7,7 @@ use crate::simulated::memory_store::{MemoryStore, default_backup};
 use crate::simulated::mode::select;
 use crate::simulated::world::{LIMIT, World, simulated};
 use sqlrep_backup::databases::{database_path, find_database};
-use sqlrep_backup::{BackupError, Goal, Txid};
+use sqlrep_backup::{BackupError, Txid};
 use sqlrep_env::Env;
 use sqlrep_node::{Mode, Node};
 use std::sync::Arc;
@@ -163,26 +163,5 @@ fn a_database_of_a_successor_stays_ahead_of_the_copy() {
         back_up(&node).await;
         put_back(false);
         assert_eq!(sums(&store).await, named([("a", 101)]));
-    });
-}
-
-#[test]
-fn a_copy_that_hides_a_database_is_reported_and_then_superseded() {
-    select(Mode::Page);
-    simulated(async || {
-        let (mut world, store, _) = stopped_successor().await;
-        let put_back = copy(&store);
-        store.contents().files.clear();
-        store.contents().notes.clear();
-        // The inherited files are dated by another clock.
-        sleep(LIMIT).await;
-        let node = world.ready().await.remove(0);
-        upload_rows(&node, "a", 1).await;
-        put_back(true);
-        let row = find_database(&*store, "a", None, Env::real().clock).await;
-        let error = row.unwrap().plan(&*store, Goal::Newest).await.unwrap_err();
-        assert!(error.to_string().contains("two backups"), "{error}");
-        sleep(3 * LIMIT).await;
-        assert_eq!(sums(&store).await, named([("a", 2)]));
     });
 }
