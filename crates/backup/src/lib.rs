@@ -54,6 +54,8 @@ mod reader;
 mod recorded_checksum;
 mod redact;
 mod restore;
+#[doc(hidden)]
+pub mod salvage;
 mod sqlite;
 mod stamp;
 mod store;

@@ -171,7 +171,7 @@ impl Plan {
 
     /// Returns the plan for the highest transaction that `files` can reach. The plan is empty if no
     /// file starts at transaction 1.
-    fn longest(files: &[StoredFile]) -> Self {
+    pub(crate) fn longest(files: &[StoredFile]) -> Self {
         let snapshots = files.iter().filter(|file| is_snapshot(file.id));
         let base = snapshots.map(|file| file.id).max();
         let mut files = files.to_vec();

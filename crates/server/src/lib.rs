@@ -35,6 +35,7 @@ mod protocol;
 mod rqlite_data;
 mod runtimes;
 mod seed;
+mod seed_backup;
 mod server;
 mod signals;
 mod succession;

@@ -76,6 +76,9 @@ pub struct ServerOptions {
     /// The key that decrypts a [`Seed::File`].
     #[doc(hidden)]
     pub seed_key: Option<BackupKey>,
+    /// Whether a [`Seed::Backup`] may lack files.
+    #[doc(hidden)]
+    pub restores_incomplete: bool,
     /// Scheduled uploads of the whole database, which the leader performs.
     pub auto_backup: Option<AutoBackup>,
     /// The interval at which the leader runs VACUUM. Default: never.
@@ -115,6 +118,7 @@ impl ServerOptions {
             mounts: Vec::new(),
             seed: None,
             seed_key: None,
+            restores_incomplete: false,
             auto_backup: None,
             vacuum_interval: None,
             optimize_interval: None,

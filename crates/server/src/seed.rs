@@ -7,14 +7,15 @@ use crate::error::ServerError;
 use crate::local_file::LocalFile;
 use crate::mount::{MoveIn, admit_seed, marked_cluster, origin_of};
 use crate::options::{Seed, ServerOptions};
+use crate::seed_backup::restore_default;
 use crate::server::LEAVE_TIMEOUT;
 use crate::succession::{self, RestoredBackup};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sqlrep_backup::databases::Manifest;
 use sqlrep_backup::{
-    BackupError, BackupKey, Destination, Goal, Owner, Plan, Provenance, Restored, Store,
-    create_temp_file, decrypt_if_encrypted, is_encrypted, restore_goal,
+    BackupError, BackupKey, Goal, Owner, Plan, Provenance, Restored, Store, create_temp_file,
+    decrypt_if_encrypted, is_encrypted,
 };
 use sqlrep_core::ClusterId;
 use sqlrep_node::Node;
@@ -115,11 +116,12 @@ async fn fetch<'a>(
     seed: &'a Seed,
     node: &Node,
     directory: &Path,
-    key: Option<BackupKey>,
+    options: &ServerOptions,
 ) -> Result<Option<Fetched<'a>>, SourceError> {
     Ok(match seed {
         Seed::File(file) => {
             let (path, directory) = (file.clone(), directory.to_owned());
+            let key = options.seed_key.clone();
             let plain = tokio::task::spawn_blocking(move || decrypt(&path, &directory, key));
             let plain = plain.await??;
             Some(plain.map_or(Fetched::File(file), |plain| Fetched::Decrypted(file, plain)))
@@ -127,7 +129,12 @@ async fn fetch<'a>(
         Seed::Backup {
             source,
             may_be_empty,
-        } => restore_newest(source, *may_be_empty, directory).await?,
+        } => {
+            let (store, to) = (source.open()?, directory.join(RESTORED));
+            let restored = restore_default(store, to, *may_be_empty, options.restores_incomplete);
+            (Box::pin(restored).await?)
+                .map(|(file, backup)| Fetched::Backup(file, Box::new(backup)))
+        }
         Seed::AutoRestore(restore) => restore.fetch(node, directory).await?.map(Fetched::Upload),
     })
 }
@@ -150,28 +157,6 @@ fn decrypt(
     let mut plain = create_temp_file(directory, RESTORED)?;
     io::copy(&mut contents, &mut plain)?;
     Ok(Some(plain))
-}
-
-async fn restore_newest(
-    source: &Destination,
-    may_be_empty: bool,
-    directory: &Path,
-) -> Result<Option<Fetched<'static>>, BackupError> {
-    let store = source.open()?;
-    let plan = match Plan::find(&store, Goal::Newest).await {
-        Err(BackupError::Empty { place }) if may_be_empty => {
-            tracing::warn!(%place, "there is no backup yet; starting with an empty database");
-            return Ok(None);
-        }
-        plan => plan?,
-    };
-    let (source, files) = (store.name(), plan.files.len());
-    tracing::info!(%source, files, "restoring the initial database; clients have to wait");
-    let backup = RestoredBackup::read(store.clone()).await?;
-    let to = directory.join(RESTORED);
-    let restored = restore_goal(store, plan, Goal::Newest, to).await?;
-    let backup = backup.at(restored.txid);
-    Ok(Some(Fetched::Backup(restored, Box::new(backup))))
 }
 
 /// Returns the cluster that wrote the backup, if the seed is a cluster's backup.
@@ -238,9 +223,8 @@ impl Source for SeedSource<'_> {
     async fn open(&mut self) -> Result<Option<Box<dyn ByteStream>>, SourceError> {
         let scratch = scratch_directory(self.options);
         if self.fetched.is_none() {
-            let key = self.options.seed_key.clone();
             self.fetched = tokio::select! {
-                fetched = fetch(self.seed, self.node, &scratch, key) => fetched?,
+                fetched = fetch(self.seed, self.node, &scratch, self.options) => fetched?,
                 never = log_download(&scratch) => match never {},
             };
         }
@@ -265,6 +249,10 @@ impl Source for SeedSource<'_> {
             Fetched::Backup(_, backup) => backup.further_databases(),
             _ => None,
         }
+    }
+
+    fn accepts_loss(&self) -> bool {
+        self.options.restores_incomplete
     }
 
     fn origin(&self) -> Option<ClusterId> {
@@ -303,8 +291,7 @@ fn scratch_directory(options: &ServerOptions) -> PathBuf {
     options.node.directory.join("tmp")
 }
 
-/// Logs the progress of a download. These are warnings, so that the default log level shows why
-/// the cluster is unavailable.
+/// Logs the progress of a download.
 async fn log_download(directory: &Path) -> Infallible {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;

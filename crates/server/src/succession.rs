@@ -3,7 +3,9 @@
 
 use crate::error::ServerError;
 use crate::options::{Seed, ServerOptions};
-use sqlrep_backup::databases::{Manifest, manifest_stamp, read_cluster_manifest};
+use sqlrep_backup::databases::{
+    Manifest, manifest_stamp, read_cluster_manifest, salvage_cluster_manifest,
+};
 use sqlrep_backup::{
     BackupError, Level, Provenance, RestoreFile, RestoreRecord, Stamp, Store, Txid,
 };
@@ -76,11 +78,18 @@ pub(crate) struct RestoredBackup {
 }
 
 impl RestoredBackup {
-    pub(crate) async fn read(store: Arc<dyn Store>) -> Result<Self, BackupError> {
+    pub(crate) async fn read(
+        store: Arc<dyn Store>,
+        accepts_loss: bool,
+    ) -> Result<Self, BackupError> {
         let provenance = Provenance::read(&store).await?;
         // A manifest that is stored in between only makes the restore count as stale.
         let manifest_stamp = manifest_stamp(&*store).await?;
-        let manifest = read_cluster_manifest(&*store, provenance.owner, Env::real().clock).await?;
+        let (owner, clock) = (provenance.owner, Env::real().clock);
+        let manifest = match accepts_loss {
+            true => salvage_cluster_manifest(&*store, owner, clock).await?,
+            false => read_cluster_manifest(&*store, owner, clock).await?,
+        };
         Ok(Self {
             manifest_stamp,
             manifest,

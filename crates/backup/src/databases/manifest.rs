@@ -62,8 +62,8 @@ impl Manifest {
         Err(BackupError::Unknown {
             what: format!(
                 "{}: the list of databases is incomplete, because the cluster hadn't finished \
-                 building it; `sqlrep restore` can restore a listed database with --database, and \
-                 any other from its path below dbs/",
+                 building it; a cluster with --restore-incomplete restores the listed databases, \
+                 and `sqlrep restore` restores any database from its path below dbs/",
                 root.name()
             ),
         })

@@ -26,6 +26,7 @@ pub use upkeep::{Need, Upkeep, delete_all, find_damage, maintain, resume};
 use crate::error::BackupError;
 use crate::owner::{Owner, Provenance};
 use crate::plan::{Goal, Plan, list_files, list_uploads, missing, newest};
+use crate::salvage::{is_loss, read_last_intact};
 use crate::stamp::Stamp;
 use crate::store::{FileId, Level, Store};
 use requirement::{NOTE, unmet};
@@ -164,11 +165,58 @@ pub async fn read_cluster_manifest(
     owner: Option<Owner>,
     clock: Arc<dyn Clock>,
 ) -> Result<Option<Manifest>, BackupError> {
+    match needs_manifest(root, owner).await? {
+        true => read_complete_manifest(root, clock).await,
+        false => Ok(None),
+    }
+}
+
+/// Like [`read_cluster_manifest`], but settles for the last intact manifest, even a partial one.
+///
+/// # Errors
+///
+/// Fails if the manifest is that of an unrelated owner, or if a request fails.
+pub async fn salvage_cluster_manifest(
+    root: &dyn Store,
+    owner: Option<Owner>,
+    clock: Arc<dyn Clock>,
+) -> Result<Option<Manifest>, BackupError> {
+    if !needs_manifest(root, owner).await? {
+        return Ok(None);
+    }
+    let cause = match read_complete_manifest(root, clock.clone()).await {
+        Err(error) if is_loss(&error) || matches!(error, BackupError::Unknown { .. }) => error,
+        result => return result,
+    };
+    let (store, clock) = (&below(root, MANIFEST_PATH)?, &clock);
+    let download = |plan| async move {
+        let image = manifest_file::download(store, plan, clock.clone()).await;
+        image.map_err(|why| why.error)
+    };
+    let Some(image) = read_last_intact(&**store, download).await? else {
+        tracing::warn!(%cause, "the list of databases is lost; restoring only the default database");
+        return Ok(None);
+    };
+    tracing::warn!(%cause, "restoring only the databases and names in the last intact list");
+    let mut manifest = manifest_file::ManifestFile::open(&**store, &image)?.1;
+    let unknown = manifest.live().filter(|row| !manifest.is_filled_in(row));
+    for row in Vec::from_iter(unknown.cloned()) {
+        tracing::warn!(
+            "the database {:?} is omitted: the list has no state of it",
+            row.name
+        );
+        manifest.databases.remove(&row.id);
+    }
+    Ok(Some(manifest))
+}
+
+/// Returns whether a manifest at `root` would go with the default database that `owner` wrote.
+async fn needs_manifest(root: &dyn Store, owner: Option<Owner>) -> Result<bool, BackupError> {
     if let Some(owner) = owner.filter(|owner| *owner != Owner::Unknown) {
         let required = Requirement::read(root).await?.unwrap_or_default();
         match manifest_stamp(root).await? {
             // A takeover hasn't replaced this default database yet.
-            None if required.txid == Txid(0) && required.owners == [owner] => return Ok(None),
+            None if required.txid == Txid(0) && required.owners == [owner] => return Ok(false),
             Some((_, stamp)) if !required.pairs(owner, Owner::Cluster(stamp.cluster)) => {
                 let what = format!(
                     "{}: {MANIFEST_PATH} was written by another owner than the default database; \
@@ -182,6 +230,13 @@ pub async fn read_cluster_manifest(
             _ => {}
         }
     }
+    Ok(true)
+}
+
+async fn read_complete_manifest(
+    root: &dyn Store,
+    clock: Arc<dyn Clock>,
+) -> Result<Option<Manifest>, BackupError> {
     let manifest = read_manifest(root, None, clock).await?;
     if let Some(manifest) = &manifest {
         manifest.check_complete(root)?;

@@ -123,8 +123,8 @@ pub(super) fn unmet(root: &dyn Store, fault: &str, result: &str) -> BackupError 
     BackupError::Unknown {
         what: format!(
             "{}: {MANIFEST_PATH} {fault}; let the cluster that wrote the backup repair it, \
-             restore each database from its path below dbs/, or delete the file {NOTE} to restore \
-             {result}",
+             restore each database from its path below dbs/, or start a cluster with \
+             --restore-incomplete to restore {result}",
             root.name()
         ),
     }

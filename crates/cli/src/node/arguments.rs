@@ -399,6 +399,12 @@ pub(crate) struct NodeArguments {
           conflicts_with_all = ["init_from", "auto_restore"], help_heading = BACKUP)]
     pub(crate) restore_from: Option<String>,
 
+    /// Let --restore-from accept lost files: a database gets its last intact state, or is omitted.
+    /// Default: false; the restore fails and lists those databases
+    #[arg(long, env = "SQLREP_RESTORE_INCOMPLETE", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = BACKUP)]
+    pub(crate) restore_incomplete: Option<bool>,
+
     /// Configuration file for automatic restore, in rqlite's format. A new cluster is initialized
     /// from the backup that the file names. Default: none
     #[arg(long, env = "SQLREP_AUTO_RESTORE", value_name = "FILE", conflicts_with = "init_from",

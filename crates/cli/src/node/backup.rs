@@ -25,6 +25,7 @@ pub(super) fn configure(
     server.auto_backup = auto_backup.map(|backup| backup.with_key(key.as_ref()));
     server.seed = seed(arguments, key.as_ref())?;
     server.seed_key = key;
+    server.restores_incomplete = arguments.restore_incomplete.unwrap_or(false);
     Ok(())
 }
 

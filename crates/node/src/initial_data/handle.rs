@@ -17,7 +17,12 @@ use std::sync::Arc;
 pub(crate) trait FurtherData: Send + Sync {
     /// Fails with [`FileError::Conflict`] once this node is no longer the loader. A later call
     /// continues the work of an earlier one.
-    async fn restore(&self, root: &dyn Store, manifest: &Manifest) -> Result<(), FileError>;
+    async fn restore(
+        &self,
+        root: &dyn Store,
+        manifest: &Manifest,
+        accepts_loss: bool,
+    ) -> Result<(), FileError>;
 }
 
 /// A handle to the initial data of a node's cluster.

@@ -39,6 +39,11 @@ pub trait Source {
         None
     }
 
+    /// Returns whether a database with an incomplete backup may get an earlier state, or none.
+    fn accepts_loss(&self) -> bool {
+        false
+    }
+
     /// Returns the cluster whose backup [`open`](Self::open) has read.
     fn origin(&self) -> Option<ClusterId>;
 
@@ -228,9 +233,10 @@ impl Loader<'_> {
         let announce: Announce<'_> =
             Box::new(move |checksum| Box::pin(attempt.announce(state, checksum)));
         let (handle, further) = (self.handle, self.source.further_databases());
+        let accepts_loss = self.source.accepts_loss();
         let loaded = async {
             if let Some((root, manifest)) = further.filter(|_| view.checksum.is_none()) {
-                handle.further.restore(root, manifest).await?;
+                handle.further.restore(root, manifest, accepts_loss).await?;
             }
             handle.loads.load_initial(content, announce).await
         };

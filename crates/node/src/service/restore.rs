@@ -10,8 +10,9 @@ use crate::initial_data::FurtherData;
 use crate::settings::{DATABASES, DEFAULT_ALIASES, StoredSettings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sqlrep_async_impl::async_impl;
-use sqlrep_backup::databases::{Listed, Manifest, find_database};
-use sqlrep_backup::{Goal, Plan, Store, restore_goal};
+use sqlrep_backup::databases::{Listed, Manifest, database_store, find_database};
+use sqlrep_backup::salvage::{ADVICE, is_loss, restore_last_intact};
+use sqlrep_backup::{BackupError, Goal, Plan, Store, restore_goal};
 use sqlrep_core::{Binding, CatalogChange, CatalogError, Contents, DatabaseId, DatabaseRow, Retry};
 use sqlrep_service::catalog::{DEFAULT_DATABASE, DatabaseError, RESERVED};
 use sqlrep_service::{FileError, NO_BACKUP};
@@ -143,21 +144,51 @@ impl Tenants {
         self.default.storage.store().tenant_state(id).checksum.0
     }
 
-    /// Restores one database, or completes what an earlier attempt has left.
-    async fn restore_one(&self, root: &dyn Store, listed: &Listed) -> Result<(), FileError> {
-        let is_there =
-            self.row(listed.id).is_some() && self.checksum(listed.id) == listed.checksum();
-        let plan = match is_there {
-            true => None,
-            false => listed
-                .plan(root, Goal::Newest)
+    /// Restores one database, or completes what an earlier attempt has left. Returns the cause if
+    /// its backup is incomplete and that isn't accepted.
+    async fn restore_one(
+        &self,
+        root: &dyn Store,
+        listed: &Listed,
+        accepts_loss: bool,
+    ) -> Result<Option<BackupError>, FileError> {
+        let (loads, to) = (&self.default.loads, self.default.loads.scratch_path()?);
+        let newest = async {
+            if self.has_state_of(listed) {
+                return Ok(None);
+            }
+            let Some((store, plan)) = listed.plan(root, Goal::Newest).await? else {
+                return Ok(None);
+            };
+            restore_goal(store, plan, Goal::Newest, to.clone())
                 .await
-                .map_err(permanent_or_not)?,
+                .map(Some)
         };
-        let file = match plan {
-            Some(plan) => Some(self.fetch(plan, Goal::Newest).await?),
+        let restored = match newest.await {
+            Err(cause) if is_loss(&cause) && accepts_loss => {
+                let store = database_store(root, listed.id).map_err(permanent_or_not)?;
+                let last = restore_last_intact(&store, &to, &listed.name, &cause).await;
+                match last.map_err(permanent_or_not)? {
+                    // An empty database would pass for the lost one.
+                    None => return Ok(None),
+                    last => last,
+                }
+            }
+            Err(cause) if is_loss(&cause) => return Ok(Some(cause)),
+            newest => newest.map_err(permanent_or_not)?,
+        };
+        let file = match restored {
+            Some(restored) => Some(loads.validate(restored.open().map_err(failed)?).await?),
             None => None,
         };
+        self.install(listed, file).await.map(|()| None)
+    }
+
+    fn has_state_of(&self, listed: &Listed) -> bool {
+        self.row(listed.id).is_some() && self.checksum(listed.id) == listed.checksum()
+    }
+
+    async fn install(&self, listed: &Listed, file: Option<Prepared>) -> Result<(), FileError> {
         let base = self.checksum(listed.id);
         self.check_loader().await?;
         let new = NewRow {
@@ -188,7 +219,7 @@ impl Tenants {
                 .replicator
                 .replicate(file.into_chunks(), Some(base))
                 .await?;
-        } else if !is_there {
+        } else if !self.has_state_of(listed) {
             let what =
                 "an earlier attempt restored a newer state; start with empty data directories";
             return Err(FileError::Input(what.to_owned()));
@@ -214,7 +245,7 @@ impl Tenants {
 }
 
 /// Only a failed request is worth another attempt.
-fn permanent_or_not(error: sqlrep_backup::BackupError) -> FileError {
+fn permanent_or_not(error: BackupError) -> FileError {
     match error.retry() {
         Retry::Safe => failed(error),
         _ => FileError::Input(error.to_string()),
@@ -223,7 +254,12 @@ fn permanent_or_not(error: sqlrep_backup::BackupError) -> FileError {
 
 #[async_impl]
 impl FurtherData for Tenants {
-    async fn restore(&self, root: &dyn Store, manifest: &Manifest) -> Result<(), FileError> {
+    async fn restore(
+        &self,
+        root: &dyn Store,
+        manifest: &Manifest,
+        accepts_loss: bool,
+    ) -> Result<(), FileError> {
         // A cluster with one database may have taken over the destination of one with several.
         if manifest
             .settings
@@ -250,8 +286,9 @@ impl FurtherData for Tenants {
             }
             let listed = &manifest.databases[&id];
             let named = |what| format!("database {:?}: {what}", listed.name);
-            Box::pin(self.restore_one(root, listed))
+            Box::pin(self.restore_one(root, listed, accepts_loss))
                 .await
+                .map(|loss| loss.map(|cause| named(cause.to_string())))
                 .map_err(|error| match error {
                     FileError::Input(what) => FileError::Input(named(what)),
                     FileError::Failed(what) => FileError::Failed(named(what)),
@@ -259,6 +296,18 @@ impl FurtherData for Tenants {
                 })
         };
         let restores = stream::iter(ids.into_iter().enumerate()).map(restore);
-        restores.buffer_unordered(RESTORES_MAX).try_collect().await
+        let losses: Vec<_> = restores
+            .buffer_unordered(RESTORES_MAX)
+            .try_collect()
+            .await?;
+        let mut losses = Vec::from_iter(losses.into_iter().flatten());
+        losses.sort_unstable();
+        match losses.len() {
+            0 => Ok(()),
+            count => Err(FileError::Input(format!(
+                "the backup is incomplete for {count} of {total} named databases:\n{}\n{ADVICE}",
+                losses.join("\n")
+            ))),
+        }
     }
 }

@@ -380,6 +380,96 @@ fn a_lost_manifest_is_an_error() {
     let run = sqlrep(&["backups", "--list-databases", url], "");
     assert!(run.code == Some(1) && run.err.contains(says), "{run:?}");
     assert_restore_fails(url, says);
+    let log = restore_incomplete(destination.path()).nodes[0].stderr();
+    assert!(log.contains("restoring only the default database"), "{log}");
+}
+
+fn restore_incomplete(source: &Path) -> Cluster {
+    let source = format!("--restore-from={}", source.display());
+    let mut cluster = Cluster::with_flags(1, &[&source, "--restore-incomplete"]);
+    cluster.start_all();
+    cluster
+}
+
+/// Leaves only the uploads of a backup, and returns those of changes, oldest first.
+fn changes_in(backup: &Path) -> Vec<std::path::PathBuf> {
+    let compacted = (1..=3).map(|level| backup.join(format!("ltx/{level}")));
+    for level in compacted.filter(|level| level.exists()) {
+        fs::remove_dir_all(level).unwrap();
+    }
+    let files = fs::read_dir(backup.join("ltx/0")).unwrap();
+    let mut files = Vec::from_iter(files.map(|file| file.unwrap().path()));
+    files.sort();
+    files
+}
+
+#[test]
+fn incomplete_databases_are_listed_and_one_flag_accepts_their_loss() {
+    for default in ["intact", "gap", "expired"] {
+        let destination = tempfile::tempdir().unwrap();
+        let (destination, url) = (destination.path(), destination.path().to_str().unwrap());
+        let mut first = start(1, destination, &["--databases"]);
+        let node = &mut first.nodes[0];
+        write(node, "default", "CREATE TABLE t (x)");
+        for name in ["damaged", "default", "expired", "intact", "short"] {
+            if name != "default" {
+                create(node, name, 0);
+            }
+            for x in [1, 2, 4] {
+                insert_durably(node, name, x);
+            }
+        }
+        assert!(node.stop().success());
+        // Its stamp isn't the checksum of its pages.
+        let (_directory, manifest) = restore(&destination.join("dbs/catalog"), &[]);
+        let manifest = Connection::open(manifest).unwrap();
+        let path = |name: &str| {
+            let query = "SELECT 'dbs/' || id FROM databases WHERE name = ?";
+            let path: String = manifest.query_row(query, [name], |row| row.get(0)).unwrap();
+            destination.join(path)
+        };
+        fs::write(changes_in(&path("damaged")).pop().unwrap(), [7; 200]).unwrap();
+        fs::remove_file(changes_in(&path("short")).pop().unwrap()).unwrap();
+        fs::remove_dir_all(path("expired")).unwrap();
+        match default {
+            "gap" => fs::remove_file(changes_in(destination).iter().nth_back(1).unwrap()).unwrap(),
+            "expired" => fs::remove_dir_all(destination.join("ltx")).unwrap(),
+            _ => {}
+        }
+
+        let (origin, backup) = (format!("--restore-from={url}"), format!("--backup={url}"));
+        let mut second = Cluster::new(1);
+        let node = &mut second.nodes[0];
+        node.spawn(&[origin.clone(), backup.clone()]);
+        node.expect_exit();
+        assert!(!node.wait_for_exit().success());
+        let error = node.stderr();
+        let third = if default == "intact" {
+            "\"damaged\""
+        } else {
+            "\"default\""
+        };
+        for expected in ["\"expired\"", "\"short\"", third, "--restore-incomplete"] {
+            assert!(error.contains(expected), "{error}");
+        }
+        assert!(!error.contains("\"intact\""), "{error}");
+
+        node.spawn(&[origin.clone(), backup, "--restore-incomplete".to_owned()]);
+        second.wait_until_ready();
+        let node = &second.nodes[0];
+        assert!(node.stderr().contains("\"expired\" is lost"));
+        assert!(!succeed(node, &["db", "list"]).contains("expired"));
+        match default {
+            "expired" => write(node, "default", "CREATE TABLE t (x)"),
+            _ => assert_eq!(sum(node, "default"), if default == "gap" { 1 } else { 7 }),
+        }
+        // The new cluster makes the backup complete again.
+        insert_durably(node, "intact", 8);
+        let mut third = Cluster::with_flags(1, &[&origin]);
+        third.start_all();
+        let sums = ["damaged", "intact", "short"].map(|name| sum(&third.nodes[0], name));
+        assert_eq!(sums, [3, 15, 3]);
+    }
 }
 
 #[test]
@@ -407,6 +497,7 @@ fn a_cluster_is_not_restored_from_a_partial_manifest() {
     assert_restore_fails(url, says);
     assert!(run.err.contains(says), "{run:?}");
     assert_eq!(restored_sum(destination, &["--database=intact"]), 3);
+    assert_eq!(sum(&restore_incomplete(destination).nodes[0], "intact"), 3);
 }
 
 fn assert_restore_fails(url: &str, says: &str) {
