@@ -143,6 +143,12 @@ impl LeaseFile {
         }
     }
 
+    /// Returns whether this leader, or a later one of its cluster, has written the file.
+    pub async fn is_written(&self) -> Result<bool, BackupError> {
+        let record = self.read().await?;
+        Ok(record.is_some_and(|it| it.owner == self.owner && it.term >= self.term))
+    }
+
     /// Returns the unexpired lease of another writer, if there is one.
     pub async fn rival(&self) -> Result<Option<LeaseRecord>, BackupError> {
         Ok(self.read().await?.filter(|record| self.is_rival(record)))

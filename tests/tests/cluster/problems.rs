@@ -171,3 +171,24 @@ fn status_check_fails_for_a_problem_or_a_missing_member() {
         run.err.contains("member_unreachable").then_some(())
     });
 }
+
+#[test]
+fn only_a_follower_with_another_backup_directory_warns() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::with_flags(3, &["--backup-interval=20ms"]);
+    let (common, names) = (cluster.bootstrap_flags(), ["shared", "shared", "separate"]);
+    for (node, name) in cluster.nodes.iter_mut().zip(names) {
+        let backup = format!("--backup={}", directory.path().join(name).display());
+        node.spawn(&[&common[..], &[backup]].concat());
+    }
+    cluster.wait_until_ready();
+    let leader = cluster.leader();
+    cluster.nodes[leader].execute_ok("CREATE TABLE t (x)");
+    let warns = |at: usize| cluster.nodes[at].stderr().contains("isn't the leader's");
+    until("the warning", || {
+        cluster.nodes[leader].execute_ok("INSERT INTO t VALUES (1)");
+        (0..3)
+            .all(|at| warns(at) == (names[at] != names[leader]))
+            .then_some(())
+    });
+}

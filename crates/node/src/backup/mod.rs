@@ -31,6 +31,7 @@ mod databases;
 mod history;
 mod lag;
 mod manager;
+mod separate;
 mod shutdown;
 mod status;
 mod tenant_tracker;

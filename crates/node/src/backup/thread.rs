@@ -3,6 +3,7 @@
 use super::backups::LastNode;
 use super::history::History;
 use super::manager::BackupManager;
+use super::separate::SharedDirectoryCheck;
 use super::status::BackupState;
 use super::tracker::Tracker;
 use super::{BACKOFF_MAX, LONG_POLL_MAX, POLL_INTERVAL, authority};
@@ -113,7 +114,7 @@ impl BackupManager {
     }
 
     async fn run(&self) -> Infallible {
-        let mut failed_polls = 0;
+        let (mut failed_polls, mut directory) = (0, SharedDirectoryCheck::default());
         loop {
             // The maintenance is listed on every node, and a former leader's errors are outdated.
             for task in [
@@ -130,7 +131,7 @@ impl BackupManager {
                     never = self.lead() => match never {},
                 },
                 Err(_) => tokio::select! {
-                    () = self.poll_leader(&mut failed_polls) => {}
+                    () = self.poll_leader(&mut failed_polls, &mut directory) => {}
                     () = self.wait_until_elected() => {}
                 },
             }
@@ -148,11 +149,12 @@ impl BackupManager {
     }
 
     /// Polls the leader once for the backup status. `failures` counts consecutive failed calls.
-    async fn poll_leader(&self, failures: &mut u32) {
+    async fn poll_leader(&self, failures: &mut u32, directory: &mut SharedDirectoryCheck) {
         let Ok(leader) = self.member.leader(LONG_POLL_MAX).await else {
             return;
         };
-        if leader == self.member.status().node {
+        let sqlrep_core::Status { node, term, .. } = self.member.status();
+        if leader == node {
             // This node has just been elected.
             return sleep(POLL_INTERVAL).await;
         }
@@ -177,7 +179,9 @@ impl BackupManager {
                     self.tracker.remember_index(index.0);
                     self.tenants.forget_up_to(index.0);
                 }
+                let stored_ms = status.stored_unix_ms;
                 self.shared.change(|own| *own = status);
+                directory.observe(self, term, stored_ms).await;
                 return sleep(if has_progressed { POLL_INTERVAL } else { GRACE }).await;
             }
             Ok(_) => format!(
