@@ -292,14 +292,15 @@ async function clusterIsShown({ page }) {
   await page.getByRole("link", { name: "Cluster" }).click();
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
   assert.equal(await page.locator("#members tbody tr").count(), 3);
+  assert.doesNotMatch(await page.locator("#members").innerText(), /unknown/);
   assert.match(await page.locator("#backups").innerText(), /Continuous backup\s+not configured/);
   await page.waitForFunction(() => document.querySelectorAll("#charts path").length === 6);
   const labels = await page.locator("#charts svg").last().locator("text").allTextContents();
   assert.ok(labels[0] === "0" && labels.includes("now") && labels.length > 5, String(labels));
 
-  await page.route("**/status", async (route) => {
+  await page.route(/\/status\?leader$/, async (route) => {
     const json = await (await route.fetch()).json();
-    json.sqlrep.tasks = {
+    json.sqlrep.leader.tasks = {
       auto_vacuum: { successes: 0, failures: 2, succeeded_unix_ms: null, failing: MARKUP },
     };
     await route.fulfill({ json });

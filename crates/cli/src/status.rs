@@ -88,7 +88,7 @@ fn check(client: &Client) -> Result<(), String> {
 
 /// Formats the node's status and the member list as one JSON object.
 fn format_json(client: &Client) -> Result<String, ClientError> {
-    let status = client.json("/status")?;
+    let status = client.json("/status?leader")?;
     let problems = problems(client, &status)?;
     let all = json!({ "status": status, "nodes": members(client)?, "problems": problems });
     Ok(format!("{all:#}\n"))

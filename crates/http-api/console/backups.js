@@ -42,8 +42,10 @@ const unconfigured = (title, flag) =>
   card(title, { failing: null, state: "not configured" }, { "Enable with": flag });
 
 /** @param {Status} status */
-export function render({ store, sqlrep: { backup, auto_backup: full, tasks = {} } }) {
-  const isLeader = store.leader.node_id === store.node_id;
+export function render({ sqlrep }) {
+  const { backup, leader } = sqlrep;
+  const full = (leader ?? sqlrep).auto_backup;
+  const tasks = { ...sqlrep.tasks, ...leader?.tasks };
   /**
    * Only the leader runs the tasks, so an earlier success on another node says nothing about now.
    * @param {string | null} failing
@@ -51,7 +53,7 @@ export function render({ store, sqlrep: { backup, auto_backup: full, tasks = {} 
    */
   const scheduled = (failing, succeeded) => {
     const state = succeeded === null ? "waiting" : "OK";
-    return { failing, state: isLeader ? state : "see the leader" };
+    return { failing, state: leader ? state : "unknown" };
   };
   const cards = [];
   if (backup === null) {

@@ -20,17 +20,17 @@ function role(member) {
  * @param {import("./node.js").Status} own
  */
 function renderMembers(all, { store, sqlrep }) {
+  const { positions } = sqlrep.leader ?? sqlrep;
+  const last = Math.max(store.raft.last_log_index, ...Object.values(positions));
   const rows = all.map((member) => {
     const isOwn = member.id === store.node_id;
-    const position = isOwn ? store.db_applied_index : sqlrep.positions[member.id];
-    const lag = position === undefined ? undefined : store.raft.last_log_index - position;
-    const unknownLag = store.leader.node_id === store.node_id ? "unknown" : "shown on the leader";
+    const position = positions[member.id] ?? (isOwn ? store.db_applied_index : undefined);
     return [
       isOwn ? `${member.id} (this node)` : member.id,
       role(member),
       member.api_addr ?? member.addr ?? "",
       String(position ?? ""),
-      lag === undefined ? unknownLag : String(Math.max(0, lag)),
+      position === undefined ? "unknown" : String(Math.max(0, last - position)),
     ];
   });
   const titles = ["Node", "Role", "Address", "Log index", "Lag (entries)"];

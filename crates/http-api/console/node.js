@@ -16,12 +16,13 @@
  *   sql: string }} Activity
  * @typedef {{ sql: string, calls: number, errors: number, rows: number, total_ms: number,
  *   max_ms: number, database: string | null }} Totals
+ * @typedef {{ positions: Record<string, number>, auto_backup: AutoBackup | null,
+ *   tasks: Record<string, Task> }} Duties
  * @typedef {object} Status
  * @property {{ uptime: string }} node
  * @property {{ node_id: string, db_applied_index: number, leader: { node_id: string },
  *   raft: { last_log_index: number }, sqlite3: { db_size_friendly: string } }} store
- * @property {{ mode: string, positions: Record<string, number>,
- *   backup: Backup | null, auto_backup: AutoBackup | null, tasks?: Record<string, Task> }} sqlrep
+ * @property {Duties & { mode: string, backup: Backup | null, leader?: Duties }} sqlrep
  */
 
 /** The part of the console's path that selects a database, as in `/dbs/NAME/console/`. */
@@ -73,7 +74,7 @@ export async function members() {
 
 /** @returns {Promise<Status>} */
 export async function status() {
-  return JSON.parse(await request("/status", "status"));
+  return JSON.parse(await request("/status?leader", "status"));
 }
 
 /** @returns {Promise<Problem[]>} */

@@ -184,7 +184,7 @@ routes! {
         Ready(Prefix("/readyz"), GET, Needs(&[Ready])) =>
             members::ready(router, call).await,
         Status(Prefix("/status"), GET, Needs(&[Status])) =>
-            Ok(status::handle(router, call)),
+            Ok(status::handle(router, call).await),
         Metrics(Exact("/metrics"), GET, Needs(&[Status])) =>
             Ok(metrics::handle(&metrics::collect(router))),
         Vars(Exact("/debug/vars"), ANY, Needs(&[Status])) =>

@@ -25,7 +25,7 @@ pub struct BackupStatus {
 }
 
 /// The status of this node's scheduled full backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AutoBackupStatus {
     /// Backup destination, with secrets redacted.

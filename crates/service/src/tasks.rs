@@ -1,6 +1,6 @@
 //! The status of a server's background tasks.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// A background task that an operator can configure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ pub enum TaskOutcome {
 }
 
 /// The results of a task on this node since the node started.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskStatus {
     /// Number of runs that completed.

@@ -192,3 +192,19 @@ fn only_a_follower_with_another_backup_directory_warns() {
             .then_some(())
     });
 }
+
+#[test]
+fn a_follower_shows_the_tasks_and_positions_of_the_leader() {
+    let mut cluster = Cluster::with_flags(3, &["--auto-optimize-int=1s"]);
+    cluster.start_all();
+    let at = (cluster.leader() + 1) % 3;
+    let follower = &cluster.nodes[at];
+    follower.execute_ok("CREATE TABLE t (x)");
+    let leader = until("the leader has run the task", || {
+        let shown = sqlrep(&["status", "--json", "--addr", &follower.http], "");
+        let mut shown: Value = serde_json::from_str(&shown.out).unwrap();
+        let leader = shown["status"]["sqlrep"]["leader"].take();
+        (leader["tasks"]["auto_optimize"]["successes"].as_u64()? > 0).then_some(leader)
+    });
+    assert_eq!(leader["positions"].as_object().unwrap().len(), 3);
+}

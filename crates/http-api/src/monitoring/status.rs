@@ -1,6 +1,6 @@
 //! `/status`: the node's status, with the field names that rqlite's clients expect. Fields specific
-//! to sqlrep are under `sqlrep`. The endpoint never blocks, and works as soon as the node accepts
-//! connections.
+//! to sqlrep are under `sqlrep`. The endpoint works as soon as the node accepts connections, and
+//! waits for another node only with the parameter `leader`.
 
 use crate::Tls;
 use crate::format::{date, duration};
@@ -17,9 +17,19 @@ use std::collections::BTreeMap;
 /// Go's zero time, which rqlite reports for an event that hasn't happened yet.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
-pub(crate) fn handle(router: &Router, call: &Call<'_>) -> Response {
-    let status = router.api.admin.status();
-    let whole = full_status(router, &status);
+pub(crate) async fn handle(router: &Router, call: &Call<'_>) -> Response {
+    let mut whole = full_status(router, &router.api.admin.status());
+    if let Some(monitor) = router
+        .api
+        .admin
+        .monitor()
+        .filter(|_| call.params.has("leader"))
+    {
+        match monitor.leader_status().await {
+            Ok(status) => whole["sqlrep"]["leader"] = json!(status),
+            Err(error) => whole["sqlrep"]["leader_error"] = json!(error),
+        }
+    }
     let wanted = match call.params.get("key") {
         Some(path) => path
             .split('.')

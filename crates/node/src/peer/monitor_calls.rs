@@ -2,7 +2,9 @@
 //! They are sent between nodes, so their encoding must not change.
 
 use serde::{Deserialize, Serialize};
-use sqlrep_service::monitor::{Activity, ActivityId, CancelOutcome, Problem, StatementTotals};
+use sqlrep_service::monitor::{
+    Activity, ActivityId, CancelOutcome, LeaderStatus, Problem, StatementTotals,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum MonitorCall {
@@ -15,6 +17,7 @@ pub(crate) enum MonitorCall {
         reset: bool,
     },
     Problems,
+    LeaderStatus,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -23,6 +26,7 @@ pub(crate) enum MonitorResponse {
     Canceled(CancelOutcome),
     Statistics(Vec<(String, StatementTotals)>),
     Problems(Vec<Problem>),
+    LeaderStatus(Box<LeaderStatus>),
 }
 
 /// One node's part of an activity. The client's node knows the user and the SQL, and the node that
@@ -64,6 +68,27 @@ mod tests {
 
     /// Checks the encoding specified in `docs/formats.md`.
     #[test]
+    fn the_status_of_a_leader_has_the_documented_bytes() {
+        let mut task = sqlrep_service::TaskStatus::default();
+        task.record(sqlrep_service::TaskOutcome::Succeeded, 9);
+        let status = MonitorResponse::LeaderStatus(Box::new(LeaderStatus {
+            positions: [("n".to_owned(), 7)].into(),
+            tasks: [("t".to_owned(), task)].into(),
+            auto_backup: Some(sqlrep_service::AutoBackupStatus::default()),
+        }));
+        let expected: [&[u8]; 4] = [
+            &[1, 10, 4],
+            &[1, 1, b'n', 7],
+            &[1, 1, b't', 1, 0, 0, 1, 9, 0],
+            &[1, 0, 0, 0],
+        ];
+        assert_eq!(
+            encode(&PeerResponse::Monitor(status))[..],
+            expected.concat()
+        );
+    }
+
+    #[test]
     fn encoding_is_stable() {
         let id = ActivityId::new(7);
         for (call, expected) in [
@@ -72,6 +97,7 @@ mod tests {
             (MonitorCall::CancelWrite(8), &[1, 13, 2, 8]),
             (MonitorCall::Statistics { reset: true }, &[1, 13, 3, 1]),
             (MonitorCall::Problems, &[1, 13, 4]),
+            (MonitorCall::LeaderStatus, &[1, 13, 5]),
         ] {
             assert_eq!(encode(&PeerRequest::Monitor(call))[..], *expected);
         }

@@ -7,9 +7,10 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::NodeId;
+use sqlrep_service::Admin;
 use sqlrep_service::monitor::{
-    Activity, ActivityId, CancelOutcome, Gathered, Monitor, Problem, ProblemKind, ProblemSource,
-    StatementTotals,
+    Activity, ActivityId, CancelOutcome, Gathered, LeaderStatus, Monitor, Problem, ProblemKind,
+    ProblemSource, StatementTotals,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,21 @@ impl NodeService {
                 MonitorResponse::Statistics(self.database.tracker.statistics(reset))
             }
             MonitorCall::Problems => MonitorResponse::Problems(self.own_problems()),
+            MonitorCall::LeaderStatus => {
+                MonitorResponse::LeaderStatus(self.status_as_leader().into())
+            }
+        }
+    }
+
+    fn status_as_leader(&self) -> LeaderStatus {
+        let (members, tasks) = (self.status().members.into_iter(), self.tasks().into_iter());
+        let positions = members.filter_map(|it| Some((it.id.to_string(), it.matched?.0)));
+        LeaderStatus {
+            positions: positions.collect(),
+            tasks: tasks
+                .map(|(task, it)| (task.name().to_owned(), it))
+                .collect(),
+            auto_backup: self.auto_backup_status(),
         }
     }
 
@@ -161,6 +177,22 @@ impl Monitor for NodeService {
         let rank = |kind: &str| ProblemKind::ALL.iter().position(|it| it.name() == kind);
         (gathered.items).sort_by_key(|(_, problem)| rank(&problem.kind));
         gathered
+    }
+
+    async fn leader_status(&self) -> Result<LeaderStatus, String> {
+        let leader = self
+            .peers
+            .member
+            .status()
+            .leader
+            .ok_or("there is no leader")?;
+        if leader == self.peers.node {
+            return Ok(self.status_as_leader());
+        }
+        match Box::pin(ask(&self.peers, leader, MonitorCall::LeaderStatus)).await? {
+            MonitorResponse::LeaderStatus(status) => Ok(*status),
+            _ => Err("the leader sent an unexpected response".to_owned()),
+        }
     }
 
     fn watch(&self, source: ProblemSource) {

@@ -9,12 +9,26 @@ mod problem;
 pub use caller::Caller;
 pub use problem::{Problem, ProblemKind, RecentIncrease};
 
+use crate::backup::AutoBackupStatus;
+use crate::tasks::TaskStatus;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use sqlrep_core::NodeId;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+
+/// The part of a cluster's state that only its leader knows. The names are keys of `/status`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaderStatus {
+    /// The last log index of each member, by name.
+    pub positions: BTreeMap<String, u64>,
+    /// The background tasks, by name.
+    pub tasks: BTreeMap<String, TaskStatus>,
+    /// The scheduled full backups, if they are configured.
+    pub auto_backup: Option<AutoBackupStatus>,
+}
 
 /// Identifies a running statement or an open transaction in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -163,6 +177,9 @@ pub trait Monitor: Send + Sync {
 
     /// Returns the problems of all members.
     async fn problems(&self) -> Gathered<(NodeId, Problem)>;
+
+    /// Asks the leader for its state. The error is shown to an operator.
+    async fn leader_status(&self) -> Result<LeaderStatus, String>;
 
     /// Adds the problems of `source` to those of this node.
     fn watch(&self, source: ProblemSource);
