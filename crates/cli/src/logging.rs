@@ -59,8 +59,9 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
         level => level,
     };
     // Openraft warns about every proposal whose response isn't awaited, and logs every heartbeat.
+    // It also logs each call after a shutdown, whose error sqlrep's own caller handles.
     let base = format!(
-        "{libraries},sqlrep={level},openraft={}",
+        "{libraries},sqlrep={level},openraft={},openraft::raft::raft_inner=off",
         level.min(LevelFilter::ERROR)
     );
     let targets = directives(text).filter(|it| parse_level(it).is_none());
@@ -132,6 +133,7 @@ mod tests {
             ("inf", "openraft=error,sqlrep=info,inf=trace,warn"),
             ("openraft=debug, error", "openraft=debug,sqlrep=error,error"),
         ] {
+            let expected = format!("openraft::raft::raft_inner=off,{expected}");
             assert_eq!(filter(text).unwrap().to_string(), expected);
             assert_eq!(unknown_levels(text).count(), usize::from(text == "inf"));
         }

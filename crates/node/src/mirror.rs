@@ -106,7 +106,7 @@ impl MirrorWorker {
         self.status.index.store(index, Ordering::Relaxed);
         self.status.fails.store(false, Ordering::Relaxed);
         if self.failed.take().is_some() {
-            tracing::warn!(path = %self.path.display(), "the mirror is up to date again");
+            tracing::info!(path = %self.path.display(), "the mirror is up to date again");
         }
         true
     }

@@ -207,7 +207,7 @@ impl BackupState {
         }
         self.change(|status| {
             match (&status.failing, &progress.failing) {
-                (Some(_), None) => tracing::warn!("the backup is up to date again"),
+                (Some(_), None) => tracing::info!("the backup is up to date again"),
                 (None, Some(error)) => tracing::warn!(%error, "backup failed; retrying"),
                 _ => {}
             }

@@ -104,7 +104,7 @@ pub(crate) async fn watch(state: Arc<InitialState>) {
                     && let Some(loader) = record.loader()
                 {
                     reported = Instant::now();
-                    tracing::warn!(
+                    tracing::info!(
                         "waiting for node {loader} to load the cluster's initial data; if that \
                          node has failed, restart it, or start another node with the data"
                     );

@@ -1,5 +1,5 @@
 //! A load of a local SQLite file in two steps, so that the caller can act between the validation
-//! and the replacement, and can try again.
+//! and the replacement.
 
 use super::{Loads, Replacement, Upload, WRITE_BYTES, Worker};
 use crate::WRITE_WAIT_MAX;
