@@ -81,7 +81,7 @@ pub(crate) fn classify(connection: &Connection, guard: &Guard, error: rusqlite::
 
 /// The message omits the actual page count, which depends on how often the cache spilled and could
 /// differ between nodes.
-fn too_large(pages_max: u32) -> String {
+pub(crate) fn too_large(pages_max: u32) -> String {
     format!(
         "the transaction changes more than {pages_max} pages (transaction_pages_max); split it into smaller ones"
     )

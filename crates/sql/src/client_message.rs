@@ -72,6 +72,11 @@ fn replacements(code: i32) -> &'static [(&'static str, &'static str)] {
             "internal server error; the statement had no effect. The server log has the details; \
              please report this error",
         )],
+        ffi::SQLITE_FULL => &[(
+            "(transaction_pages_max); split it into smaller ones",
+            "(transaction_pages_max); split it into smaller ones, or raise the limit with `sqlrep \
+             settings transaction_pages_max=PAGES`, as a large index or migration may require",
+        )],
         _ => &[],
     }
 }
@@ -102,7 +107,7 @@ impl SqlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{guard, nondeterminism, reply};
+    use crate::{classify_error, guard, nondeterminism, reply};
 
     fn error(code: i32, message: &str) -> SqlError {
         let message = message.to_owned();
@@ -121,6 +126,11 @@ mod tests {
                 ffi::SQLITE_CONSTRAINT_ROWID,
                 nondeterminism::LARGEST_ROWID,
                 "isn't allowed: SQLite would then choose later rowids at random",
+            ),
+            (
+                ffi::SQLITE_FULL,
+                &*classify_error::too_large(9),
+                "may require",
             ),
             (ffi::SQLITE_BUSY_SNAPSHOT, reply::CONFLICT, "rolled back"),
             (ffi::SQLITE_INTERNAL, reply::INTERNAL_ERROR, "this error"),

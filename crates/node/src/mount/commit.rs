@@ -71,7 +71,8 @@ pub(super) fn write_failure(error: &WriteError) -> Failure {
         WriteError::TooLarge { limit_bytes, .. } => Failure::new(
             FailureKind::TooLarge,
             format!(
-                "the transaction changes more than {limit_bytes} bytes (transaction_pages_max)"
+                "the transaction changes more than {limit_bytes} bytes (transaction_pages_max); \
+                 split it, or raise that limit with `sqlrep settings`"
             ),
         ),
         WriteError::DiskFull => Failure::new(FailureKind::TooLarge, error.to_string()),

@@ -16,6 +16,7 @@ use super::gate::Gate;
 use crate::inline::inline_queries_max;
 use crate::machine::Member;
 use crate::peer::{self, PeerRequest, PeerResponse, Peers};
+use crate::timeouts::explain_query_limit;
 use crate::{QUERY_RUN_MAX, QUERY_WAIT_MAX};
 use sqlrep_core::{EntryId, NodeId, PeerError, ReadBound, ReadError, ReadLevel, ReadPermit};
 use sqlrep_env::{Clock, Latency, MemoryBudget};
@@ -187,6 +188,7 @@ impl Queries {
         run_max: Option<Duration>,
         run_on: RunOn,
     ) -> Result<Reply, ReadError> {
+        let has_own_limit = run_max.is_some_and(|own| own <= QUERY_RUN_MAX);
         let run_max = run_max.unwrap_or(QUERY_RUN_MAX).min(QUERY_RUN_MAX);
         let limits = ReadLimits {
             run_until: Some(self.clock.now().after(run_max)),
@@ -213,7 +215,8 @@ impl Queries {
         let queued = self.readers.query(job);
         let _ticket = queued.map_err(|_| ReadError::Overloaded)?;
         match receiver.await {
-            Ok(Ok(reply)) => Ok(reply),
+            Ok(Ok(reply)) if has_own_limit => Ok(reply),
+            Ok(Ok(reply)) => Ok(explain_query_limit(reply)),
             Ok(Err(error)) => Err(handle_read_failure(&self.peers.member, error)),
             Err(_) => Err(ReadError::Stopped),
         }

@@ -3,6 +3,7 @@
 
 use super::context::{SessionContext, Version, run_until};
 use super::transaction::{RunResult, Transaction};
+use crate::timeouts::explain_query_limit;
 use sqlrep_async_impl::async_impl;
 use sqlrep_core::IdempotencyKey;
 use sqlrep_service::{Committed, End, SessionError, SessionOptions};
@@ -102,7 +103,9 @@ impl ReadTransaction {
         let (ran, reader) = self.context.on_worker(job).await?;
         self.reader = Some(reader);
         match ran {
-            Ok(reply) => Ok(reply.map(|reply| RunResult { reply, over: None })),
+            Ok(reply) => Ok(reply
+                .map(explain_query_limit)
+                .map(|reply| RunResult { reply, over: None })),
             Err(failure) => Err(self.context.failed(&self.version, failure)),
         }
     }
