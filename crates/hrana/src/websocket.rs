@@ -89,8 +89,8 @@ pub fn subprotocol(offered: &str) -> Result<&'static str, HranaError> {
 pub fn auth_error() -> HranaError {
     HranaError::request(
         "AUTH_FAILED",
-        "authentication failed: the token is invalid or its user lacks the query permission; a \
-         token is user:password, in plain text or base64",
+        "authentication failed: the user name, password or token is wrong, or the user lacks the \
+         query permission for this database; a driver sends USER:PASSWORD as its token",
     )
 }
 

@@ -204,10 +204,16 @@ pub(crate) fn unknown_setting<'a>(
     name: &str,
     known: impl Iterator<Item = &'a String>,
 ) -> NodeError {
-    let known: Vec<&String> = known.collect();
-    NodeError::refused(format!(
-        "unknown cluster setting {name}; the settings are {known:?}"
-    ))
+    let known = Vec::from_iter(known.map(String::as_str));
+    let meant = name
+        .trim_start_matches('-')
+        .replace('-', "_")
+        .to_lowercase();
+    let advice = match known.contains(&&*meant) {
+        true => format!("write it as {meant}"),
+        false => format!("`sqlrep settings` lists them: {}", known.join(", ")),
+    };
+    NodeError::refused(format!("unknown cluster setting {name}; {advice}"))
 }
 
 /// Compares two sets of settings by name.
