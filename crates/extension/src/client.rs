@@ -226,6 +226,12 @@ impl Client {
             io::ErrorKind::UnexpectedEof => {
                 Error::Unavailable(format!("{node} closed the connection"))
             }
+            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+                Error::Unavailable(format!(
+                    "failed to reach {node}: {error}; start the node that mounts this path, and in a \
+                 container, share the whole directory with it"
+                ))
+            }
             io::ErrorKind::PermissionDenied
             | io::ErrorKind::InvalidInput
             | io::ErrorKind::InvalidData => {

@@ -71,6 +71,18 @@ pub(crate) fn requirement(path: &Path) -> Option<Error> {
     )))
 }
 
+/// Returns the error for a mount that this process may not read. SQLite must have failed to open
+/// `path`, so that the process has no lock that this attempt could drop.
+pub(crate) fn denied(path: &Path) -> Option<Error> {
+    (fs::File::open(path).err()?.kind() == io::ErrorKind::PermissionDenied).then(|| {
+        Error::Rejected(
+            "permission denied: run the program as the node's user, or give its group access to \
+             the directory and start the node with --mount-mode=0660"
+                .to_owned(),
+        )
+    })
+}
+
 /// Returns the contents of a marker in a way that the node doesn't report as a copy. After `None`,
 /// the caller must read the file in the ordinary way.
 ///

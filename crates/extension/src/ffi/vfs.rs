@@ -322,7 +322,10 @@ impl Opening<'_> {
         }
         self.close_below();
         let Some(contents) = contents else {
-            return requirement.map_or(Ok(code), Err);
+            let denied = (code != types::OK)
+                .then(|| markers::denied(self.path))
+                .flatten();
+            return denied.or(requirement).map_or(Ok(code), Err);
         };
         self.open_marker(&contents)
     }

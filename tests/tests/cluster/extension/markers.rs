@@ -464,3 +464,29 @@ fn interrupted_move_into_a_cluster_with_other_data_is_undone() {
     assert_eq!(connection.run("PRAGMA journal_mode"), "wal");
     first.execute_ok("DELETE FROM t");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_failed_open_names_its_cause_and_the_next_step() {
+    use crate::command::{program, without};
+    use std::os::unix::fs::PermissionsExt;
+
+    let mut cluster = Mounted::start(&[]);
+    let marker = cluster.marker(0).to_owned();
+    cluster.nodes[0].kill();
+    for (mode, expected) in [(0o600, "start the node that mounts"), (0, "--mount-mode")] {
+        fs::set_permissions(&marker, fs::Permissions::from_mode(mode)).unwrap();
+        let script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).execute('SELECT * FROM t')";
+        let mut run = program();
+        run.args(["run", "--", "python3", "-c", script])
+            .arg(&marker);
+        let output = without("-dac_override,-dac_read_search", run)
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            said.contains(expected) && !said.contains("delete"),
+            "{said}"
+        );
+    }
+}
