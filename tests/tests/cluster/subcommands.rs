@@ -10,10 +10,6 @@ use serde_json::{Value, json};
 use sqlrep_launcher::{Process, Signal};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
-
-/// Serializes the runs of `sqlrep cluster`, because each takes the first free ports.
-static PORTS: Mutex<()> = Mutex::new(());
 
 fn shell(node: &NodeProcess, arguments: &[&str], input: &str) -> Run {
     let address = format!("--addr=http://{}", node.http);
@@ -148,7 +144,8 @@ impl LocalCluster {
         let out = std::fs::File::create(&printed).unwrap();
         let mut command = program();
         command
-            .arg("cluster")
+            .args(["cluster", "--port=0"])
+            .current_dir(temp_dir)
             .args(arguments)
             .env("TMPDIR", temp_dir)
             .stdin(Stdio::null())
@@ -211,7 +208,6 @@ fn addresses(printed: &str) -> Vec<String> {
 
 #[test]
 fn local_cluster_works_as_printed_and_cleans_up() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     for nodes in [1, 3] {
         let temp_dir = tempfile::tempdir().unwrap();
         let count = format!("--nodes={nodes}");
@@ -246,7 +242,6 @@ fn local_cluster_works_as_printed_and_cleans_up() {
 
 #[test]
 fn local_cluster_keeps_an_explicit_data_directory_and_its_ports() {
-    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let temp_dir = tempfile::tempdir().unwrap();
     let data = temp_dir.path().join("data");
     let data_dir = format!("--data-dir={}", data.display());
@@ -267,5 +262,42 @@ fn local_cluster_keeps_an_explicit_data_directory_and_its_ports() {
         local.interrupt(&all);
         assert!(data.join("cluster.toml").is_file() && data.join("1").is_dir());
         before = all;
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn local_cluster_keeps_a_write_to_a_mount_when_its_leader_is_killed() {
+    // Python stands in for the sqlite3 shell, which the tests don't require. Like that shell, it
+    // has no busy timeout here.
+    const SQLITE: &str = "#!/usr/bin/env python3
+import sqlite3, sys
+db = sqlite3.connect(sys.argv[1], timeout=0, isolation_level=None)
+for sql in sys.argv[2].split(';'):
+    for row in db.execute(sql): print(*row)";
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path();
+    for round in 1..=2 {
+        let mut local = LocalCluster::start(directory, &["--data-dir=demo"]);
+        let printed = local.printed();
+        assert_eq!(curl(&printed).status()["store"]["raft"]["state"], "Leader");
+        let tour = Vec::from_iter(printed.lines().filter(|line| line.contains(" demo/")));
+        assert_eq!(tour[1], "  kill -9 $(cat demo/1.pid)");
+        let script = format!(
+            "cat > sqlite3; chmod +x sqlite3; PATH=.:$PATH\n{}",
+            tour.join("\n")
+        );
+        let mut shell = sqlrep_launcher::clean_command("sh");
+        shell
+            .args(["-ec", &script])
+            .current_dir(directory)
+            .env("XDG_CACHE_HOME", directory);
+        let run = crate::command::run(shell, SQLITE);
+        assert_eq!(run.out, "hello\n".repeat(round), "{run:?}");
+        until("the process ID is removed", || {
+            (!directory.join("demo/1.pid").exists()).then_some(())
+        });
+        local.interrupt(&addresses(&printed)[1..]);
+        assert!(!directory.join("demo/2.pid").exists());
     }
 }

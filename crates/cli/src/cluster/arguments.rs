@@ -1,6 +1,6 @@
 //! The flags of `sqlrep cluster`.
 
-use crate::node::Mode;
+use crate::node::{HTTP_PORT, Mode};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -20,6 +20,11 @@ pub(crate) struct ClusterArguments {
     /// directory uses the same ports. Default: a temporary directory that is removed on exit
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+
+    /// First port to try for a new cluster, or 0 for any free ports. Each node takes two ports, and
+    /// those in use are skipped. Default: 4001
+    #[arg(long, default_value_t = HTTP_PORT, hide_default_value = true)]
+    pub(crate) port: u16,
 
     /// Log level of the nodes, which log to standard error. Default: error, because forming a
     /// cluster causes a few harmless warnings

@@ -7,9 +7,11 @@
 //! [`Children::stop`].
 
 use crate::exit::Exit;
+use crate::terminal;
 use sqlrep_launcher::{Process, Shutdown};
 use std::fmt;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -67,22 +69,48 @@ impl fmt::Display for ChildExit {
     }
 }
 
+pub(super) fn pid_file(directory: &Path, id: u32) -> PathBuf {
+    directory.join(format!("{id}.pid"))
+}
+
+/// A file with a child's process ID. It is removed with the child, because IDs are reused.
+struct PidFile(PathBuf);
+
+impl Drop for PidFile {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_file(&self.0)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            let path = self.0.display();
+            terminal::note(&format!("warning: failed to remove {path}: {error}\n"));
+        }
+    }
+}
+
 /// The children whose exit has not been reported yet, with their node IDs.
 #[derive(Default)]
-pub(super) struct Children(Vec<(u32, Process)>);
+pub(super) struct Children(Vec<(u32, Process, PidFile)>);
 
 impl Children {
     /// Starts a child. The standard input of `command` must be a pipe.
     ///
     /// # Errors
     ///
-    /// Fails if the program cannot be started.
-    pub(super) fn start(&mut self, id: u32, mut command: Command) -> io::Result<()> {
+    /// Fails if the program cannot be started, or its process ID cannot be written to `directory`.
+    pub(super) fn start(
+        &mut self,
+        id: u32,
+        directory: &Path,
+        mut command: Command,
+    ) -> io::Result<()> {
         // Each child gets its own process group, so that Ctrl-C in the terminal reaches only this
         // process, which then stops its children.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        self.0.push((id, Process::spawn(&mut command)?));
+        let process = Process::spawn(&mut command)?;
+        let file = PidFile(pid_file(directory, id));
+        std::fs::write(&file.0, format!("{}\n", process.id()))?;
+        self.0.push((id, process, file));
         Ok(())
     }
 
@@ -91,7 +119,7 @@ impl Children {
         while !self.0.is_empty() {
             for index in 0..self.0.len() {
                 if let Some(status) = self.0[index].1.try_wait().transpose() {
-                    let (id, _process) = self.0.remove(index);
+                    let (id, ..) = self.0.remove(index);
                     let shutdown = status.map(Shutdown::Exited);
                     return Some(ChildExit { id, shutdown });
                 }
@@ -104,7 +132,7 @@ impl Children {
     /// Shuts down all remaining children concurrently.
     pub(super) async fn stop(self) -> Vec<ChildExit> {
         let mut stopping = JoinSet::new();
-        for (id, mut process) in self.0 {
+        for (id, mut process, _file) in self.0 {
             stopping.spawn_blocking(move || ChildExit {
                 id,
                 shutdown: process.stop(STOP_TIMEOUT),
@@ -123,7 +151,8 @@ mod tests {
     fn start(children: &mut Children, id: u32, script: &str) {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", script]).stdin(Stdio::piped());
-        children.start(id, command).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        children.start(id, directory.path(), command).unwrap();
     }
 
     #[tokio::test]

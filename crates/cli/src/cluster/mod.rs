@@ -2,7 +2,7 @@
 //! current executable.
 //!
 //! ```text
-//!   start: choose ports ─► spawn the nodes ─► poll /readyz ─► print the addresses
+//!   start: choose ports ─► spawn the nodes ─► poll /readyz ─► elect node 1 ─► print the addresses
 //!   Ctrl-C, SIGTERM: close each node's stdin ─► nodes shut down ─► remove the temporary directory
 //! ```
 //!
@@ -10,16 +10,21 @@
 //! process is killed. A node that exits is reported but not restarted.
 
 mod arguments;
+mod banner;
 mod children;
+mod mounts;
 mod plan;
 
 pub(crate) use arguments::ClusterArguments;
 
+use crate::client::{Client, ClientAuth, ClientError};
 use crate::exit::Exit;
 use crate::signals::Signals;
 use crate::terminal;
+use banner::banner;
 use children::{ChildExit, Children};
 use plan::{NodePorts, Plan};
+use serde_json::json;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,6 +35,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval between two readiness probes of a node.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Number of attempts to make the first node the leader, and the interval between them.
+const TRANSFER_ATTEMPTS: u32 = 10;
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An error that prevents the cluster from starting or stops it.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +91,12 @@ fn run_cluster(arguments: &ClusterArguments) -> Result<(), ClusterError> {
     let persistent = arguments.data_dir.as_deref();
     let directory = temporary.as_ref().map(TempDir::path).or(persistent);
     let directory = directory.expect("a temporary directory exists unless --data-dir is set");
-    let (plan, _port_locks) = Plan::open(directory, arguments.nodes, persistent.is_some())?;
+    let (plan, _port_locks) = Plan::open(
+        directory,
+        arguments.nodes,
+        arguments.port,
+        persistent.is_some(),
+    )?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -112,17 +126,25 @@ async fn serve(
 ) -> Result<(), ClusterError> {
     let mut signals = Signals::listen().map_err(ClusterError::Start)?;
     let program = std::env::current_exe().map_err(ClusterError::Start)?;
+    let has_mounts = mounts::are_possible(directory, arguments);
+    let has_mounts = has_mounts.map_err(|source| ClusterError::Directory {
+        directory: directory.to_owned(),
+        source,
+    })?;
     let mut children = Children::default();
     for node in &plan.nodes {
-        let command = plan.command(node, directory, arguments).build(&program);
+        let mut command = plan.command(node, directory, arguments);
+        if has_mounts {
+            command = command.args(mounts::flags(directory, node.id));
+        }
         children
-            .start(node.id, command)
+            .start(node.id, directory, command.build(&program))
             .map_err(ClusterError::Start)?;
     }
-    let persistent = arguments.data_dir.is_some();
+    let banner = banner(plan, directory, arguments.data_dir.is_some(), has_mounts);
     let result = tokio::select! {
         () = signals.stop() => Ok(()),
-        result = supervise(plan, directory, persistent, &mut children) => result,
+        result = supervise(plan, &banner, &mut children) => result,
     };
     let exits = children.stop().await;
     result?;
@@ -135,18 +157,17 @@ async fn serve(
 
 /// Prints the addresses once the nodes are ready, then reports each node that exits. Returns when
 /// startup fails or no node is left.
-async fn supervise(
-    plan: &Plan,
-    directory: &Path,
-    persistent: bool,
-    children: &mut Children,
-) -> Result<(), ClusterError> {
-    let ready = tokio::time::timeout(READY_TIMEOUT, wait_until_ready(plan));
+async fn supervise(plan: &Plan, banner: &str, children: &mut Children) -> Result<(), ClusterError> {
+    let ready = tokio::time::timeout(READY_TIMEOUT, async {
+        wait_until_ready(plan).await;
+        elect(plan.nodes[0]).await;
+        wait_until_ready(plan).await;
+    });
     tokio::select! {
         ready = ready => ready.map_err(|_| ClusterError::ReadyTimeout)?,
         Some(exit) = children.next_exit() => return Err(ClusterError::NodeExited(exit)),
     }
-    terminal::out(&banner(plan, directory, persistent)).map_err(ClusterError::Start)?;
+    terminal::out(banner).map_err(ClusterError::Start)?;
     let mut last = None;
     while let Some(exit) = children.next_exit().await {
         terminal::error(format!("{exit}; any remaining nodes keep running"));
@@ -172,27 +193,34 @@ async fn is_ready(node: &NodePorts) -> bool {
     probe.await.unwrap_or(false)
 }
 
-/// Returns the text that is printed when the cluster is ready. Scripts parse the `node` lines and
-/// wait for `Ctrl-C` in the last line.
-fn banner(plan: &Plan, directory: &Path, persistent: bool) -> String {
-    let line = |node: &NodePorts| {
-        let (id, http, raft) = (node.id, node.http(), node.raft());
-        format!("node {id}  http://{http}  raft {raft}\n")
-    };
-    let nodes: String = plan.nodes.iter().map(line).collect();
-    let first = plan.nodes.first().expect("a cluster is never empty").http();
-    let lifetime = if persistent {
-        "kept"
-    } else {
-        "removed on exit"
-    };
-    format!(
-        "{nodes}\nTry:\n  curl -s http://{first}/db/request -H 'Content-Type: application/json' \
-         -d '[\"CREATE TABLE IF NOT EXISTS t (x)\", \"INSERT INTO t VALUES (1)\", \
-         \"SELECT * FROM t\"]'\n  \
-         sqlrep shell --addr http://{first}\n\nData in {} ({lifetime}). Ctrl-C stops all nodes.\n",
-        directory.display()
-    )
+/// Returns whether `node` is the leader, and otherwise requests that it become the leader.
+fn claim_leadership(node: &NodePorts) -> Result<bool, ClientError> {
+    let target = node.http().parse().expect("a loopback address is valid");
+    let client = Client::with_auth(target, ClientAuth::default()).quick();
+    let is_leader = client.json("/status")?["store"]["raft"]["state"] == "Leader";
+    if !is_leader {
+        client.send_command("POST", "/leader", &json!({ "id": node.id.to_string() }))?;
+    }
+    Ok(is_leader)
+}
+
+/// Makes `node` the leader, so that instructions can say which process to kill. A leader priority
+/// would take 10 s, and would undo the user's own transfers.
+async fn elect(node: NodePorts) {
+    let mut cause = "the leadership keeps moving".to_owned();
+    for _ in 0..TRANSFER_ATTEMPTS {
+        match tokio::task::spawn_blocking(move || claim_leadership(&node)).await {
+            Ok(Ok(true)) => return,
+            Ok(Ok(false)) => {}
+            Ok(Err(error)) => cause = error.to_string(),
+            Err(error) => cause = error.to_string(),
+        }
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
+    }
+    let id = node.id;
+    terminal::note(&format!(
+        "warning: failed to make node {id} the leader: {cause}\n"
+    ));
 }
 
 #[cfg(test)]
@@ -202,8 +230,8 @@ mod tests {
     #[test]
     fn banner_lists_every_node_and_a_sample_request() {
         let directory = tempfile::tempdir().unwrap();
-        let (plan, _port_locks) = Plan::open(directory.path(), 3, false).unwrap();
-        let text = banner(&plan, directory.path(), false);
+        let (plan, _port_locks) = Plan::open(directory.path(), 3, 0, false).unwrap();
+        let text = banner(&plan, directory.path(), false, true);
         for node in &plan.nodes {
             assert!(text.contains(&format!("http://{}", node.http())), "{text}");
         }

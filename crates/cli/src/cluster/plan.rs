@@ -7,17 +7,16 @@
 use super::ClusterError;
 use super::arguments::ClusterArguments;
 use serde::{Deserialize, Serialize};
-use sqlrep_launcher::{NodeCommand, PortLock, is_port_free};
+use sqlrep_launcher::{NodeCommand, PortLock, free_addresses, is_port_free};
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::path::Path;
 
 /// Name of the file that stores the plan.
 const FILE: &str = "cluster.toml";
 
-/// First port to try. It is also the default HTTP port of a single node.
-const PORT_FIRST: u16 = 4001;
-
-const PORT_LAST: u16 = 4999;
+/// Number of ports after the first one that are tried.
+const PORTS_TRIED: u16 = 998;
 
 /// The ID and the loopback ports of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +51,7 @@ impl Plan {
     pub(super) fn open(
         directory: &Path,
         nodes: u32,
+        first_port: u16,
         persistent: bool,
     ) -> Result<(Self, Vec<PortLock>), ClusterError> {
         let directory_error = |source| ClusterError::Directory {
@@ -67,11 +67,16 @@ impl Plan {
             }
             return Ok((plan, locks));
         }
-        let plan = Self::allocate(nodes, |http_port, raft_port| {
+        let claim = |http_port, raft_port| {
             let lock = PortLock::try_acquire(http_port)?;
             let lock = lock.filter(|_| is_port_free(http_port) && is_port_free(raft_port));
             Ok(lock.map(|lock| locks.push(lock)).is_some())
-        })?;
+        };
+        let plan = match first_port {
+            0 => Self::allocate_anywhere(nodes)
+                .map_err(|error| ClusterError::Ports(error.to_string()))?,
+            first => Self::allocate(nodes, first, claim)?,
+        };
         if persistent {
             plan.save(directory).map_err(directory_error)?;
         }
@@ -117,19 +122,37 @@ impl Plan {
         }
     }
 
+    fn allocate_anywhere(count: u32) -> io::Result<Self> {
+        let port = || {
+            let address = free_addresses(1)?.concat().parse::<SocketAddr>();
+            address.map(|it| it.port()).map_err(io::Error::other)
+        };
+        let node = |id| {
+            Ok(NodePorts {
+                id,
+                http_port: port()?,
+                raft_port: port()?,
+            })
+        };
+        let nodes = (1..=count).map(node).collect::<io::Result<_>>()?;
+        Ok(Self { nodes })
+    }
+
     /// Assigns each node the first pair of consecutive ports for which `claim` returns true.
     fn allocate(
         count: u32,
+        first: u16,
         mut claim: impl FnMut(u16, u16) -> io::Result<bool>,
     ) -> Result<Self, ClusterError> {
-        let mut candidates = (PORT_FIRST..PORT_LAST).step_by(2);
+        let last = first.saturating_add(PORTS_TRIED);
+        let mut candidates = (first..last).step_by(2);
         let mut nodes = Vec::new();
         for id in 1..=count {
             let http_port = loop {
                 let port = candidates.next().ok_or_else(|| {
                     ClusterError::Ports(format!(
-                        "failed to find {count} free pairs of ports from {PORT_FIRST} to \
-                         {PORT_LAST}"
+                        "failed to find {count} free pairs of ports from {first} to {last}; \
+                         choose others with --port"
                     ))
                 })?;
                 if claim(port, port + 1).map_err(ClusterError::Start)? {
@@ -174,7 +197,6 @@ mod tests {
     use crate::arguments::{Command, Program};
     use crate::node::Mode;
     use clap::Parser;
-    use sqlrep_launcher::free_addresses;
     use std::net::TcpListener;
 
     fn ports(plan: &Plan) -> Vec<(u16, u16)> {
@@ -183,7 +205,7 @@ mod tests {
     }
 
     fn allocate(count: u32, is_free: impl Fn(u16) -> bool) -> Result<Plan, ClusterError> {
-        Plan::allocate(count, |http, raft| Ok(is_free(http) && is_free(raft)))
+        Plan::allocate(count, 4001, |http, raft| Ok(is_free(http) && is_free(raft)))
     }
 
     #[test]
@@ -199,8 +221,8 @@ mod tests {
     #[test]
     fn concurrent_clusters_get_different_ports() {
         let directory = tempfile::tempdir().unwrap();
-        let (first, _first_locks) = Plan::open(directory.path(), 2, false).unwrap();
-        let (second, _second_locks) = Plan::open(directory.path(), 2, false).unwrap();
+        let (first, _first_locks) = Plan::open(directory.path(), 2, 4001, false).unwrap();
+        let (second, _second_locks) = Plan::open(directory.path(), 2, 4001, false).unwrap();
         let (first, second) = (ports(&first), ports(&second));
         assert!(first.iter().all(|pair| !second.contains(pair)));
     }
@@ -221,11 +243,11 @@ mod tests {
             nodes: vec![node(1, 0), node(2, 2)],
         };
         plan.save(&saved).unwrap();
-        let error = Plan::open(&saved, 2, true).unwrap_err();
+        let error = Plan::open(&saved, 2, 4001, true).unwrap_err();
         assert!(error.to_string().contains("in use"), "{error}");
         drop(listeners);
-        assert_eq!(Plan::open(&saved, 2, true).unwrap().0, plan);
-        let error = Plan::open(&saved, 3, true).unwrap_err();
+        assert_eq!(Plan::open(&saved, 2, 4001, true).unwrap().0, plan);
+        let error = Plan::open(&saved, 3, 4001, true).unwrap_err();
         assert!(error.to_string().contains("pass --nodes 2"), "{error}");
     }
 
@@ -233,7 +255,7 @@ mod tests {
     fn error_for_a_corrupt_plan_names_the_file() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join(FILE), "nodes = 3").unwrap();
-        let error = Plan::open(directory.path(), 3, true).unwrap_err();
+        let error = Plan::open(directory.path(), 3, 4001, true).unwrap_err();
         assert!(error.to_string().contains(FILE), "{error}");
     }
 
@@ -244,6 +266,7 @@ mod tests {
             nodes: 3,
             mode: Some(Mode::Page),
             data_dir: None,
+            port: 0,
             log_level: "error".to_owned(),
         };
         for ports in &plan.nodes {
@@ -257,5 +280,15 @@ mod tests {
             assert_eq!(node.http_addr, Some(ports.http().parse().unwrap()));
             assert_eq!(node.mode, Some(Mode::Page));
         }
+    }
+
+    #[test]
+    fn allocation_starts_at_any_port_and_ends_at_the_highest() {
+        let from = |first| Plan::allocate(2, first, |_, _| Ok(true));
+        assert_eq!(
+            ports(&from(65532).unwrap()),
+            [(65532, 65533), (65534, 65535)]
+        );
+        assert!(from(65533).unwrap_err().to_string().contains("--port"));
     }
 }
