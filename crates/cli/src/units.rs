@@ -1,17 +1,52 @@
 //! The types of all duration and size settings, in flags, environment variables and the
-//! configuration file. `sqlrep-env` defines their syntax.
+//! configuration file. `sqlrep-env` defines their syntax, to which this module adds days and words.
 
 use crate::text::from_text;
 use serde::{Deserialize, Deserializer, de};
-use sqlrep_env::{parse_duration, parse_size};
+use sqlrep_env::parse_size;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// Parses a duration such as `1m30s`, `7d` or `2 days`. The HTTP API and the files of other
+/// programs keep Go's syntax, which has neither days nor words.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    sqlrep_env::parse_duration(text).or_else(|_| {
+        sum_terms(text).ok_or_else(|| {
+            format!(
+                "invalid duration {text:?}: expected numbers with units, such as 500us, 1.5s, \
+                 1m30s, 72h, 7d or '2 days'"
+            )
+        })
+    })
+}
+
+fn sum_terms(mut text: &str) -> Option<Duration> {
+    let is_numeric = |c: char| c == '.' || c.is_ascii_digit();
+    let mut sum = Duration::ZERO;
+    loop {
+        let (number, rest) = text.split_at(text.find(|c| !is_numeric(c))?);
+        let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));
+        let (unit, factor) = match unit.trim() {
+            "w" | "week" | "weeks" => ("h", 7 * 24),
+            "d" | "day" | "days" => ("h", 24),
+            "hour" | "hours" => ("h", 1),
+            "min" | "mins" | "minute" | "minutes" => ("m", 1),
+            "sec" | "secs" | "second" | "seconds" => ("s", 1),
+            unit => (unit, 1),
+        };
+        let term = sqlrep_env::parse_duration(&format!("{number}{unit}")).ok()?;
+        (sum, text) = (sum.checked_add(term.checked_mul(factor)?)?, rest);
+        if text.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
 fn parse_up_to(text: &str, hours_max: u32) -> Result<Duration, String> {
-    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    let duration = parse_duration(text)?;
     if duration > HOUR * hours_max {
         return Err(format!(
             "invalid duration {text:?}: expected at most {hours_max}h"
@@ -124,12 +159,16 @@ mod tests {
             ("10m", 600),
             ("1.5h", 5400),
             ("72h", 259_200),
+            ("3d", 259_200),
+            ("1.5 days", 129_600),
+            ("1w1d1s", 691_201),
+            ("1 hour 30 minutes", 5400),
             ("4294967295h", 3600 * u64::from(u32::MAX)),
         ] {
             let period: Period = text.parse().unwrap();
             assert_eq!(period.0, Duration::from_secs(seconds));
         }
-        for text in ["", "5", "h", "1d", "-1h"] {
+        for text in ["", "5", "h", "d", "1d5", "1 2d", "1 month", "-1d", "-1h"] {
             assert!(text.parse::<Period>().unwrap_err().contains("72h"));
         }
         let error = "99999999999h".parse::<Period>().unwrap_err();
@@ -148,7 +187,7 @@ mod tests {
             let delay: Delay = text.parse().unwrap();
             assert_eq!(delay.0, Duration::from_micros(micros));
         }
-        for text in ["", "4", "ms", "4 ms", "-1ms"] {
+        for text in ["", "4", "ms", "-1ms"] {
             let error = text.parse::<Delay>().unwrap_err();
             assert!(error.contains("500us"), "{error}");
         }

@@ -31,7 +31,7 @@ const TELEMETRY: &str = "Logging and telemetry";
 const AFTER_HELP: &str = "\
     Every flag can also be set in its environment variable or in the --config file. A flag takes \
     precedence over the environment, and the environment over the file.\n\n\
-    A DURATION is written like 500ms, 1.5s or 1m30s. A SIZE is a number of bytes, or is written \
+    A DURATION is written like 500ms, 1m30s or 7d. A SIZE is a number of bytes, or is written \
     like 64MiB.";
 
 /// Run a node

@@ -1,13 +1,14 @@
 //! Parses the point in time of a restore or a rewind.
 
+use crate::units::parse_duration;
 use jiff::Timestamp;
-use sqlrep_env::{Env, parse_duration};
+use sqlrep_env::Env;
 
 /// Parses a timestamp with a time zone, or a duration followed by `ago`.
 pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     parse_at(text, Env::real().clock.wall().0).ok_or_else(|| {
         "expected a time with its zone, such as 2026-01-31T12:00:00Z, or a duration followed by \
-         ago, such as '10m ago' or '1h30m ago'"
+         ago, such as '10m ago' or '2 days ago'"
             .to_owned()
     })
 }
@@ -30,6 +31,8 @@ mod tests {
             ("10m ago", Some(6_600)),
             ("1h30m ago", Some(1_800)),
             ("1970-01-01T02:00:05+01:00", Some(3_605)),
+            ("2 minutes ago", Some(7_080)),
+            ("0.0625 days ago", Some(1_800)),
             ("3h ago", None),
             ("10m", None),
             ("ago", None),
