@@ -51,6 +51,7 @@ pub(crate) enum Command {
     /// Write libsqlrep, the SQLite extension for mounted databases, and print its path
     Library(LibraryArguments),
     /// Provide a node's mounted database as a file for any SQLite, through FUSE
+    #[command(visible_alias = "fuse")]
     Mount(MountArguments),
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
@@ -74,8 +75,10 @@ pub(crate) enum Command {
     /// input
     Password,
     /// Download the whole database to a file
+    #[command(visible_alias = "export")]
     Backup(BackupArguments),
     /// Replace the database with a SQLite file, or run a SQL script on the existing database
+    #[command(visible_alias = "import")]
     Load(LoadArguments),
     /// Continuously back up a SQLite file that another program writes, as Litestream does
     Replicate(ReplicateArguments),

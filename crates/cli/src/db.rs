@@ -59,7 +59,7 @@ enum Action {
 
         /// Copy the newest state before this time, such as '10m ago' or 2026-01-31T12:00:00Z.
         /// Default: the current state
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        #[arg(long, visible_alias = "to", value_name = "TIME", value_parser = parse_time)]
         timestamp: Option<Timestamp>,
 
         /// Size beyond which the copy can't grow. Default: the limit of the original

@@ -41,6 +41,7 @@ mod cluster;
 mod db;
 mod exit;
 mod files;
+mod flag_order;
 mod init;
 mod library;
 mod logging;
@@ -83,6 +84,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     run_command(args).into()
 }
 
+/// Rewrites the spellings that clap can't express.
+fn normalize(program: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
+    replicas::normalize_dashes(flag_order::normalize(program, words))
+}
+
 fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
     let args: Vec<OsString> = args.into_iter().collect();
     let program = args.first().map(Path::new).and_then(Path::file_name);
@@ -92,8 +98,9 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         descriptors::raise_limit();
         return rqlited::run(&words);
     }
-    let program: Program = match usage::parse(Program::command(), replicas::normalize_dashes(args))
-    {
+    let command = Program::command();
+    let words = normalize(&command, args);
+    let program: Program = match usage::parse(command, words) {
         Ok(program) => program,
         Err(exit) => return exit,
     };
@@ -138,6 +145,16 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    use clap::Parser;
+
+    fn words(line: &str) -> Vec<OsString> {
+        ["sqlrep"]
+            .into_iter()
+            .chain(line.split(' '))
+            .map(OsString::from)
+            .collect()
+    }
 
     fn exit_of(args: &[&str]) -> Exit {
         run_command(args.iter().map(OsString::from))
@@ -193,5 +210,71 @@ mod tests {
                 }
             }
         });
+    }
+
+    #[test]
+    fn alternative_spellings_mean_the_same() {
+        for (alternative, usual) in [
+            (
+                "--addr a:1 --insecure status -json",
+                "status --addr a:1 --insecure --json",
+            ),
+            (
+                "--user shell --database=d shell",
+                "shell --user shell --database d",
+            ),
+            ("--database d restore b", "restore b --database d"),
+            ("nodes remove 3 --addr=a:1", "nodes --addr a:1 remove 3"),
+            (
+                "--addr a:1 nodes remove --addr b:1 3",
+                "nodes --addr a:1,b:1 remove 3",
+            ),
+            (
+                "--user u db --profile list list",
+                "db list --user u --profile list",
+            ),
+            ("export f", "backup f"),
+            ("import f", "load f"),
+            ("fuse a b", "mount a b"),
+            (
+                "restore b --output f --to TIME",
+                "restore b -o f --timestamp TIME",
+            ),
+            ("rewind --timestamp TIME", "rewind --to TIME"),
+            ("db fork a b --to TIME", "db fork a b --timestamp TIME"),
+            ("init --http-addr a", "init --address a"),
+            ("init --addr a", "init --address a"),
+            ("shell --consistency none", "shell --level none"),
+            ("backups b --compaction-level 1", "backups b --level 1"),
+            ("status --litestream-config c", "status --config c"),
+            ("replicate --litestream-config c", "replicate --config c"),
+            ("recover d --skip 7", "recover d --pass-over 7"),
+            ("settings foreign-keys=true", "settings foreign_keys=true"),
+            (
+                "settings request-limit=1KiB",
+                "settings request_bytes_max=1024",
+            ),
+        ] {
+            let [alternative, usual] = [alternative, usual]
+                .map(|line| words(&line.replace("TIME", "2026-01-31T12:00:00Z")));
+            let parse = |words| format!("{:?}", Program::try_parse_from(words).unwrap());
+            assert_eq!(
+                parse(normalize(&Program::command(), alternative)),
+                parse(usual)
+            );
+        }
+    }
+
+    #[test]
+    fn words_that_only_look_like_connection_flags_stay_in_place() {
+        for line in [
+            "run app status --user u",
+            "rqlited d --user u",
+            "--profile fast node",
+            "nodes remove -- --insecure",
+            "nodes remove 3 --user",
+        ] {
+            assert_eq!(normalize(&Program::command(), words(line)), words(line));
+        }
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct NodesArguments {
 /// A change to the membership or leadership. Without one, the members are only listed.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum NodesChange {
+    /// List the members. This is the default
+    List,
     /// Remove a node from the cluster
     Remove {
         /// Name or number of the node
@@ -58,6 +60,7 @@ pub(crate) fn run(arguments: &NodesArguments) -> Exit {
 
 fn change(client: &Client, change: &NodesChange) -> Result<(), ClientError> {
     let (method, path, node) = match change {
+        NodesChange::List => return Ok(()),
         NodesChange::Remove { node } => ("DELETE", "/remove", Some(node)),
         NodesChange::Promote { node } => ("POST", "/promote", Some(node)),
         NodesChange::Demote { node } => ("POST", "/demote", Some(node)),

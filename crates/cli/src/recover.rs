@@ -28,7 +28,7 @@ pub(crate) struct RecoverArguments {
 
     /// Skip the log entry with this index on all future starts. Run this on every node before you
     /// start any of them. Default: only show the entry that caused the crash
-    #[arg(long, value_name = "ENTRY")]
+    #[arg(long, visible_alias = "skip", value_name = "ENTRY")]
     pub(crate) pass_over: Option<u64>,
 
     /// After a permanent loss of quorum, form a new cluster from this node's data alone. Writes

@@ -4,7 +4,7 @@ use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
 use crate::terminal::{self, escape_control};
-use crate::units::normalize_setting;
+use crate::units::{normalize_setting, setting_name};
 use clap::Args;
 use serde_json::{Map, Value};
 
@@ -47,6 +47,7 @@ fn settings(client: &Client, values: &[(String, String)]) -> Result<String, Clie
 /// Parses `NAME=VALUE`.
 fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
-    let name = name.trim();
-    Ok((name.to_owned(), normalize_setting(name, value.trim())))
+    let name = setting_name(name.trim());
+    let value = normalize_setting(&name, value.trim());
+    Ok((name, value))
 }

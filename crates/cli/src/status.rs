@@ -21,7 +21,7 @@ pub(crate) struct StatusArguments {
 
     /// Litestream configuration file. Default: if DB is given, LITESTREAM_CONFIG or
     /// /etc/litestream.yml
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "litestream-config", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
     /// Don't expand environment variables in the configuration file

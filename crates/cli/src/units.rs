@@ -137,6 +137,18 @@ pub(crate) fn deserialize_number_or_text<'de, D: Deserializer<'de>>(
     deserializer.deserialize_any(Visitor)
 }
 
+/// Returns the name of a cluster setting, which may be spelled like its flag of `sqlrep node`.
+pub(crate) fn setting_name(name: &str) -> String {
+    match &*name.replace('-', "_") {
+        "page_size" => "page_bytes",
+        "request_limit" => "request_bytes_max",
+        "step_budget" => "steps_max",
+        "transaction_limit" => "transaction_pages_max",
+        name => name,
+    }
+    .to_owned()
+}
+
 /// If the cluster setting `name` counts bytes, converts a size such as `64MiB` to a plain number.
 /// Any other value is returned unchanged, and is validated by the node.
 pub(crate) fn normalize_setting(name: &str, value: &str) -> String {

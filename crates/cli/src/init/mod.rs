@@ -35,6 +35,7 @@ pub(crate) struct InitArguments {
     /// Name or IP address at which clients and other nodes reach this machine. The default port of
     /// HTTPS is 4001. Default: with --join, the IP address that leads to that node
     #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "join",
+          visible_aliases = ["addr", "http-addr"],
           value_parser = |text: &str| with_port(text, HTTP_PORT))]
     address: Option<Address>,
 

@@ -1,7 +1,7 @@
 //! The value types of a node's settings, other than addresses, durations and sizes.
 
 use crate::text::from_text;
-use crate::units::{Size, deserialize_number_or_text};
+use crate::units::{Size, deserialize_number_or_text, setting_name};
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de};
 use sqlrep_core::NodeId;
@@ -119,7 +119,7 @@ impl FromStr for Setting {
         let is_word = |text: &str| !text.is_empty() && text.chars().all(is_allowed);
         match text.split_once('=') {
             Some((name, value)) if is_word(name) && is_word(value) => Ok(Self {
-                name: name.to_owned(),
+                name: setting_name(name),
                 value: value.to_owned(),
             }),
             _ => Err(format!(
@@ -163,5 +163,13 @@ mod tests {
         }
         let error = "64MiB".parse::<Memory>().unwrap_err();
         assert!(error.contains("needs 128MiB"), "{error}");
+    }
+
+    #[test]
+    fn a_setting_may_be_spelled_like_its_flag() {
+        assert_eq!(
+            "step-budget=1".parse::<Setting>().unwrap().name,
+            "steps_max"
+        );
     }
 }

@@ -30,7 +30,12 @@ impl fmt::Debug for SecretUrl {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ConfigArguments {
     /// Litestream configuration file. Default: /etc/litestream.yml if it exists
-    #[arg(long, env = "LITESTREAM_CONFIG", value_name = "FILE")]
+    #[arg(
+        long,
+        visible_alias = "litestream-config",
+        env = "LITESTREAM_CONFIG",
+        value_name = "FILE"
+    )]
     pub(crate) config: Option<PathBuf>,
 
     /// Don't expand environment variables in the configuration file
@@ -64,7 +69,7 @@ pub(crate) struct BackupsArguments {
 
     /// List only the files of this compaction level, from 0 to 9. Default: all
     #[arg(long, value_name = "LEVEL", default_value = "all", hide_default_value = true,
-          value_parser = level)]
+          visible_alias = "compaction-level", value_parser = level)]
     pub(crate) level: ChosenLevel,
 
     /// List the databases in a cluster's backup instead of the files
@@ -112,7 +117,7 @@ pub(crate) struct RestoreArguments {
     pub(crate) address: ReplicaAddress,
 
     /// Output file. Default: the path of the database in the configuration file
-    #[arg(short = 'o', value_name = "FILE")]
+    #[arg(short = 'o', long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
 
     /// Restore the state immediately after this transaction, given as 16 hexadecimal digits.
@@ -126,7 +131,8 @@ pub(crate) struct RestoreArguments {
 
     /// Restore the newest state before this time, such as '10m ago' or 2026-01-31T12:00:00Z.
     /// Default: the newest state
-    #[arg(long, value_name = "TIME", conflicts_with = "txid", value_parser = parse_time)]
+    #[arg(long, visible_alias = "to", value_name = "TIME", conflicts_with = "txid",
+          value_parser = parse_time)]
     pub(crate) timestamp: Option<Timestamp>,
 
     /// Exit successfully without restoring if the output file already exists

@@ -28,7 +28,7 @@ fn txid_or_empty(text: &str) -> Result<Txid, String> {
 #[command(group(ArgGroup::new("state").required(true).args(["to", "txid"])))]
 pub(crate) struct RewindArguments {
     /// Return to the newest state before this time, such as '10m ago' or 2026-01-31T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, visible_alias = "timestamp", value_name = "TIME", value_parser = parse_time)]
     to: Option<Timestamp>,
 
     /// Return to the state after this transaction, as listed by `sqlrep backups`

@@ -57,7 +57,12 @@ pub(crate) struct ShellArguments {
     format: Format,
 
     /// Read consistency level, which .consistency can change later. Default: weak
-    #[arg(long, default_value = "weak", hide_default_value = true)]
+    #[arg(
+        long,
+        visible_alias = "consistency",
+        default_value = "weak",
+        hide_default_value = true
+    )]
     level: Level,
 }
 
