@@ -14,6 +14,10 @@ pub(crate) struct NodesArguments {
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 
+    /// Print JSON. Default: a table
+    #[arg(long, global = true)]
+    json: bool,
+
     #[command(subcommand)]
     pub(crate) change: Option<NodesChange>,
 }
@@ -54,7 +58,10 @@ pub(crate) fn run(arguments: &NodesArguments) -> Exit {
     let changed = arguments.change.as_ref().map(|one| change(&client, one));
     let listed = changed
         .unwrap_or(Ok(()))
-        .and_then(|()| status::nodes(&client));
+        .and_then(|()| match arguments.json {
+            true => status::members(&client).map(|members| format!("{members:#}\n")),
+            false => status::nodes(&client),
+        });
     terminal::print_result(listed)
 }
 

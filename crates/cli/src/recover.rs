@@ -10,6 +10,7 @@ use crate::exit::Exit;
 use crate::terminal::{self, escape_control};
 use clap::Args;
 use jiff::Timestamp;
+use serde_json::{Value, json};
 use sqlrep_core::LogIndex;
 use sqlrep_node::recovery::{Survivor, Suspect, crashing_entry, force_new_cluster, skip_entry};
 use std::fmt::Write;
@@ -35,19 +36,26 @@ pub(crate) struct RecoverArguments {
     /// that this node has not received are lost
     #[arg(long, conflicts_with = "pass_over")]
     pub(crate) new_cluster: bool,
+
+    /// Print JSON. Default: text
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
     let directory = &arguments.directory;
     let done = match arguments.pass_over {
-        None if arguments.new_cluster => {
-            force_new_cluster(directory).map(|survivor| describe_new_cluster(&survivor))
-        }
-        Some(index) => {
-            skip_entry(directory, LogIndex(index)).map(|suspect| describe_skip(&suspect))
-        }
-        None => crashing_entry(directory).map(|suspect| describe_crash(suspect.as_ref())),
+        None if arguments.new_cluster => force_new_cluster(directory)
+            .map(|survivor| (describe_new_cluster(&survivor), survivor_json(&survivor))),
+        Some(index) => skip_entry(directory, LogIndex(index))
+            .map(|suspect| (describe_skip(&suspect), entry_json(Some(&suspect), true))),
+        None => crashing_entry(directory)
+            .map(|it| (describe_crash(it.as_ref()), entry_json(it.as_ref(), false))),
     };
+    let done = done.map(|(text, json)| match arguments.json {
+        true => format!("{json:#}\n"),
+        false => text,
+    });
     let printed = match done {
         Ok(text) => terminal::out(&text).map_err(|error| (Exit::Failed, error.to_string())),
         Err(error) => Err((Exit::DirectoryRefused, error.to_string())),
@@ -59,6 +67,25 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Exit {
             exit
         }
     }
+}
+
+fn survivor_json(survivor: &Survivor) -> Value {
+    json!({
+        "node": survivor.node.to_string(),
+        "cluster": survivor.clusters[1].to_string(),
+        "replaced_cluster": survivor.clusters[0].to_string(),
+        "last_index": survivor.last.map(|last| last.index.0),
+        "last_write_ms": survivor.written.map(|at| at.0),
+    })
+}
+
+fn entry_json(suspect: Option<&Suspect>, is_skipped: bool) -> Value {
+    let entry = suspect.map(|Suspect { id, requests }| {
+        let statements = requests.iter().flat_map(|request| &request.statements);
+        let statements = Vec::from_iter(statements.map(|statement| &*statement.sql));
+        json!({ "index": id.index.0, "term": id.term.0, "statements": statements })
+    });
+    json!({ "entry": entry, "skipped": is_skipped })
 }
 
 fn describe_new_cluster(survivor: &Survivor) -> String {
@@ -152,6 +179,9 @@ mod tests {
         assert!(text.contains("entry 4711 of term 3"), "{text}");
         assert!(text.contains("--pass-over 4711"), "{text}");
         assert!(text.contains("x…\n") && !text.contains('\x1b'), "{text}");
+        let entry = &entry_json(Some(&suspect), false)["entry"];
+        assert_eq!(entry["index"], 4711);
+        assert_eq!(entry["statements"][0], "x".repeat(CHARS_MAX + 1));
         let many = Suspect {
             requests: vec![Request::execute("SELECT 1"); STATEMENTS_MAX + 2],
             ..suspect

@@ -15,6 +15,10 @@ pub(crate) struct SettingsArguments {
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     pub(crate) values: Vec<(String, String)>,
 
+    /// Print JSON. Default: one line for each setting
+    #[arg(long)]
+    json: bool,
+
     #[command(flatten)]
     pub(crate) node: NodeAddress,
 }
@@ -25,10 +29,14 @@ pub(crate) fn run(arguments: &SettingsArguments) -> Exit {
         Ok(client) => client,
         Err(exit) => return exit,
     };
-    terminal::print_result(settings(&client, &arguments.values))
+    terminal::print_result(settings(&client, &arguments.values, arguments.json))
 }
 
-fn settings(client: &Client, values: &[(String, String)]) -> Result<String, ClientError> {
+fn settings(
+    client: &Client,
+    values: &[(String, String)],
+    as_json: bool,
+) -> Result<String, ClientError> {
     let all = if values.is_empty() {
         client.json("/settings")?
     } else {
@@ -36,6 +44,9 @@ fn settings(client: &Client, values: &[(String, String)]) -> Result<String, Clie
         let values: Map<String, Value> = values.iter().map(text).collect();
         client.change("/settings", &values.into())?
     };
+    if as_json {
+        return Ok(format!("{all:#}\n"));
+    }
     let all = all.as_object().cloned().unwrap_or_default();
     let line = |(name, value): (&String, &Value)| {
         let value = value.as_str().unwrap_or_default();

@@ -135,7 +135,7 @@ fn texts_at(value: &Value, pointer: &str) -> Vec<String> {
     items.flatten().map(|item| text_at(item, "")).collect()
 }
 
-fn members(client: &Client) -> Result<Value, ClientError> {
+pub(crate) fn members(client: &Client) -> Result<Value, ClientError> {
     client.json("/nodes?ver=2&nonvoters")
 }
 

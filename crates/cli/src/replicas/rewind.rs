@@ -43,6 +43,10 @@ pub(crate) struct RewindArguments {
     #[arg(long)]
     force: bool,
 
+    /// Print JSON. Default: text
+    #[arg(long)]
+    json: bool,
+
     #[command(flatten)]
     node: DatabaseAddress,
 }
@@ -85,6 +89,9 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
     }
     // The transaction selects exactly the confirmed state, even if files were compacted since.
     let done = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
+    if arguments.json {
+        return Ok(format!("{done:#}\n"));
+    }
     let mut undo = arguments.node.flags();
     undo.push(format!("--txid {}", field(&done, "replaced_txid")?));
     Ok(format!(

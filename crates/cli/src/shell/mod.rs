@@ -56,6 +56,10 @@ pub(crate) struct ShellArguments {
     #[arg(long, default_value = "table", hide_default_value = true)]
     format: Format,
 
+    /// The same as --format json
+    #[arg(long, conflicts_with = "format")]
+    json: bool,
+
     /// Read consistency level, which .consistency can change later. Default: weak
     #[arg(
         long,
@@ -89,7 +93,11 @@ pub(crate) fn run(arguments: &ShellArguments) -> Exit {
         out: &mut out,
         file: None,
         interrupts,
-        format: arguments.format,
+        format: if arguments.json {
+            Format::Json
+        } else {
+            arguments.format
+        },
         layout: Layout::default(),
         level: arguments.level,
         timer: false,
