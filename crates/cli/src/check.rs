@@ -12,6 +12,7 @@ use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::NodeAddress;
 use crate::terminal::{self, escape_control};
+use crate::waiting;
 use clap::Args;
 use serde_json::{Value, json};
 use sqlrep_node::NodeError;
@@ -51,9 +52,11 @@ pub(crate) struct CheckArguments {
 
 pub(crate) fn run(arguments: &CheckArguments) -> Exit {
     let done = match &arguments.directory {
-        Some(directory) => check_directory(directory, &arguments.extensions_path, arguments.json),
+        Some(directory) => waiting::show("checking", || {
+            check_directory(directory, &arguments.extensions_path, arguments.json)
+        }),
         None => match arguments.node.client() {
-            Ok(client) => check_cluster(&client, arguments.json),
+            Ok(client) => waiting::show("checking", || check_cluster(&client, arguments.json)),
             Err(exit) => return exit,
         },
     };

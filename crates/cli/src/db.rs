@@ -2,14 +2,17 @@
 
 use crate::client::{Client, ClientError, check_status, path_segment};
 use crate::exit::Exit;
+use crate::readable::Units;
 use crate::remote::NodeAddress;
 use crate::replicas::{parse_time, plain_table};
 use crate::terminal::{self, escape_control};
 use crate::units::Size;
+use crate::waiting;
 use clap::{Args, Subcommand};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use sqlrep_service::catalog::RESERVED;
 
 const PATH: &str = "/v1/namespaces";
 
@@ -137,7 +140,9 @@ impl<'a> Change<'a> {
     fn send(self) -> Result<Exit, Exit> {
         let path = format!("{PATH}/{}{}", path_segment(&self.database.name), self.path);
         let client = self.database.node.client()?.unlimited();
-        let sent = send(&client, self.method, &path, &self.body);
+        let sent = waiting::show("waiting for the cluster", || {
+            send(&client, self.method, &path, &self.body)
+        });
         Ok(terminal::print_result(
             sent.map(|_| format!("{}\n", self.done)),
         ))
@@ -227,18 +232,45 @@ fn list(client: &Client, as_json: bool) -> Result<String, ClientError> {
     if as_json {
         return Ok(format!("{all:#}\n"));
     }
+    Ok(format_list(&all, Units::of_stdout()))
+}
+
+fn format_list(all: &Value, units: Units) -> String {
     let mut table = Table::new();
     (table.load_style(presets::NOTHING)).set_header(["name", "id", "size", "max_size", "deleted"]);
     for row in all.as_array().into_iter().flatten() {
         let cell = |key: &str| match &row[key] {
             Value::String(text) => escape_control(text),
             Value::Null => "-".to_owned(),
-            number => number.to_string(),
+            // An import reserves its name with a limit that no database fits in.
+            limit if key == "max_db_size" && *limit == RESERVED && units == Units::Readable => {
+                "importing".to_owned()
+            }
+            number => match number.as_u64() {
+                Some(bytes) if matches!(key, "storage_bytes_used" | "max_db_size") => {
+                    units.cell(bytes)
+                }
+                _ => number.to_string(),
+            },
         };
         table.add_row(["name", "id", "storage_bytes_used", "max_db_size", "deleted"].map(cell));
     }
     for column in table.column_iter_mut().skip(2).take(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    Ok(plain_table(&table))
+    plain_table(&table)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_is_named_only_for_a_person() {
+        let all = json!([{ "name": "a", "storage_bytes_used": 4096, "max_db_size": RESERVED }]);
+        let words =
+            |units| Vec::from_iter(format_list(&all, units).split_whitespace().skip(5)).join(" ");
+        assert_eq!(words(Units::Exact), "a - 4096 7 -");
+        assert_eq!(words(Units::Readable), "a - 4.0 KiB importing -");
+    }
 }

@@ -51,6 +51,7 @@ mod nodes;
 mod package_files;
 mod password;
 mod profile;
+mod readable;
 mod recover;
 mod remote;
 mod replicas;
@@ -67,6 +68,7 @@ mod text;
 mod units;
 mod usage;
 mod version;
+mod waiting;
 
 pub use exit::Exit;
 #[doc(hidden)]

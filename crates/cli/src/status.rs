@@ -3,6 +3,7 @@
 use crate::activity::warn_about_missing;
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::readable::Units;
 use crate::remote::NodeAddress;
 use crate::replicas::{ConfigArguments, KeyArgument, variable};
 use crate::terminal::{self, escape_control};
@@ -62,7 +63,7 @@ pub(crate) fn run(arguments: &StatusArguments) -> Exit {
     let text = if arguments.json {
         format_json(&client)
     } else {
-        summary(&client)
+        summary(&client, Units::of_stdout())
     };
     match terminal::print_result(text) {
         Exit::Ok if arguments.check => {
@@ -105,9 +106,9 @@ fn problems(client: &Client, status: &Value) -> Result<Value, ClientError> {
 }
 
 /// Formats the node's status, followed by the members that the node knows of.
-pub(crate) fn summary(client: &Client) -> Result<String, ClientError> {
+pub(crate) fn summary(client: &Client, units: Units) -> Result<String, ClientError> {
     let status = client.json("/status")?;
-    let mut text = node_lines(&status);
+    let mut text = node_lines(&status, units);
     for problem in problems(client, &status)?.as_array().into_iter().flatten() {
         let (node, message) = (text_at(problem, "/node"), text_at(problem, "/message"));
         writeln!(text, "problem    node {node}: {message}")
@@ -149,7 +150,8 @@ pub(crate) fn text_at(value: &Value, pointer: &str) -> String {
     }
 }
 
-fn node_lines(status: &Value) -> String {
+fn node_lines(status: &Value, units: Units) -> String {
+    let bytes = status["store"]["sqlite3"]["db_size"].as_u64();
     let one = |pointer| text_at(status, pointer);
     let lines = [
         ("node", one("/store/node_id")),
@@ -176,13 +178,13 @@ fn node_lines(status: &Value) -> String {
         (
             "database",
             format!(
-                "{} bytes, SQLite {}",
-                one("/store/sqlite3/db_size"),
+                "{}, SQLite {}",
+                bytes.map_or("- bytes".to_owned(), |bytes| units.size(bytes)),
                 one("/store/sqlite3/version")
             ),
         ),
         ("directory", one("/store/dir")),
-        ("uptime", one("/node/uptime")),
+        ("uptime", units.duration(one("/node/uptime"))),
     ];
     let problems = [
         ("out of service", "/sqlrep/out_of_service"),
@@ -268,7 +270,7 @@ mod tests {
             },
             "node": {"uptime": "4s"},
         });
-        let text = node_lines(&status);
+        let text = node_lines(&status, Units::Exact);
         assert!(text.contains("release    0.1.0\n"), "{text}");
         assert!(text.contains("role       Follower\n"), "{text}");
         assert!(text.contains("leader     2 at 127.0.0.1:4004\n"), "{text}");
@@ -276,10 +278,10 @@ mod tests {
         assert!(text.contains("directory  -\n"), "{text}");
         assert!(!text.contains("suspected"), "{text}");
         let unhealthy = json!({"sqlrep": {"out_of_service": "page 7", "suspected": null}});
-        let text = node_lines(&unhealthy);
+        let text = node_lines(&unhealthy, Units::Exact);
         assert!(text.ends_with("out of service page 7\n"), "{text}");
         let listed = json!({"sqlrep": {"out_of_service": "page 7", "problems": []}});
-        assert!(!node_lines(&listed).contains("page 7"));
+        assert!(!node_lines(&listed, Units::Exact).contains("page 7"));
     }
 
     #[test]

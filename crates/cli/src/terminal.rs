@@ -9,6 +9,10 @@
 use crate::exit::Exit;
 use crate::secrets;
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Width of the transient line on the screen. It changes only while standard error is locked.
+static TRANSIENT_COLUMNS: AtomicUsize = AtomicUsize::new(0);
 
 pub(crate) fn out(text: &str) -> io::Result<()> {
     ignore_broken_pipe(write(&mut stdout(), text))
@@ -86,12 +90,33 @@ pub(crate) fn print_result<E: std::fmt::Display>(text: Result<String, E>) -> Exi
 
 /// Writes a message to standard error. A failure is ignored, because there is nowhere to report it.
 pub(crate) fn note(text: &str) {
-    write(&mut io::stderr().lock(), &escape_control(text)).ok();
+    write_note(&escape_control(text), 0);
 }
 
 /// Writes a line to standard error that the next output overwrites.
 pub(crate) fn transient_note(line: &str) {
-    write(&mut io::stderr().lock(), &(escape_control(line) + "\r")).ok();
+    let line = escape_control(line);
+    write_note(&format!("{line}\r"), line.chars().count());
+}
+
+pub(crate) fn clear_transient_note() {
+    write_note("", 0);
+}
+
+/// Confirms a command's success to a person. Scripts and cron jobs rely on silence.
+pub(crate) fn closing_note(line: &str) {
+    if io::stderr().is_terminal() {
+        note(&format!("{line}\n"));
+    }
+}
+
+fn write_note(text: &str, transient_columns: usize) {
+    let mut stderr = io::stderr().lock();
+    let blank = match TRANSIENT_COLUMNS.swap(transient_columns, Ordering::Relaxed) {
+        0 => String::new(),
+        columns => " ".repeat(columns) + "\r",
+    };
+    write(&mut stderr, &(blank + text)).ok();
 }
 
 /// Prints an error in the same format as clap, with any secrets from the command line redacted.

@@ -61,6 +61,7 @@ mod reads;
 mod recover;
 mod released;
 mod replicate_exec;
+mod reports;
 mod requests;
 mod retry_timeouts;
 mod rewind;

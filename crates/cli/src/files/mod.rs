@@ -107,7 +107,12 @@ pub(crate) fn backup(arguments: &BackupArguments) -> Exit {
         key,
     });
     let options = options.map_err(FileError::from);
-    exit_code(options.and_then(|options| save_with(&client, &arguments.file, &options)))
+    let saved = options.and_then(|options| save_with(&client, &arguments.file, &options));
+    if saved.is_ok() && arguments.file != Path::new(STDIO) {
+        let (target, file) = (client.target(), arguments.file.display());
+        terminal::closing_note(&format!("Exported the database at {target} to {file}."));
+    }
+    exit_code(saved)
 }
 
 /// Runs `sqlrep load`.
@@ -121,6 +126,8 @@ pub(crate) fn load(arguments: &LoadArguments) -> Exit {
     let loaded = key.and_then(|key| restore_with(&client, &arguments.file, key.as_ref()));
     if let Ok(true) = loaded {
         report_replacement(&client, &arguments.node, began);
+    } else if loaded.is_ok() {
+        terminal::closing_note(&format!("Ran the SQL script at {}.", client.target()));
     }
     exit_code(loaded.map(drop))
 }

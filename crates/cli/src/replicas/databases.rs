@@ -6,6 +6,7 @@ use super::key::KeyArgument;
 use super::list::plain;
 use super::{block_on, discovery, report_error, resolve};
 use crate::exit::Exit;
+use crate::readable::Units;
 use crate::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
@@ -142,10 +143,13 @@ fn print_rows<const COLUMNS: usize>(rows: &[Row<COLUMNS>], as_json: bool) -> Exi
         table.set_header(first.iter().map(|(name, _)| *name));
     }
     for row in rows {
-        table.add_row(row.iter().map(|(_, value)| match value {
+        table.add_row(row.iter().map(|(name, value)| match value {
             Value::Null => "-".to_owned(),
             Value::String(text) => escape_control(text),
-            other => other.to_string(),
+            other => match other.as_u64() {
+                Some(bytes) if *name == "wal_size" => Units::of_stdout().cell(bytes),
+                _ => other.to_string(),
+            },
         }));
     }
     terminal::print_result(Ok::<_, String>(plain(&table)))

@@ -2,6 +2,7 @@
 
 use super::arguments::ReplicaAddress;
 use super::list::{plain, time};
+use crate::readable::Units;
 use crate::terminal::{self, escape_control};
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
@@ -114,11 +115,12 @@ pub(super) async fn list(place: &Destination, as_json: bool) -> Result<String, B
     let mut table = Table::new();
     (table.load_style(presets::NOTHING))
         .set_header(["name", "path", "size", "uploaded", "deleted"]);
+    let units = Units::of_stdout();
     for row in &rows {
         table.add_row([
             escape_control(&row.name),
             database_path(row.id),
-            bytes(row).to_string(),
+            units.cell(bytes(row)),
             changed(row).unwrap_or_else(|| "-".to_owned()),
             deleted(row).unwrap_or_default(),
         ]);

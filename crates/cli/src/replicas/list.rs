@@ -3,6 +3,7 @@
 use super::arguments::BackupsArguments;
 use super::{block_on, further, report_error, resolve};
 use crate::exit::Exit;
+use crate::readable::Units;
 use crate::terminal::{self, escape_control};
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
@@ -69,13 +70,14 @@ pub(super) fn table(files: &[StoredFile]) -> String {
     table
         .load_style(presets::NOTHING)
         .set_header(["level", "min_txid", "max_txid", "size", "created"]);
+    let units = Units::of_stdout();
     for file in files {
         let id = file.id;
         table.add_row([
             id.level.0.to_string(),
             id.min.to_string(),
             id.max.to_string(),
-            file.bytes.to_string(),
+            units.cell(file.bytes),
             time(file.unix_ms),
         ]);
     }

@@ -5,8 +5,10 @@ use super::followed::Followed;
 use super::{block_on, follow, further, list, local_error, os_error, report_error, resolve};
 use crate::exit::Exit;
 use crate::logging::{self, LogFormat};
+use crate::readable::Units;
 use crate::signals::Signals;
 use crate::terminal::{self, escape_control};
+use crate::waiting;
 use clap::ValueEnum;
 use jiff::Timestamp;
 use rusqlite::{Connection, OpenFlags};
@@ -23,7 +25,11 @@ use std::path::Path;
 
 /// Runs `sqlrep restore`, and prints which state was restored.
 pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
-    match run_restore(arguments) {
+    let restored = match arguments.follow {
+        true => run_restore(arguments),
+        false => waiting::show("restoring", || run_restore(arguments)),
+    };
+    match restored {
         Ok(text) => terminal::print_result(Ok::<_, String>(text)),
         Err(exit) => exit,
     }
@@ -172,10 +178,8 @@ async fn restore_once(
         });
         return Ok(format!("{summary:#}\n"));
     }
-    let name = escape_control(&name);
-    Ok(format!(
-        "{name}: {bytes} bytes, transaction {txid} from {time}\n"
-    ))
+    let (name, size) = (escape_control(&name), Units::of_stdout().size(bytes));
+    Ok(format!("{name}: {size}, transaction {txid} from {time}\n"))
 }
 
 /// Restores a database that was never written to, which SQLite represents as an empty file.

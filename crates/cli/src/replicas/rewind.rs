@@ -7,6 +7,7 @@ use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 use crate::remote::DatabaseAddress;
 use crate::terminal::{self, escape_control};
+use crate::waiting;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -65,7 +66,7 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
         (None, txid) => json!({ "txid": txid.map(|txid| txid.to_string()) }),
     };
     request["dry_run"] = true.into();
-    let plan = send(client, &request)?;
+    let plan = waiting::show("reading the backup", || send(client, &request))?;
     let warnings = plan["warnings"].as_array().into_iter().flatten();
     for warning in warnings.filter_map(Value::as_str) {
         terminal::note(&format!("warning: {warning}\n"));
@@ -88,7 +89,8 @@ fn rewind(client: &Client, arguments: &RewindArguments) -> Result<String, String
         ))?;
     }
     // The transaction selects exactly the confirmed state, even if files were compacted since.
-    let done = send(client, &json!({ "txid": txid, "force": arguments.force }))?;
+    let request = json!({ "txid": txid, "force": arguments.force });
+    let done = waiting::show("rewinding", || send(client, &request))?;
     if arguments.json {
         return Ok(format!("{done:#}\n"));
     }

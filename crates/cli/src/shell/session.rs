@@ -13,6 +13,7 @@ use super::statements::{Part, Statements};
 use super::{plan, read};
 use crate::client::{Client, ClientError};
 use crate::files::{self, FileError};
+use crate::readable::Units;
 use crate::status;
 use rusqlite::types::Value;
 use sqlrep_env::Clock;
@@ -87,7 +88,8 @@ impl Node for Connection<Client> {
     }
 
     fn status(&self) -> Result<String, ClientError> {
-        status::summary(&self.link().limited())
+        // `.output` may have redirected the text to a file.
+        status::summary(&self.link().limited(), Units::Exact)
     }
 
     fn nodes(&self) -> Result<String, ClientError> {
