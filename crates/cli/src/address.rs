@@ -69,6 +69,9 @@ impl FromStr for Address {
                 "invalid address {text:?}, expected HOST:PORT: {why}"
             ))
         };
+        if text.contains("://") {
+            return invalid("this is a URL; remove its scheme");
+        }
         let Some((host, port)) = text.rsplit_once(':') else {
             return invalid("add a port, as in 127.0.0.1:4001");
         };
@@ -116,6 +119,12 @@ impl FromStr for JoinTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains("://") || !(text.starts_with('_') || text.contains(':')) {
+            return Err(format!(
+                "invalid address {text:?}, expected a node's --raft-addr: write the host without \
+                 a scheme and add a port, as in db1:4002"
+            ));
+        }
         if !text.starts_with('_') || text.contains(':') {
             return text.parse().map(Self::Address);
         }
@@ -160,7 +169,7 @@ mod tests {
             ("::1:4001", "brackets"),
             ("[::1:4001", "brackets"),
             ("[x]:4001", "not an IPv6"),
-            ("http://a:4001", "brackets"),
+            ("http://a:4001", "is a URL"),
             ("a b:4001", "letters"),
         ] {
             let error = text.parse::<Address>().unwrap_err();
@@ -177,7 +186,13 @@ mod tests {
         assert_eq!(target(service).unwrap().to_string(), service);
         assert!(matches!(target("_a:1"), Ok(JoinTarget::Address(_))));
         assert!(target("_a b").unwrap_err().contains("letters"));
-        assert!(target("db").unwrap_err().contains("add a port"));
+        for text in ["db", "http://db:4001"] {
+            let error = target(text).unwrap_err();
+            assert!(
+                error.contains("--raft-addr") && error.contains(":4002"),
+                "{error}"
+            );
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! nearby network. The client understands the API's JSON, but doesn't interpret SQL.
 
 use crate::blocking_http::{Body, Connections, TimeLimit};
+use crate::rejection;
 use hyper::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Request, Response, StatusCode};
@@ -33,6 +34,9 @@ const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 /// Maximum number of characters that are shown from an error response.
 const ERROR_CHARS_MAX: usize = 500;
+
+/// A Raft port closes the connection of an HTTP client without a response.
+pub(crate) const WRONG_PORT: &str = "this may be a node's Raft port instead of its HTTP port";
 
 /// The URL of a node's HTTP API: `http://host:port` or `https://host:port`, without a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -453,12 +457,14 @@ pub(crate) fn path_segment(name: &str) -> String {
     escaped.replace('+', "%20")
 }
 
-/// Replaces the TLS library's names for the two usual mistakes.
+/// Replaces the libraries' names for the usual mistakes.
 fn explain(cause: String) -> String {
     if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
         "the node's certificate isn't signed by a trusted CA (UnknownIssuer)".to_owned()
     } else if cause.contains("InvalidContentType") {
         "the node doesn't use TLS, so its address begins with http://".to_owned()
+    } else if cause.contains("closed before message completed") || cause.contains("reset by peer") {
+        format!("{cause}; {WRONG_PORT}")
     } else {
         cause
     }
@@ -494,10 +500,8 @@ pub(crate) fn check_status(status: StatusCode, text: &str) -> Result<(), ClientE
         Ok(())
     } else if status.is_redirection() {
         Err(ClientError::Redirected(shown))
-    } else if shown.is_empty() {
-        Err(ClientError::Rejected(status.to_string()))
     } else {
-        Err(ClientError::Rejected(shown))
+        Err(ClientError::Rejected(rejection::explain(status, &shown)))
     }
 }
 
@@ -624,5 +628,12 @@ mod tests {
         fn parsing_a_response_never_panics(text in "\\PC{0,80}", unknown: bool) {
             outcomes(&text, unknown).ok();
         }
+    }
+
+    #[test]
+    fn a_closed_connection_suggests_the_wrong_port() {
+        assert!(
+            explain("connection closed before message completed".to_owned()).ends_with(WRONG_PORT)
+        );
     }
 }

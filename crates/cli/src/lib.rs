@@ -53,6 +53,7 @@ mod password;
 mod profile;
 mod readable;
 mod recover;
+mod rejection;
 mod remote;
 mod replicas;
 mod rqlited;

@@ -3,6 +3,7 @@
 
 use super::arguments::NodeArguments;
 use crate::secrets;
+use clap::error::ContextKind;
 use clap::{Arg, Args, Command, ValueHint};
 use sqlrep_access::read_text;
 use std::path::Path;
@@ -28,7 +29,7 @@ pub(super) fn read(path: &Path) -> Result<NodeArguments, String> {
 /// whole line, which may contain a password.
 fn parse(text: &str) -> Result<NodeArguments, String> {
     let parsed = toml::from_str(text).map_err(|error: toml::de::Error| {
-        let message = secrets::redact_values(error.message(), strings(text).into_iter());
+        let message = secrets::redact_values(&shorten(error.message()), strings(text).into_iter());
         let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
             return message;
         };
@@ -40,6 +41,26 @@ fn parse(text: &str) -> Result<NodeArguments, String> {
         }
     })?;
     check_paths(text).map(|()| parsed)
+}
+
+/// Replaces the list of all keys in the message for an unknown key with the most similar one.
+fn shorten(message: &str) -> String {
+    let rest = message.strip_prefix("unknown field `");
+    let Some((key, _)) = rest.and_then(|rest| rest.split_once("`, expected")) else {
+        return message.to_owned();
+    };
+    let flags = NodeArguments::augment_args(Command::new("node"));
+    let error = flags
+        .try_get_matches_from(["node", &format!("--{key}")])
+        .err();
+    let advice = match error
+        .as_ref()
+        .and_then(|it| it.get(ContextKind::SuggestedArg))
+    {
+        Some(flag) => format!("did you mean `{}`?", flag.to_string().trim_matches('-')),
+        None => "the keys are the flags of sqlrep node --help".to_owned(),
+    };
+    format!("unknown field `{key}`; {advice}")
 }
 
 /// Rejects an empty path, as the command line does. It would mean the current directory.
@@ -84,6 +105,8 @@ mod tests {
             ("setting = [\"steps\"]", "expected NAME=VALUE"),
             ("config = \"other\"", "unknown field `config`"),
             ("mode = ", "line 1"),
+            ("data_dir = 'd'", "did you mean `data-dir`?"),
+            ("zzz = 1", "sqlrep node --help"),
             ("data-dir = ''", "data-dir is empty"),
             ("auth = ''", "auth is empty"),
         ] {

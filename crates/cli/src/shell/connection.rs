@@ -16,7 +16,7 @@ use super::import::Database;
 use super::level::Level;
 use super::session::ShellError;
 use super::stateless;
-use crate::client::{Client, ClientError, Outcome, RawResponse, check_status};
+use crate::client::{Client, ClientError, Outcome, RawResponse, WRONG_PORT, check_status};
 use crate::terminal;
 use hyper::StatusCode;
 use sqlrep_env::Env;
@@ -203,6 +203,12 @@ impl<L: Link> Connection<L> {
                     cause = format!("{cause}; a retry failed: {}", failure.message);
                     break;
                 }
+                // A proxy in front of a restarting node looks the same, so the retries continue.
+                Err(ClientError::Unknown(_)) if key.is_some() && !cause.ends_with(WRONG_PORT) => {
+                    cause = format!("{cause}; {WRONG_PORT}");
+                    self.link
+                        .warn(&format!("no response from --addr; {WRONG_PORT}; retrying"));
+                }
                 // The node may be restarting.
                 Err(_) => {}
             }
@@ -224,7 +230,11 @@ impl<L: Link> Connection<L> {
             ATTEMPT_TIMEOUT.as_secs(),
         );
         let response = self.link.post(&path, key, body)?;
-        if response.status == StatusCode::NOT_FOUND && matches!(self.stream, Stream::New) {
+        // A node with the protocol also responds with 404, if the database doesn't exist.
+        if response.status == StatusCode::NOT_FOUND
+            && serde_json::from_str::<Failure>(&response.text).is_err()
+            && matches!(self.stream, Stream::New)
+        {
             self.stream = Stream::Unsupported;
         }
         check(&response)?;

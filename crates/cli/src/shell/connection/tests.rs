@@ -248,3 +248,22 @@ fn a_node_without_hrana_runs_statements_but_no_transactions() {
     assert_eq!(requests[1..], [(None, json!([["SELECT ?", "a"]]))]);
     assert_eq!(connection.link.warnings.take(), [stateless::WARNING]);
 }
+
+#[test]
+fn a_missing_database_is_not_taken_for_a_missing_protocol() {
+    let mut connection = connect(&[Status(404, r#"{"message":"Namespace `a` doesn't exist"}"#)]);
+    let error = run(&mut connection, "SELECT 1").unwrap_err();
+    assert!(error.contains("database `a` doesn't exist"), "{error}");
+    assert!(connection.link.warnings.take().is_empty());
+}
+
+#[test]
+fn an_address_that_never_responds_suggests_the_wrong_port_once() {
+    let mut connection = connect(&[Lost]);
+    assert!(
+        run(&mut connection, "SELECT 1")
+            .unwrap_err()
+            .contains(WRONG_PORT)
+    );
+    assert_eq!(connection.link.warnings.take().len(), 1);
+}

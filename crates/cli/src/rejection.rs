@@ -1,0 +1,52 @@
+//! Rewords a node's rejections for the command line. The node's own texts can't change, because
+//! they are those of rqlite and libSQL, or are written for their drivers.
+
+use hyper::StatusCode;
+
+pub(crate) fn explain(status: StatusCode, text: &str) -> String {
+    if status == StatusCode::UNAUTHORIZED
+        && (text.is_empty() || text.starts_with("authentication failed"))
+    {
+        format!("{status}; check --user, its password and its permissions")
+    } else if let Some(rest) = text.strip_prefix("Namespace ") {
+        format!("the database {rest}; sqlrep db list shows the databases")
+    } else if let Some((unknown, _)) = text.split_once("; `sqlrep settings` lists them:") {
+        // The list is too long to be shown completely.
+        format!("{unknown}; sqlrep settings lists the names")
+    } else if text.is_empty() {
+        status.to_string()
+    } else {
+        text.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_name_the_next_step() {
+        for (status, text, expected) in [
+            (401, "", "401 Unauthorized; check --user"),
+            (
+                401,
+                "authentication failed: a token is user:password",
+                "check --user",
+            ),
+            (
+                404,
+                "Namespace `a` doesn't exist",
+                "database `a` doesn't exist; sqlrep db list",
+            ),
+            (
+                400,
+                "unknown cluster setting a; `sqlrep settings` lists them: b",
+                "setting a; sqlrep settings",
+            ),
+            (404, "", "404 Not Found"),
+        ] {
+            let explained = explain(StatusCode::from_u16(status).unwrap(), text);
+            assert!(explained.contains(expected), "{explained}");
+        }
+    }
+}
