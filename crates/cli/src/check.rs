@@ -74,6 +74,14 @@ pub(crate) fn run(arguments: &CheckArguments) -> Exit {
 type CheckResult = Result<(Exit, String), (Exit, String)>;
 
 fn check_directory(directory: &Path, extensions: &[PathBuf], as_json: bool) -> CheckResult {
+    if directory.is_file() {
+        let file = directory.display();
+        let text = format!(
+            "{file} is a file, not a node's data directory; check a SQLite file with PRAGMA \
+             integrity_check, or a running cluster with --cluster"
+        );
+        return Err((Exit::DirectoryRefused, text));
+    }
     let report = if extensions.is_empty() {
         check(directory)
     } else {

@@ -2,6 +2,7 @@
 
 use crate::exit::Exit;
 use crate::{secrets, terminal};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches};
 use std::ffi::OsString;
 
@@ -15,9 +16,53 @@ pub(crate) fn parse<T: FromArgMatches>(
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<T, Exit> {
     let mut command = configure(command);
-    let matches = command.try_get_matches_from_mut(words);
-    let mut matches = matches.map_err(|error| report(&error))?;
+    let words = Vec::from_iter(words);
+    let matches = command.try_get_matches_from_mut(&words);
+    let mut matches = matches.map_err(|mut error| {
+        if let Some(tip) = words.get(1).and_then(|name| tip(name.to_str()?, &error)) {
+            error.remove(ContextKind::SuggestedSubcommand);
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![tip.into()]),
+            );
+        }
+        report(&error)
+    })?;
     T::from_arg_matches_mut(&mut matches).map_err(|error| report(&error.format(&mut command)))
+}
+
+/// Returns advice for a command line that suggests a wrong idea of what `command` does.
+fn tip(command: &str, error: &clap::Error) -> Option<&'static str> {
+    let word = error
+        .get(ContextKind::InvalidArg)
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let is_surplus = error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-');
+    let is_missing = error.kind() == ErrorKind::MissingRequiredArgument;
+    Some(match command {
+        "serve" | "server" | "start" => {
+            "sqlrep node runs a node, and sqlrep cluster a trial cluster"
+        }
+        "sql" | "query" | "exec" => "to run SQL, use sqlrep shell -c SQL",
+        "dump" => "to write a SQL script, use sqlrep export FILE.sql",
+        "backup" | "export" if is_surplus => {
+            "to back up a local SQLite file, use sqlrep replicate FILE URL"
+        }
+        "restore" if word == "--addr" => {
+            "this writes a local file; sqlrep rewind and sqlrep load change a cluster"
+        }
+        "restore" if is_surplus => "name the output file with -o FILE",
+        "shell" if is_surplus => {
+            "pass SQL with -c, a node with --addr, and a named database with --database"
+        }
+        "node" if is_surplus => {
+            "pass the directory with --data-dir, and a switch's value as in --databases=true"
+        }
+        "mount" | "fuse" if is_missing => {
+            "this needs a node that runs with --mount MARKER; most programs can use sqlrep run"
+        }
+        _ => return None,
+    })
 }
 
 /// Applies the help settings that all commands share.

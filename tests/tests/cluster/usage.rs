@@ -119,3 +119,34 @@ fn password_in_the_environment_is_never_printed() {
         assert!(!printed.contains("hush"), "{printed}");
     }
 }
+
+#[test]
+fn a_confused_command_names_the_right_one() {
+    let (directory, address) = (tempfile::tempdir().unwrap(), free_addresses(1).remove(0));
+    std::fs::write(directory.path().join("a.db"), "").unwrap();
+    for (line, code, expected) in [
+        ("backup s3://bucket/app", 1, "--backup URL"),
+        ("backup .", 1, "--backup URL"),
+        ("backup a.db b", 2, "sqlrep replicate"),
+        ("load s3://bucket/app", 1, "sqlrep restore"),
+        ("restore a.db", 2, "sqlrep load"),
+        ("restore .", 2, "sqlrep rewind"),
+        ("restore . --addr=a:1", 2, "sqlrep rewind"),
+        ("restore . b.db", 2, "-o FILE"),
+        ("databases", 2, "sqlrep db list"),
+        ("shell a.db", 2, "SQL with -c"),
+        ("node data", 2, "--data-dir"),
+        ("mount a.db", 2, "--mount"),
+        ("check a.db", 3, "data directory"),
+        ("serve", 2, "sqlrep node"),
+    ] {
+        let mut command = program();
+        command
+            .args(line.split(' '))
+            .current_dir(&directory)
+            .env("SQLREP_ADDR", &address);
+        let exited = run(command, "");
+        assert_eq!(exited.code, Some(code), "{line}: {exited:?}");
+        assert!(exited.err.contains(expected), "{line}: {exited:?}");
+    }
+}

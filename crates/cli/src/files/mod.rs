@@ -4,6 +4,7 @@
 //! Invariant: a downloaded file appears complete or not at all. An uploaded database is a
 //! consistent snapshot, even if another program is writing to it.
 
+mod mistakes;
 mod mounted;
 mod paced;
 mod progress;
@@ -202,6 +203,7 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
     if file == Path::new(STDIO) {
         return download_with(client, &path, terminal::stdout(), file, key).map(drop);
     }
+    mistakes::check_export(file).map_err(file_error(file))?;
     mounted::check_same_database(client, file).map_err(file_error(file))?;
     mounted::check_unused(file).map_err(file_error(file))?;
     check_no_journal(file)?;
@@ -327,6 +329,7 @@ fn restore_with(client: &Client, file: &Path, key: Option<&BackupKey>) -> Result
     let (has_replaced, warnings) = if file == Path::new(STDIO) {
         send(client, io::stdin().lock(), file, key)?
     } else {
+        mistakes::check_import(file).map_err(file_error(file))?;
         let local = LocalFile::open(file).map_err(file_error(file))?;
         let bytes = local.file().metadata().map_err(file_error(file))?.len();
         let from = ProgressReader {

@@ -1,11 +1,13 @@
-//! Warnings about a node's surroundings. Earlier releases accepted both mistakes, so neither may
+//! Warnings about a node's surroundings. Earlier releases accepted these mistakes, so none may
 //! keep a node from starting.
 
 use super::arguments::NodeArguments;
 use clap::Command;
+use sqlrep_backup::Destination;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 /// The beginnings of the variables that have no flag: those of clients, of the library and of the
 /// tests.
@@ -30,7 +32,7 @@ pub(super) fn readable_secrets(arguments: &NodeArguments) -> Vec<String> {
     let warnings = files.into_iter().filter_map(|(flag, file)| {
         // A file that can't be read is reported when it is loaded.
         let file = file.as_ref()?.canonicalize().ok()?;
-        let allows_others = |path: &std::path::Path, bit: u32| {
+        let allows_others = |path: &Path, bit: u32| {
             (path.metadata()).is_ok_and(|it| it.permissions().mode() & bit != 0)
         };
         let is_reachable = file.ancestors().skip(1).all(|it| allows_others(it, 0o001));
@@ -40,6 +42,28 @@ pub(super) fn readable_secrets(arguments: &NodeArguments) -> Vec<String> {
         ))
     });
     warnings.collect()
+}
+
+/// Returns a warning for each flag that confuses a single file with a continuous backup.
+pub(super) fn confused_backups(arguments: &NodeArguments) -> Vec<String> {
+    let is_file = |url: &str| Path::new(url.trim_start_matches("file://")).is_file();
+    let is_backup = |path: &Path| path.is_dir() || Destination::is_url(&path.to_string_lossy());
+    let mistakes = [
+        (
+            arguments.backup.as_deref().is_some_and(is_file),
+            "--backup takes a URL or a directory; to write one file, use sqlrep export",
+        ),
+        (
+            arguments.restore_from.as_deref().is_some_and(is_file),
+            "--restore-from takes a continuous backup; to start from a file, use --init-from",
+        ),
+        (
+            arguments.init_from.as_deref().is_some_and(is_backup),
+            "--init-from takes a file; to start from a continuous backup, use --restore-from",
+        ),
+    ];
+    let made = mistakes.into_iter().filter(|(is_made, _)| *is_made);
+    made.map(|(_, warning)| warning.to_owned()).collect()
 }
 
 /// Returns a warning for each variable that looks like a setting, but belongs to no command.
@@ -89,6 +113,19 @@ mod tests {
             set_permissions(&directory, Permissions::from_mode(outer)).unwrap();
             set_permissions(&file, Permissions::from_mode(inner)).unwrap();
             assert_eq!(readable_secrets(&arguments).len(), count);
+        }
+    }
+
+    #[test]
+    fn files_and_continuous_backups_are_told_apart() {
+        for (backup, file, count) in [("src", "Cargo.toml", 0), ("Cargo.toml", "src", 3)] {
+            let arguments = NodeArguments {
+                backup: Some(backup.into()),
+                restore_from: Some(backup.into()),
+                init_from: Some(file.into()),
+                ..NodeArguments::default()
+            };
+            assert_eq!(confused_backups(&arguments).len(), count);
         }
     }
 }

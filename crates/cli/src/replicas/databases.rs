@@ -73,7 +73,10 @@ fn configured_databases(
         let which = only.map_or("any database".to_owned(), |only| {
             redact_url(&only.to_string_lossy())
         });
-        let what = format!("no configuration file lists {which}; specify a file with --config");
+        let what = format!(
+            "no configuration file lists {which}; specify a file with --config, or list the \
+             databases of a cluster with sqlrep db list"
+        );
         return Err(BackupError::Settings { what });
     }
     Ok(databases)

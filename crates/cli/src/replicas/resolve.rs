@@ -59,9 +59,14 @@ pub(super) fn replica(address: &ReplicaAddress) -> Result<BackupLocation, Backup
         }
         if !path.is_dir() {
             let name = redact_url(name);
-            let what = format!(
+            let mut what = format!(
                 "{name} is not a URL, a backup directory, or a database in the configuration file"
             );
+            if path.is_file() {
+                what.push_str(
+                    "; to put a SQLite file or an export into a cluster, use sqlrep load",
+                );
+            }
             return Err(BackupError::Settings { what });
         }
     }

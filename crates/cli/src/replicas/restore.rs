@@ -38,7 +38,10 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Exit {
 fn run_restore(arguments: &RestoreArguments) -> Result<String, Exit> {
     let location = resolve::replica(&arguments.address).map_err(|error| report_error(&error))?;
     let Some(to) = arguments.output.clone().or(location.database) else {
-        terminal::error("the output file is missing; specify it with -o FILE");
+        terminal::error(
+            "the output file is missing; specify it with -o FILE, or restore a running cluster \
+             with sqlrep rewind, or a new one with sqlrep node --restore-from",
+        );
         return Err(Exit::Usage);
     };
     if to.exists() && !arguments.dry_run {
