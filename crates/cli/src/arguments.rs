@@ -97,6 +97,11 @@ pub(crate) enum Command {
     Recover(RecoverArguments),
     /// Run benchmarks on this host
     Bench(Bench),
+    /// Print the script that completes commands and flags in a shell
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
     /// Write the manual pages and shell completions into a directory such as /usr/share
     #[command(hide = true)]
     PackageFiles { share: std::path::PathBuf },

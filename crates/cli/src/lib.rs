@@ -24,6 +24,7 @@
 //! | `sqlrep check` | Verifies a data directory, or that all nodes have identical data |
 //! | `sqlrep recover` | Recovers from quorum loss, or skips a log entry that crashes a node |
 //! | `sqlrep bench` | Runs benchmarks on the local host |
+//! | `sqlrep completions` | Prints the completions for a shell |
 //!
 //! Each command's module defines its own arguments. Results go to standard output, and messages and
 //! logs to standard error. [`Exit`] lists the exit codes.
@@ -139,6 +140,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Check(arguments) => check::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Bench(arguments) => bench::run(&arguments),
+        Command::Completions { shell } => package_files::completions(Program::command(), shell),
         Command::PackageFiles { share } => {
             package_files::run(usage::configure(Program::command()), &share)
         }

@@ -71,7 +71,12 @@ fn unknown_key_in_the_config_file_is_reported() {
 
 #[test]
 fn help_and_version_succeed_on_standard_output() {
-    for arguments in [&["--help"][..], &["node", "--help"], &["--version"]] {
+    for arguments in [
+        &["--help"][..],
+        &["node", "--help"],
+        &["--version"],
+        &["completions", "bash"],
+    ] {
         let exited = sqlrep(arguments, "");
         assert_eq!(exited.code, Some(0), "{arguments:?}");
         assert!(
