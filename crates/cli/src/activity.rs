@@ -41,7 +41,7 @@ pub(crate) struct StatisticsArguments {
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
 
-    /// Show the statistics, and then begin anew
+    /// Show the statistics, and then reset them
     #[arg(long)]
     reset: bool,
 }

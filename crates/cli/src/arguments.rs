@@ -33,7 +33,9 @@ pub(crate) enum Command {
     Init(InitArguments),
     /// Run a node
     Node(NodeCommand),
-    /// Run a node with rqlited's flags. This is the default if the binary is named rqlited
+    /// Run a node with rqlited's flags
+    ///
+    /// This is the default if the binary is named rqlited.
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Rqlited {
         /// rqlited's flags, followed by the data directory
@@ -45,19 +47,22 @@ pub(crate) enum Command {
         words: Vec<String>,
     },
     /// Run a trial cluster on this host until Ctrl-C is pressed
+    ///
+    /// Node 1 is the first leader. The directory has the process ID of node N in N.pid, and in page
+    /// mode its mount at N.db. If a node is killed, the others keep running.
     Cluster(ClusterArguments),
-    /// Run a program whose SQLite uses the database that a node has mounted with --mount
+    /// Run a program whose SQLite opens the databases that a node has mounted
     Run(RunArguments),
-    /// Write libsqlrep, the SQLite extension for mounted databases, and print its path
+    /// Write libsqlrep, the SQLite extension for mounts, and print its path
     Library(LibraryArguments),
     /// Provide a node's mounted database as a file for any SQLite, through FUSE
     #[command(visible_alias = "fuse")]
     Mount(MountArguments),
     /// Run SQL on a node, interactively or from a script
     Shell(ShellArguments),
-    /// Print the committed changes of the database as they happen, one JSON object per line
+    /// Print committed changes as they happen, one JSON object per line
     Changes(ChangesArguments),
-    /// Show the status of a node and its cluster, or of a SQLite file's continuous backup
+    /// Show the status of a node and its cluster, or of a SQLite file's backup
     Status(StatusArguments),
     /// List the running statements and open transactions of a cluster
     Activity(ActivityArguments),
@@ -71,27 +76,35 @@ pub(crate) enum Command {
     Settings(SettingsArguments),
     /// List, create, copy, rename or delete the databases of a cluster
     Db(crate::db::DbArguments),
-    /// Hash a password for the --auth file. Prompts for the password, or reads it from standard
-    /// input
+    /// Hash a password for the --auth file
+    ///
+    /// Prompts for the password, or reads it from standard input.
     Password,
-    /// Download the whole database to a file
+    /// Download a database from a cluster to a file
+    ///
+    /// `sqlrep load` reads that file. For a continuous backup, start the nodes with --backup.
     #[command(visible_alias = "export")]
     Backup(BackupArguments),
-    /// Replace the database with a SQLite file, or run a SQL script on the existing database
+    /// Replace a cluster's database with a SQLite file, or run a SQL script on it
     #[command(visible_alias = "import")]
     Load(LoadArguments),
-    /// Continuously back up a SQLite file that another program writes, as Litestream does
+    /// Continuously back up a SQLite file without a cluster, as Litestream does
     Replicate(ReplicateArguments),
-    /// Restore a database from a continuous backup, optionally to a point in time
+    /// Write a SQLite file from a continuous backup, optionally as of an earlier time
+    ///
+    /// This changes no cluster. Use `sqlrep rewind` for a running cluster, and `sqlrep node
+    /// --restore-from` for a new one.
     Restore(RestoreArguments),
     /// Return a running cluster to an earlier state from its continuous backup
     Rewind(crate::replicas::RewindArguments),
     /// List the files of a continuous backup
     #[command(visible_alias = "ltx")]
     Backups(BackupsArguments),
-    /// List the databases in a Litestream configuration file, and their backup destinations
+    /// List the databases and destinations in a Litestream configuration file
+    ///
+    /// `sqlrep db list` lists the databases of a cluster.
     Databases(DatabasesArguments),
-    /// Verify a stopped node's data directory, or that all nodes of a cluster have identical data
+    /// Verify a stopped node's data directory, or that all nodes have identical data
     Check(CheckArguments),
     /// Recover from quorum loss, or skip a log entry that crashes the node on startup
     Recover(RecoverArguments),

@@ -43,6 +43,7 @@ mod db;
 mod exit;
 mod files;
 mod flag_order;
+mod help;
 mod init;
 mod library;
 mod logging;
@@ -102,7 +103,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         descriptors::raise_limit();
         return rqlited::run(&words);
     }
-    let command = Program::command();
+    let command = help::complete(Program::command());
     let words = normalize(&command, args);
     let program: Program = match usage::parse(command, words) {
         Ok(program) => program,
@@ -142,7 +143,7 @@ fn run_command(args: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Completions { shell } => package_files::completions(Program::command(), shell),
         Command::PackageFiles { share } => {
-            package_files::run(usage::configure(Program::command()), &share)
+            package_files::run(usage::configure(help::complete(Program::command())), &share)
         }
     }
 }
@@ -186,7 +187,7 @@ mod tests {
 
     #[test]
     fn all_help_fits_in_100_columns() {
-        let mut program = usage::configure(Program::command());
+        let mut program = usage::configure(help::complete(Program::command()));
         program.build();
         for_each_command(&program, &mut |command| {
             let mut command = command.clone();

@@ -9,6 +9,8 @@ use sqlrep_access::{Connector, Credentials, Identity, Trust, read_text};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+const HEADING: &str = "Connection";
+
 const DEFAULT_TARGET: &str = "http://127.0.0.1:4001";
 
 /// The environment variable that holds the password.
@@ -26,32 +28,31 @@ pub(crate) struct NodeAddress {
         long = "addr",
         env = "SQLREP_ADDR",
         value_name = "URL",
-        value_delimiter = ','
-    )]
+        value_delimiter = ',', help_heading = HEADING)]
     targets: Vec<Target>,
 
     /// Saved addresses and credentials: a file, a directory of sqlrep init, or NAME for
     /// ~/.config/sqlrep/NAME.toml. Default: without --addr, the profile named default, or else the
     /// one in /etc/sqlrep
-    #[arg(long, env = "SQLREP_CLIENT_PROFILE", value_name = "NAME")]
+    #[arg(long, env = "SQLREP_CLIENT_PROFILE", value_name = "NAME", help_heading = HEADING)]
     profile: Option<PathBuf>,
 
     /// User name. The password is read from --password-file or SQLREP_PASSWORD, or is prompted for.
     /// Default: no authentication
-    #[arg(long, env = "SQLREP_USER", value_name = "NAME")]
+    #[arg(long, env = "SQLREP_USER", value_name = "NAME", help_heading = HEADING)]
     pub(crate) user: Option<String>,
 
     /// File that contains the user's password
-    #[arg(long, env = "SQLREP_PASSWORD_FILE", value_name = "FILE")]
+    #[arg(long, env = "SQLREP_PASSWORD_FILE", value_name = "FILE", help_heading = HEADING)]
     pub(crate) password_file: Option<PathBuf>,
 
     /// CA certificates with which the node's certificate is verified. Default: the system's CAs
-    #[arg(long, env = "SQLREP_CA_CERT", value_name = "FILE")]
+    #[arg(long, env = "SQLREP_CA_CERT", value_name = "FILE", help_heading = HEADING)]
     pub(crate) ca_cert: Option<PathBuf>,
 
     /// Don't verify the node's certificate. An attacker on the network can then read and modify all
     /// traffic
-    #[arg(long)]
+    #[arg(long, help_heading = HEADING)]
     pub(crate) insecure: bool,
 
     /// Client certificate, for a node that requires mutual TLS
@@ -59,8 +60,7 @@ pub(crate) struct NodeAddress {
         long,
         env = "SQLREP_CLIENT_CERT",
         value_name = "FILE",
-        requires = "client_key"
-    )]
+        requires = "client_key", help_heading = HEADING)]
     pub(crate) client_cert: Option<PathBuf>,
 
     /// Private key for --client-cert
@@ -68,8 +68,7 @@ pub(crate) struct NodeAddress {
         long,
         env = "SQLREP_CLIENT_KEY",
         value_name = "FILE",
-        requires = "client_cert"
-    )]
+        requires = "client_cert", help_heading = HEADING)]
     pub(crate) client_key: Option<PathBuf>,
 }
 

@@ -50,7 +50,7 @@ pub(crate) enum Benchmark {
     /// Measure throughput and memory use as the number and size of rows grow, on three and five
     /// nodes
     Growth(GrowthArguments),
-    /// Measure the cost of further databases on three embedded nodes
+    /// Measure the cost of named databases on three embedded nodes
     Databases(DatabasesArguments),
 }
 
@@ -219,7 +219,7 @@ pub(crate) struct DatabasesArguments {
     #[command(flatten)]
     pub(crate) mode: ModeFlag,
 
-    /// Number of further databases, at least 64. Default: 1000
+    /// Number of named databases, at least 64. Default: 1000
     #[arg(
         long,
         value_name = "N",

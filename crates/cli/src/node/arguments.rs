@@ -128,8 +128,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_READS", value_name = "LEVEL", help_heading = MOUNTS)]
     pub(crate) mount_reads: Option<Reads>,
 
-    /// When a transaction that starts with a plain BEGIN takes the cluster's writer. Default:
-    /// deferred
+    /// When a transaction that starts with a plain BEGIN takes its database's write lock. Most web
+    /// applications should use immediate. Default: deferred
     #[arg(long, env = "SQLREP_MOUNT_BEGIN", value_name = "WHEN", help_heading = MOUNTS)]
     pub(crate) mount_begin: Option<Begin>,
 
@@ -139,8 +139,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_MOUNT_MODE", value_name = "MODE", help_heading = MOUNTS)]
     pub(crate) mount_mode: Option<FileMode>,
 
-    /// Time after which an application's transaction loses the cluster's writer. Its COMMIT then
-    /// fails if anything else has been written. Default: 30s
+    /// Time after which an application's transaction loses its database's write lock. Its COMMIT
+    /// then fails if anything else has been written. Default: 30s
     #[arg(long, env = "SQLREP_MOUNT_WRITER_TIMEOUT", value_name = "DURATION",
           help_heading = MOUNTS)]
     pub(crate) mount_writer_timeout: Option<Period>,
@@ -282,7 +282,7 @@ pub(crate) struct NodeArguments {
     pub(crate) join: Vec<JoinTarget>,
 
     /// Form a new cluster of this number of nodes once all nodes in --join are reachable and empty.
-    /// Default: none, so that a node that has lost its disk never forms a second cluster
+    /// Default: none; a node with --join only joins an existing cluster
     #[arg(long, env = "SQLREP_BOOTSTRAP_EXPECT", value_name = "NODES", help_heading = MEMBERSHIP)]
     pub(crate) bootstrap_expect: Option<u32>,
 
@@ -346,8 +346,8 @@ pub(crate) struct NodeArguments {
     #[arg(long, env = "SQLREP_FAILURE_DOMAIN", value_name = "NAME", help_heading = MEMBERSHIP)]
     pub(crate) failure_domain: Option<String>,
 
-    /// Destination of the cluster's continuous backup, as a URL (see docs/backups.md). Use the same
-    /// value on all nodes. Default: none
+    /// Destination of the cluster's continuous backup, as a URL such as s3://bucket/app. Use the
+    /// same value on all nodes. Default: none
     #[arg(long, env = "SQLREP_BACKUP", value_name = "URL", help_heading = BACKUP)]
     pub(crate) backup: Option<String>,
 
@@ -591,7 +591,7 @@ pub(crate) struct NodeArguments {
           help_heading = CLUSTER)]
     pub(crate) setting: Vec<Setting>,
 
-    /// Allow further databases next to the default one. This is a cluster setting, and can't be
+    /// Allow named databases next to the default one. This is a cluster setting, and can't be
     /// turned off again. Default: false
     #[arg(long, env = "SQLREP_DATABASES", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = CLUSTER)]

@@ -1,4 +1,4 @@
-//! Finds and lists the further databases in a cluster's backup.
+//! Finds and lists the named databases in a cluster's backup.
 
 use super::arguments::ReplicaAddress;
 use super::list::{plain, time};
@@ -22,7 +22,7 @@ pub(super) struct Selected {
     listed: Option<Listed>,
 }
 
-/// Returns the name of the further database that `address` selects, if any.
+/// Returns the name of the named database that `address` selects, if any.
 pub(super) fn name(address: &ReplicaAddress) -> Option<&str> {
     (address.database.as_deref()).filter(|name| *name != DEFAULT_DATABASE)
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sqlrep_backup::Txid;
 use std::io::{self, IsTerminal};
 
-/// The transaction that stands for the state of a further database before its first write.
+/// The transaction that stands for the state of a named database before its first write.
 const EMPTY: &str = "0000000000000000";
 
 fn txid_or_empty(text: &str) -> Result<Txid, String> {
