@@ -16,6 +16,7 @@ mod apps;
 mod cargo;
 mod clients;
 mod cluster;
+mod commands;
 mod console;
 mod dist;
 mod docs;
@@ -62,7 +63,7 @@ Checks and generated files:
   api [--release]         regenerate the listing of the public API; --release freezes it
   api --list DIR | --compare OLD NEW
                           print the API of a checkout, or the breaks between two checkouts
-  settings                regenerate the flag tables in docs/settings.md
+  settings                regenerate the command reference and the tables of a node's flags
   licences                regenerate the list of third-party licenses
   dist [--program BINARY] build an archive and a Debian package in target/packages
 

@@ -1,7 +1,9 @@
 //! Generates the tables of flags in `docs/settings.md` from `sqlrep node --help`.
 //!
-//! `cargo xtask settings` writes the tables, and `cargo xtask tidy` checks that they are current.
+//! `cargo xtask settings` writes the tables and the command reference, and `cargo xtask tidy`
+//! checks that they are current.
 
+use crate::commands;
 use crate::task::{TaskResult, build_sqlrep, exit_code};
 use crate::tree::Tree;
 use std::process::{Command, ExitCode};
@@ -15,36 +17,55 @@ const FLAG: &str = "      --";
 const TEXT: &str = "          ";
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {
-    match generate(tree) {
-        Ok(page) if tree.text(PAGE) == Some(&page) => Vec::new(),
-        Ok(_) => vec![format!(
-            "{PAGE} doesn't match --help; run cargo xtask settings"
-        )],
+    let stale = |(path, page): (&str, String)| {
+        (tree.text(path) != Some(&page))
+            .then(|| format!("{path} doesn't match --help; run cargo xtask settings"))
+    };
+    match pages(tree) {
+        Ok(pages) => pages.into_iter().filter_map(stale).collect(),
         Err(error) => vec![error],
     }
 }
 
-/// Regenerates the page.
+/// Regenerates the pages.
 pub(crate) fn write(tree: &Tree) -> ExitCode {
-    let written = generate(tree).and_then(|page| {
-        std::fs::write(tree.root.join(PAGE), page).map_err(|error| format!("{PAGE}: {error}"))
-    });
-    exit_code("settings", written)
+    let write = |(path, page): (&str, String)| {
+        std::fs::write(tree.root.join(path), page).map_err(|error| format!("{path}: {error}"))
+    };
+    exit_code(
+        "settings",
+        pages(tree).and_then(|pages| pages.into_iter().try_for_each(write)),
+    )
+}
+
+/// Returns the path and the text of each page that is generated from the help.
+fn pages(tree: &Tree) -> TaskResult<[(&'static str, String); 2]> {
+    let binary = build_sqlrep(&tree.root)?;
+    let run = |words: &str| {
+        let output = Command::new(&binary)
+            .args(words.split(' '))
+            // The wrapping must not depend on the terminal, or the page would.
+            .env("COLUMNS", "100")
+            .output();
+        let output = output.map_err(|error| format!("sqlrep {words}: {error}"))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(format!("sqlrep {words}: {}", output.status)),
+        }
+    };
+    Ok([
+        (PAGE, generate(tree, &run("node --help")?)?),
+        (commands::PAGE, commands::generate(&run)?),
+    ])
 }
 
 /// Returns the page with regenerated tables.
-fn generate(tree: &Tree) -> TaskResult<String> {
+fn generate(tree: &Tree, help: &str) -> TaskResult<String> {
     let page = tree.text(PAGE).unwrap_or_default();
     let parts = page.split_once(BEGIN).zip(page.split_once(END));
     let ((before, _), (_, after)) =
         parts.ok_or(format!("{PAGE} lacks the markers around the tables"))?;
-    let help = Command::new(build_sqlrep(&tree.root)?)
-        .args(["node", "--help"])
-        // The wrapping must not depend on the terminal, or the page would.
-        .env("COLUMNS", "100")
-        .output();
-    let help = help.map_err(|error| format!("sqlrep node --help: {error}"))?;
-    let tables = tables(&String::from_utf8_lossy(&help.stdout));
+    let tables = tables(help);
     Ok([before, BEGIN, &tables, END, after].concat())
 }
 
