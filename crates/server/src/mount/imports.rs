@@ -4,6 +4,10 @@
 //! imported without that, because the other machines would otherwise create an empty database.
 //!
 //! Invariant: an import never replaces data, and its file stays until the cluster has the contents.
+//!
+//! An import waits while a program is known to have the file open for writing. The node knows that
+//! if it owns the file or has `CAP_LEASE`, on a local file system. The library also finds the
+//! programs of the application's user.
 
 use super::arrivals::INTERVAL;
 use super::contents::{Contents, failure, rejected, unavailable};

@@ -4,6 +4,10 @@
 //! the node didn't notice may still have it open, even if it was empty. An imported file is also
 //! reported if its database is missing, empty or only reserved, as after a restore to an earlier
 //! time, and stays until the node sees a purge. The file's name has all that this check needs.
+//!
+//! An original is removed within a minute after the purge, even if it is open, so later writes to
+//! it are lost as after `rm`. Of repeated imports into one database, an older original is deleted
+//! earlier only if it is known to be unused, and equals the newest unused one.
 
 use super::contents::Contents;
 use super::inspect::{at, if_exists, remove_if_exists, with_suffix};
