@@ -11,8 +11,8 @@ const REQUIRED_DOCUMENTS: [&str; 5] = [
     "README.md",
     "ARCHITECTURE.md",
     "CHANGELOG.md",
-    "docs/safety-rules.md",
-    "docs/decisions/0001-openraft-alpha.md",
+    "docs/internals/safety-rules.md",
+    "docs/internals/decisions/0001-openraft-alpha.md",
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<String> {

@@ -7,10 +7,10 @@ use crate::tree::{SourceFile, Tree};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-/// The numbers of the rules in docs/safety-rules.md.
+/// The numbers of the rules in docs/internals/safety-rules.md.
 const RULES: std::ops::RangeInclusive<u32> = 1..=49;
 
-const PAGE: &str = "docs/safety-rules.md";
+const PAGE: &str = "docs/internals/safety-rules.md";
 
 /// Text that identifies a file with tests: the test attributes, and the macros that declare tests.
 const TEST_MARKERS: [&str; 4] = ["#[test]", "::test", "test_in_both_modes!", "test_in_mode!"];

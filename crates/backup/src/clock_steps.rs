@@ -100,7 +100,7 @@ fn decode(note: &[u8]) -> Option<Vec<ClockStep>> {
 mod tests {
     use super::*;
 
-    /// Checks the format documented in `docs/formats.md`.
+    /// Checks the format documented in `docs/internals/formats.md`.
     #[test]
     fn note_has_fixed_bytes() {
         let steps = vec![ClockStep {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::{PageSize, Txid};
 
-    /// Checks the byte layout documented in `docs/formats.md`.
+    /// Checks the byte layout documented in `docs/internals/formats.md`.
     #[test]
     fn a_merged_file_keeps_only_the_checksum() {
         let mut header = Header::new(PageSize::new(512).unwrap(), 1, Txid(1), Txid(1), 0);

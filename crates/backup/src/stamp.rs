@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use sqlrep_ltx::PageSize;
 
-    /// Checks the byte layout documented in `docs/formats.md`.
+    /// Checks the byte layout documented in `docs/internals/formats.md`.
     #[test]
     fn stamp_round_trips_through_a_header() {
         let stamp = Stamp {

@@ -1,4 +1,4 @@
-//! The binary encoding of transactions and items, which `docs/formats.md` specifies.
+//! The binary encoding of transactions and items, which `docs/internals/formats.md` specifies.
 //!
 //! Every length is checked against the remaining input before anything is allocated, so decoding
 //! takes memory in proportion to its input.

@@ -37,7 +37,7 @@
 //!    still waiting.
 //!
 //! The crate is independent of the replication mode, and the write queue holds the only request
-//! data that outlives a request. `docs/compatibility.md` lists and explains the differences from
+//! data that outlives a request. `docs/reference/rqlite.md` lists and explains the differences from
 //! rqlite.
 #![forbid(unsafe_code)]
 

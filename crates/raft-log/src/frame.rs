@@ -346,7 +346,7 @@ mod tests {
         ]
     }
 
-    /// Checks the byte layout documented in `docs/formats.md`, "Log frames".
+    /// Checks the byte layout documented in `docs/internals/formats.md`, "Log frames".
     #[test]
     fn encoding_is_stable() {
         let id = EntryId {

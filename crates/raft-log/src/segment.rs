@@ -177,7 +177,7 @@ mod tests {
         }
     }
 
-    /// Checks the byte layout of a segment's header, as documented in `docs/formats.md`.
+    /// Checks the byte layout of a segment's header, as documented in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let bytes = header(identity(3), 4, 4096);

@@ -212,7 +212,7 @@ impl Feed {
 mod tests {
     use super::*;
 
-    /// Checks the encoding specified in `docs/formats.md`.
+    /// Checks the encoding specified in `docs/internals/formats.md`.
     #[test]
     fn metadata_has_a_prefix_only_while_the_feed_is_on() {
         let mode = Bytes::from_static(b"\x02mode metadata");

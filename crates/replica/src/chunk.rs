@@ -533,7 +533,7 @@ mod tests {
         assert_eq!(read_runs(&of_runs(&[(1, most, 0)])).unwrap().len(), 1);
     }
 
-    /// Checks the snapshot chunk encoding specified in `docs/formats.md`.
+    /// Checks the snapshot chunk encoding specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let mut expected =

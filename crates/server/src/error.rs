@@ -36,7 +36,7 @@ pub enum ServerError {
          The node with the newest data is rqlite's last leader. To choose a node, start it with \
          --init-from {} and without --join or --bootstrap-expect. Then start the other nodes with \
          their usual command lines, adding --join with the chosen node's Raft address where it \
-         isn't listed. See docs/migrating-from-rqlite.md",
+         isn't listed. See docs/migrating/rqlite.md",
         database.display()
     )]
     RqliteUnverified {

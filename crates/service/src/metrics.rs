@@ -1,5 +1,5 @@
 //! The metrics that `/metrics` exports, with their help texts. A test checks that
-//! `docs/monitoring.md` lists the same metrics.
+//! `docs/reference/metrics.md` lists the same metrics.
 
 use crate::Histogram;
 
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_the_same_metrics() {
-        let page = include_str!("../../../docs/monitoring.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         let row = |(name, help): (&str, &str)| format!("| `sqlrep_{name}` | {help} |");
         let rows: Vec<String> = all_metrics().map(row).collect();
         assert!(

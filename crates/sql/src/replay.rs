@@ -176,7 +176,7 @@ mod tests {
         })
     }
 
-    /// Hashes the bytes given in `docs/formats.md` for a session's digest.
+    /// Hashes the bytes given in `docs/internals/formats.md` for a session's digest.
     #[test]
     fn encoding_is_stable() {
         let mut table = rows(

@@ -193,7 +193,7 @@ mod tests {
         assert!(Batch::decode(&batch.encode()).is_ok());
     }
 
-    /// Checks the bytes given in `docs/formats.md` for a batch and a request.
+    /// Checks the bytes given in `docs/internals/formats.md` for a batch and a request.
     #[test]
     fn encoding_is_stable() {
         let parameters = vec![

@@ -172,7 +172,7 @@ mod tests {
         })
     }
 
-    /// Checks the byte layout documented in `docs/formats.md`, "`main.position`".
+    /// Checks the byte layout documented in `docs/internals/formats.md`, "`main.position`".
     #[test]
     fn encoding_is_stable() {
         let mut record = Record {

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks the encoding of page mode's metadata specified in `docs/formats.md`.
+    /// Checks the encoding of page mode's metadata specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let metadata = Metadata {

@@ -4,7 +4,7 @@ imagePullPolicy: IfNotPresent
 # Names of Secrets.
 imagePullSecrets: []
 
-# Number of voters: 1, 3, 5 or 7. Before you lower it, see "Kubernetes" in docs/operations.md.
+# Number of voters: 1, 3, 5 or 7. Before you lower it, see "Kubernetes" in docs/operating/deployment.md.
 replicas: 3
 # `page` or `statement`. It can't be changed after the installation.
 mode: page

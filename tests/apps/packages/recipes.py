@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-MANUAL = Path(__file__).parents[3] / "docs/applications.md"
+MANUAL = Path(__file__).parents[3] / "docs/reference/mounts.md"
 
 
 def _section() -> str:

@@ -105,7 +105,7 @@ fn apply(copy: &Connection, event: &Value) {
     }
 }
 
-/// Follows "Starting from a copy" in `docs/change-feed.md`.
+/// Follows "Starting from a copy" in `docs/applications/change-feed.md`.
 #[test]
 fn backup_and_feed_join_without_a_gap_or_an_overlap() {
     for mode in ["page", "statement"] {

@@ -123,6 +123,7 @@ impl Terminal {
             .env("PATH", path)
             .env("SQLREP_ADDR", format!("http://{}", addresses[0]))
             .env("RESULTS", directory.path())
+            .env("XDG_CACHE_HOME", directory.path().join(".cache"))
             .env("no_proxy", "*")
             .env("LC_ALL", "C")
             .current_dir(directory.path())
@@ -245,33 +246,53 @@ fn readme_examples_match() {
     run_on_cluster("README.md", "page");
 }
 
-#[test]
-fn http_api_examples_match() {
-    for mode in ["page", "statement"] {
-        run_on_cluster("docs/http-api.md", mode);
+/// Runs a page on a cluster of each mode. A page without modes starts its own nodes.
+fn run_in_modes(path: &str, modes: &[&str]) {
+    if modes.is_empty() {
+        Terminal::open(free_addresses(6)).run_page(path);
+    }
+    for mode in modes {
+        run_on_cluster(path, mode);
     }
 }
 
-#[test]
-fn change_feed_examples_match() {
-    run_on_cluster("docs/change-feed.md", "page");
+macro_rules! test_pages {
+    ($($name:ident: $path:literal, $modes:expr;)*) => {$(
+        #[test]
+        fn $name() {
+            run_in_modes($path, &$modes);
+        }
+    )*};
 }
 
-#[test]
-fn consistency_examples_match() {
-    run_on_cluster("docs/consistency.md", "page");
-}
-
-#[test]
-fn extension_examples_match() {
-    for mode in ["page", "statement"] {
-        run_on_cluster("docs/extensions.md", mode);
-    }
-}
-
-#[test]
-fn shell_examples_match() {
-    run_on_cluster("docs/shell.md", "statement");
+test_pages! {
+    tutorial_runs_from_start_to_end: "docs/tutorial.md", [];
+    installation_examples_match: "docs/install.md", [];
+    mount_guide_runs_from_start_to_end: "docs/applications/mounts.md", [];
+    directory_examples_match: "docs/applications/directories.md", [];
+    database_examples_match: "docs/applications/databases.md", [];
+    schema_change_examples_match: "docs/applications/schema-changes.md", ["page"];
+    driver_examples_match: "docs/applications/drivers.md", ["page"];
+    http_guide_examples_match: "docs/applications/http.md", ["page", "statement"];
+    consistency_examples_match: "docs/applications/transactions.md", ["page"];
+    change_feed_examples_match: "docs/applications/change-feed.md", ["page"];
+    webhook_examples_match: "docs/applications/webhook.md", [];
+    extension_examples_match: "docs/applications/extensions.md", ["page", "statement"];
+    production_guide_runs_from_start_to_end: "docs/operating/production.md", [];
+    security_examples_match: "docs/operating/security.md", [];
+    recovery_guide_runs_from_start_to_end: "docs/operating/recovery.md", [];
+    monitoring_examples_match: "docs/operating/monitoring.md", ["page"];
+    maintenance_examples_match: "docs/operating/maintenance.md", ["page"];
+    upgrade_examples_match: "docs/operating/upgrading.md", ["page"];
+    backup_method_examples_match: "docs/backups/set-up.md", [];
+    restore_examples_match: "docs/backups/restore.md", [];
+    provider_examples_match: "docs/backups/providers.md", [];
+    encryption_examples_match: "docs/backups/encryption.md", [];
+    standalone_backup_examples_match: "docs/backups/standalone.md", [];
+    dqlite_guide_runs_from_start_to_end: "docs/migrating/dqlite.md", [];
+    backup_reference_examples_match: "docs/reference/backups.md", [];
+    http_api_examples_match: "docs/reference/http-api.md", ["page", "statement"];
+    shell_examples_match: "docs/reference/shell.md", ["statement"];
 }
 
 #[test]
@@ -279,7 +300,7 @@ fn shell_page_lists_every_dot_command() {
     let cluster = Cluster::start(1);
     let (succeeded, help) = Terminal::for_cluster(&cluster).execute("sqlrep shell -c .help");
     assert!(succeeded && help.contains(".quit"), "{help}");
-    let page = read("docs/shell.md");
+    let page = read("docs/reference/shell.md");
     for line in help.lines().filter(|line| line.starts_with('.')) {
         let name = line.split(' ').next().unwrap();
         assert!(page.contains(&format!("| `{name}")), "{name} is missing");
@@ -287,32 +308,10 @@ fn shell_page_lists_every_dot_command() {
 }
 
 #[test]
-fn database_examples_match() {
-    Terminal::open(free_addresses(6)).run_page("docs/databases.md");
-}
-
-#[test]
 fn migration_from_rqlite_runs_from_start_to_end() {
     let mut terminal = Terminal::open(free_addresses(6));
     crate::rqlite_start::unpack_rqlite_data(terminal.directory.path());
-    terminal.run_page("docs/migrating-from-rqlite.md");
-}
-
-#[test]
-fn tutorial_runs_from_start_to_end() {
-    Terminal::open(free_addresses(6)).run_page("docs/tutorial.md");
-}
-
-#[test]
-fn production_guide_runs_from_start_to_end() {
-    let mut terminal = Terminal::open(free_addresses(6));
-    terminal.execute("unset SQLREP_ADDR");
-    terminal.run_page("docs/production.md");
-}
-
-#[test]
-fn backup_method_examples_match() {
-    Terminal::open(free_addresses(2)).run_page("docs/backup-methods.md");
+    terminal.run_page("docs/migrating/rqlite.md");
 }
 
 /// `cargo xtask replicas` sets `LITESTREAM_BIN`. Without it, sqlrep runs under Litestream's name.
@@ -323,7 +322,7 @@ fn litestream_guide_runs_from_start_to_end() {
     let link = terminal.directory.path().join("litestream");
     std::os::unix::fs::symlink(litestream, link).unwrap();
     terminal.execute("PATH=$PWD:$PATH");
-    terminal.run_page("docs/migrating-from-litestream.md");
+    terminal.run_page("docs/migrating/litestream.md");
 }
 
 /// No package provides sqld, so the test creates a directory in sqld's layout, with the newest row
@@ -345,7 +344,7 @@ fn libsql_guide_runs_from_start_to_end() {
     let files = || ["data", "data-wal", "wallog"].map(|name| fs::read(namespace.join(name)).ok());
     let before = files();
 
-    terminal.run_page("docs/migrating-from-libsql.md");
+    terminal.run_page("docs/migrating/libsql.md");
     assert!(files() == before, "sqld's files were changed");
     let returned = Connection::open(root.join("returned.sqld/dbs/default/data")).unwrap();
     let state = "SELECT group_concat(body), page_size FROM notes, pragma_page_size";
@@ -364,7 +363,7 @@ fn bare_lines(code: &str) -> String {
 /// of an example or doctest in that file. The tests of the file's own crate compile and run it.
 #[test]
 fn embedding_page_quotes_tested_examples() {
-    let page = read("docs/embedding.md");
+    let page = read("docs/applications/embedding.md");
     let parts: Vec<&str> = page.split("\n```rust\n").collect();
     assert!(parts.len() > 1, "the page has no Rust blocks");
     for pair in parts.windows(2) {
@@ -378,7 +377,7 @@ fn embedding_page_quotes_tested_examples() {
     }
 }
 
-/// Follows "Removing a node" and "Adding a node" in `docs/operations.md`.
+/// Follows "Removing a node" and "Adding a node" in `docs/operating/membership.md`.
 #[test]
 fn lost_node_is_replaced_as_documented() {
     let mut cluster = Cluster::start(3);
@@ -387,7 +386,7 @@ fn lost_node_is_replaced_as_documented() {
     lost.kill();
     fs::remove_dir_all(&lost.directory).unwrap();
     cluster.nodes[0].execute_ok("INSERT INTO t VALUES (1)");
-    Terminal::for_cluster(&cluster).run_page("docs/operations.md");
+    Terminal::for_cluster(&cluster).run_page("docs/operating/membership.md");
     let joining = cluster.join_flags();
     let mut new = cluster.new_node(4);
     new.spawn(&joining);

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Output};
 
 /// The document with the table of planted bugs.
-const DOCUMENT: &str = "docs/testing.md";
+const DOCUMENT: &str = "docs/internals/testing.md";
 
 /// The location of a test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

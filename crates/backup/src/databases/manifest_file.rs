@@ -1,4 +1,4 @@
-//! The manifest as a SQLite database in memory. `docs/formats.md` specifies its tables.
+//! The manifest as a SQLite database in memory. `docs/internals/formats.md` specifies its tables.
 
 use super::manifest::{Listed, Manifest, Upload};
 use crate::error::BackupError;
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::store::DirectoryStore;
 
-    /// Checks the tables specified in `docs/formats.md`, "The manifest of a backup".
+    /// Checks the tables specified in `docs/internals/formats.md`, "The manifest of a backup".
     #[test]
     fn a_row_has_the_documented_columns_and_a_newer_format_is_rejected() {
         let mut file = ManifestFile::new().unwrap();

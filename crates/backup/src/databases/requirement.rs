@@ -134,7 +134,7 @@ pub(super) fn unmet(root: &dyn Store, fault: &str, result: &str) -> BackupError 
 mod tests {
     use super::*;
 
-    /// Checks the example in `docs/formats.md`, "The manifest of a backup".
+    /// Checks the example in `docs/internals/formats.md`, "The manifest of a backup".
     #[test]
     fn the_file_has_the_documented_keys() {
         let text = r#"{"cluster":"00000000000000ab","index":42,"owners":[],"txid":7}"#;

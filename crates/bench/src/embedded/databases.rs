@@ -340,7 +340,7 @@ pub fn databases(bench: &EmbeddedBench, count: usize) -> Result<Report, BenchErr
     let rounds = rounds?;
     rows.extend(round_rows(&rounds));
     let title = format!(
-        "{count} further databases, three nodes in this process, {} mode, slices of {:?}; \
+        "{count} named databases, three nodes in this process, {} mode, slices of {:?}; \
          transactions with {DELAY:?} between nodes",
         bench.mode, bench.slice
     );

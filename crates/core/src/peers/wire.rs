@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Client lane".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Client lane".
     #[test]
     fn request_encoding_is_stable() {
         let request = Bytes::from_static(b"ab");
@@ -368,7 +368,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Client lane".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Client lane".
     #[test]
     fn response_encoding_is_stable() {
         let id = EntryId {
@@ -467,7 +467,7 @@ mod tests {
         );
     }
 
-    /// Checks the error numbers specified in `docs/formats.md`.
+    /// Checks the error numbers specified in `docs/internals/formats.md`.
     #[test]
     fn error_encoding_is_stable() {
         let leader = Some(node());

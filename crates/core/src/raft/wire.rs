@@ -459,7 +459,7 @@ mod tests {
         assert_eq!(ended(), (true, true));
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Members".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Members".
     #[test]
     fn membership_encoding_is_stable() {
         let peer = Peer {
@@ -482,7 +482,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Append lane".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Append lane".
     #[test]
     fn append_lane_encoding_is_stable() {
         let payloads = [
@@ -505,7 +505,7 @@ mod tests {
         is(&AppendResponse::HigherVote(vote()), &[b"\x02", VOTE]);
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Control lane".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Control lane".
     #[test]
     fn control_lane_encoding_is_stable() {
         let ballot = || Ballot {
@@ -572,7 +572,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "Snapshot lane".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "Snapshot lane".
     #[test]
     fn snapshot_lane_encoding_is_stable() {
         let header = SnapshotFrame::Header {

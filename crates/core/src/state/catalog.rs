@@ -363,7 +363,7 @@ mod tests {
         assert_eq!(catalog.clone().into_chunks().count(), 4);
     }
 
-    /// Checks the encoding specified in `docs/formats.md`, "The catalog".
+    /// Checks the encoding specified in `docs/internals/formats.md`, "The catalog".
     #[test]
     fn encoding_is_stable() {
         let catalog = &mut Catalog::default();

@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(opened, envelope(Some(key)));
     }
 
-    /// Checks the encoding of commands and metadata specified in `docs/formats.md`.
+    /// Checks the encoding of commands and metadata specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let seal = |content| {

@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(Identity::decode(text.as_bytes()).unwrap(), identity);
     }
 
-    /// Checks the identity file format specified in `docs/formats.md`.
+    /// Checks the identity file format specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let limits = [

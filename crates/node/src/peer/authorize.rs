@@ -220,7 +220,7 @@ mod tests {
         }
     }
 
-    /// Checks the voucher encoding specified in `docs/formats.md`.
+    /// Checks the voucher encoding specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let voucher = authorizer(7, "u", "p").voucher(node(1), true);

@@ -290,7 +290,7 @@ mod tests {
         );
     }
 
-    /// Checks the encoding of peer requests and responses specified in `docs/formats.md`.
+    /// Checks the encoding of peer requests and responses specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let levels = [

@@ -66,7 +66,7 @@ mod tests {
     use sqlrep_service::monitor::{ActivityKind, ProblemKind};
     use std::time::Duration;
 
-    /// Checks the encoding specified in `docs/formats.md`.
+    /// Checks the encoding specified in `docs/internals/formats.md`.
     #[test]
     fn the_status_of_a_leader_has_the_documented_bytes() {
         let mut task = sqlrep_service::TaskStatus::default();

@@ -73,7 +73,7 @@ mod tests {
     use crate::peer::encode;
     use sqlrep_core::Term;
 
-    /// Checks the encoding specified in `docs/formats.md`.
+    /// Checks the encoding specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let (hold, client) = (9, "x".to_owned());

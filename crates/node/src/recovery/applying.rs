@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    /// Checks the `applying` file format specified in `docs/formats.md`.
+    /// Checks the `applying` file format specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let text = "sqlrep applying 1\nindex 00000000000000004711\nterm  00000000000000000003\n";

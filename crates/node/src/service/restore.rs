@@ -282,7 +282,7 @@ impl FurtherData for Tenants {
         let total = ids.len();
         let restore = |(done, id): (usize, u64)| async move {
             if done.is_multiple_of(PROGRESS_EVERY) {
-                tracing::info!("restoring the further databases: {done} of {total}");
+                tracing::info!("restoring the named databases: {done} of {total}");
             }
             let listed = &manifest.databases[&id];
             let named = |what| format!("database {:?}: {what}", listed.name);

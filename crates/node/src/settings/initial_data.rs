@@ -87,7 +87,7 @@ mod tests {
         NodeId::new(number).unwrap().for_directory(99)
     }
 
-    /// Checks the format specified in `docs/formats.md`.
+    /// Checks the format specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let check = |record: Record, text: &str| {

@@ -81,7 +81,7 @@ fn migration_steps(rqlite: &Path) -> String {
         "To migrate, stop rqlited on all nodes. Start one node with a new data directory and \
          --init-from {source}, without --join or --bootstrap-expect, {whose}. When it is ready, \
          start the other nodes with new data directories and --join. See \
-         docs/migrating-from-rqlite.md"
+         docs/migrating/rqlite.md"
     )
 }
 

@@ -153,7 +153,7 @@ async fn run_rounds(
                     tracing::warn!(
                         %why,
                         "found rqlite's data; waiting to compare it with the other nodes (see \
-                         docs/migrating-from-rqlite.md)"
+                         docs/migrating/rqlite.md)"
                     );
                     logged = why;
                 }

@@ -70,7 +70,7 @@ fn failure(operation: &str, path: &Path, error: &io::Error) -> ServerError {
 mod tests {
     use super::*;
 
-    /// Checks the format specified in `docs/formats.md`.
+    /// Checks the format specified in `docs/internals/formats.md`.
     #[test]
     fn encoding_is_stable() {
         let directory = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// Defines [`ProblemKind`] from rows of the form `Variant = "name"`.
 macro_rules! kinds {
     ($($variant:ident = $name:literal,)*) => {
-        /// The type of a [`Problem`]. `docs/monitoring.md` describes each of them.
+        /// The type of a [`Problem`]. `docs/reference/metrics.md` describes each of them.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ProblemKind {
             $(#[doc = $name] $variant,)*
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn every_kind_has_an_alert_rule_and_a_row_in_the_manual() {
         let alerts = include_str!("../../../../deploy/alerts.yaml");
-        let page = include_str!("../../../../docs/monitoring.md");
+        let page = include_str!("../../../../docs/reference/metrics.md");
         for kind in ProblemKind::ALL.iter().map(|kind| kind.name()) {
             let rule = format!("expr: sqlrep_problem{{kind=\"{kind}\"}} == 1\n");
             assert!(alerts.contains(&rule), "{kind} has no alert rule");

@@ -7,7 +7,7 @@
 //!    the request or session; it is accepted as a no-op, because the value is already set or the
 //!    client could not observe a difference; or it is rejected with a reason.
 //!
-//! `docs/compatibility.md` contains the same table, and a test compares the two. The error messages
+//! `docs/reference/sql.md` contains the same table, and a test compares the two. The error messages
 //! for writes are replicated state and must not be reworded (see [`crate::client_message`]).
 
 mod table;
@@ -334,12 +334,12 @@ mod tests {
 
     #[test]
     fn documentation_has_the_same_table() {
-        let page = include_str!("../../../../docs/compatibility.md");
+        let page = include_str!("../../../../docs/reference/sql.md");
         let rows = table::ALL.iter().map(Pragma::row);
         let missing: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
         assert!(
             missing.is_empty(),
-            "docs/compatibility.md is missing these rows:\n{}",
+            "docs/reference/sql.md is missing these rows:\n{}",
             missing.join("\n")
         );
     }

@@ -172,7 +172,7 @@ pub(super) const ALL: &[Pragma] = {
 
 #[cfg(test)]
 impl Pragma {
-    /// Returns the pragma's row in `docs/compatibility.md`: its name, the effect of reading it in
+    /// Returns the pragma's row in `docs/reference/sql.md`: its name, the effect of reading it in
     /// statement mode and in page mode, and the effect of setting it.
     pub(super) fn row(&self) -> String {
         let (statement, page) = match self.on_read {

@@ -116,7 +116,7 @@ pub(crate) fn read(
 mod tests {
     use super::*;
 
-    /// Checks the byte layout documented in `docs/formats.md`, "Tenants".
+    /// Checks the byte layout documented in `docs/internals/formats.md`, "Tenants".
     #[test]
     fn encoding_is_stable() {
         let row = Row {

@@ -1,4 +1,5 @@
-//! The errors that sqlrep may return where SQLite doesn't. `docs/testing.md` lists them too.
+//! The errors that sqlrep may return where SQLite doesn't. `docs/internals/testing.md` lists them
+//! too.
 //!
 //! A statement that fails with such an error is not run on the oracle, so the rest of the script
 //! verifies that it had no effect.

@@ -405,7 +405,7 @@ fn removed_node_serves_no_reads_and_the_health_check_needs_a_quorum() {
     assert!(error.contains("was removed"), "{error}");
 
     let check = "/readyz?sync&timeout=2s";
-    assert!(include_str!("../../../../docs/applications.md").contains(check));
+    assert!(include_str!("../../../../docs/applications/mounts.md").contains(check));
     until("the check passes", || {
         (cluster.nodes[leader].get(check)?.0 == 200).then_some(())
     });

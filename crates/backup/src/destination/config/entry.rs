@@ -194,7 +194,7 @@ fn read_tuning(
     for key in ["meta-path", "meta-dir"] {
         if section.text(key)?.is_some() {
             warnings.push(format!(
-                "{key} isn't needed, because sqlrep keeps no local metadata"
+                "{key} isn't needed, because sqlrep keeps no metadata directory"
             ));
         }
     }

@@ -46,7 +46,7 @@ impl BackupManager {
             Ok(Err(error)) => error.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
-        tracing::warn!(%error, "failed to check the backups of any further databases");
+        tracing::warn!(%error, "failed to check the backups of any named databases");
         None
     }
 

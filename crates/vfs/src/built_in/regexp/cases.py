@@ -1,7 +1,7 @@
 """Generates patterns, and prints the texts in which Python's `re` finds each of them.
 
 The first line has the texts. Each other line has a pattern, and one digit for each text. Patterns
-and texts are in hexadecimal. The generator omits the differences that docs/extensions.md lists for
+and texts are in hexadecimal. The generator omits the differences that docs/reference/extensions.md lists for
 all patterns.
 """
 
