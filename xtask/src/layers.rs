@@ -1,5 +1,4 @@
 //! Checks the layering of crates: a crate may depend only on crates on lower levels.
-//! ARCHITECTURE.md has the same table.
 
 use crate::tree::Tree;
 
@@ -99,7 +98,7 @@ fn used(manifest: &toml::Table) -> Vec<&str> {
         .collect()
 }
 
-fn level(name: &str) -> Option<u32> {
+pub(crate) fn level(name: &str) -> Option<u32> {
     LEVELS
         .iter()
         .find(|(known, _)| *known == name)

@@ -135,6 +135,7 @@ fn run(words: &[&str]) -> ExitCode {
         ["install", "--git"] => install::run_git(&Tree::read()),
         ["upgrade", ref programs @ ..] => upgrade::run(&Tree::read(), programs),
         ["api", ref words @ ..] => api::run(&Tree::read(), words),
+        ["docs"] => docs::run(&Tree::read()),
         ["rules"] => rules::print(&Tree::read()),
         ["licences"] => licences::write(&Tree::read()),
         ["settings"] => settings::write(&Tree::read()),

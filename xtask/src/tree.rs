@@ -32,7 +32,7 @@ impl Tree {
     /// Reads the checkout in `root`.
     pub(crate) fn read_at(root: &Path) -> Self {
         let mut files = Vec::new();
-        read_directory(root, root, &mut files);
+        read_directory(root, root, &[".rs", ".toml", ".md"], &mut files);
         files.sort_by(|a, b| a.path.cmp(&b.path));
         assert!(
             !files.is_empty(),
@@ -42,6 +42,13 @@ impl Tree {
             root: root.to_path_buf(),
             files,
         }
+    }
+
+    /// Reads every file in `deploy/`.
+    pub(crate) fn deployment_files(&self) -> Vec<SourceFile> {
+        let mut files = Vec::new();
+        read_directory(&self.root, &self.root.join("deploy"), &[""], &mut files);
+        files
     }
 
     /// Returns the Rust source files.
@@ -72,7 +79,7 @@ impl Tree {
     }
 }
 
-fn read_directory(root: &Path, directory: &Path, files: &mut Vec<SourceFile>) {
+fn read_directory(root: &Path, directory: &Path, endings: &[&str], files: &mut Vec<SourceFile>) {
     let entries = fs::read_dir(directory).expect("failed to list a project directory");
     for entry in entries {
         let path = entry.expect("failed to read a directory entry").path();
@@ -84,12 +91,9 @@ fn read_directory(root: &Path, directory: &Path, files: &mut Vec<SourceFile>) {
         if path.is_dir() {
             let is_ours = !name.starts_with("target");
             if is_ours && !name.starts_with('.') {
-                read_directory(root, &path, files);
+                read_directory(root, &path, endings, files);
             }
-        } else if [".rs", ".toml", ".md"]
-            .iter()
-            .any(|end| name.ends_with(end))
-        {
+        } else if endings.iter().any(|end| name.ends_with(end)) {
             let text = fs::read_to_string(&path).expect("failed to read a source file as UTF-8");
             let relative = path
                 .strip_prefix(root)

@@ -16,7 +16,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<String> {
 }
 
 /// Returns whether `path` is in a directory of [`RELEASED`] that is named after a commit.
-fn is_released(path: &str) -> bool {
+pub(crate) fn is_released(path: &str) -> bool {
     let release = path.strip_prefix(RELEASED);
     let release = release.and_then(|rest| rest.split_once('/'));
     release.is_some_and(|(name, _)| name.chars().all(|c| c.is_ascii_hexdigit()))
