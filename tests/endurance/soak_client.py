@@ -1,0 +1,75 @@
+"""A client of the soak, which prints its number of commits. Any failure ends it.
+
+usage: soak_client.py SECONDS mount FILE | SECONDS http PORT DATABASE...
+"""
+
+import random
+import sqlite3
+import sys
+import time
+from collections.abc import Callable
+
+from nodes import Client
+
+SCHEMA = [
+    "CREATE TABLE account (id INTEGER PRIMARY KEY, commits INTEGER NOT NULL)",
+    "CREATE TABLE event (id INTEGER PRIMARY KEY, account INTEGER, body BLOB)",
+    "CREATE INDEX event_by_account ON event (account)",
+]
+COMMITS_PER_SECOND = 20
+READS_PER_COMMIT = 4
+
+
+def transaction() -> list[str]:
+    """Old rows are deleted, so that growing memory can't be explained by growing data."""
+    account = random.randrange(1000)
+    return [
+        f"INSERT OR IGNORE INTO account VALUES ({account}, 0)",
+        f"UPDATE account SET commits = commits + 1 WHERE id = {account}",
+        f"INSERT INTO event VALUES (NULL, {account}, randomblob({random.randrange(20, 2000)}))",
+        "DELETE FROM event WHERE id < (SELECT max(id) FROM event) - 20000",
+    ]
+
+
+def query() -> str:
+    return f"SELECT id, length(body) FROM event WHERE account = {random.randrange(1000)}"
+
+
+def on_mount(path: str) -> Callable[[], None]:
+    database = sqlite3.connect(path)
+
+    def step() -> None:
+        with database:
+            for statement in transaction():
+                database.execute(statement)
+        for _ in range(READS_PER_COMMIT):
+            database.execute(query()).fetchall()
+
+    return step
+
+
+def over_http(port: str, *databases: str) -> Callable[[], None]:
+    client = Client(int(port))
+
+    def step() -> None:
+        client.sql(*transaction(), database=random.choice(databases))
+        for _ in range(READS_PER_COMMIT):
+            level = random.choice(["none", "weak", "linearizable"])
+            client.sql(query(), database=random.choice(databases), options=f"level={level}")
+
+    return step
+
+
+def main() -> None:
+    seconds, kind, *target = sys.argv[1:]
+    step = on_mount(*target) if kind == "mount" else over_http(*target)
+    started, commits = time.monotonic(), 0
+    while (elapsed := time.monotonic() - started) < float(seconds):
+        time.sleep(max(0, commits / COMMITS_PER_SECOND - elapsed))
+        step()
+        commits += 1
+    print(commits)
+
+
+if __name__ == "__main__":
+    main()
