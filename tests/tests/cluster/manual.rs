@@ -243,7 +243,13 @@ fn patterns_match_only_the_documented_output() {
 
 #[test]
 fn readme_examples_match() {
-    run_on_cluster("README.md", "page");
+    let start = "cluster --data-dir demo";
+    assert!(read("README.md").contains(&format!("--locked -- {start} ")));
+    let mut terminal = Terminal::open(free_addresses(1));
+    terminal.execute(&format!("sqlrep {start} --port 0 >cluster.log 2>&1 &"));
+    terminal.execute("until grep -q demo/1.pid cluster.log || ! kill -0 $!; do sleep 0.1; done");
+    terminal.run_page("README.md");
+    assert!(terminal.execute("kill $!; wait $!").0);
 }
 
 /// Runs a page on a cluster of each mode. A page without modes starts its own nodes.
