@@ -64,6 +64,7 @@ Checks and generated files:
   api --list DIR | --compare OLD NEW
                           print the API of a checkout, or the breaks between two checkouts
   settings                regenerate the command reference and the tables of a node's flags
+  docs                    regenerate the charts and the index of the crates, and build the manual
   licences                regenerate the list of third-party licenses
   dist [--program BINARY] build an archive and a Debian package in target/packages
 

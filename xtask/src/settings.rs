@@ -1,4 +1,4 @@
-//! Generates the tables of flags in `docs/settings.md` from `sqlrep node --help`.
+//! Generates the tables of flags in `docs/reference/settings.md` from `sqlrep node --help`.
 //!
 //! `cargo xtask settings` writes the tables and the command reference, and `cargo xtask tidy`
 //! checks that they are current.
@@ -8,7 +8,7 @@ use crate::task::{TaskResult, build_sqlrep, exit_code};
 use crate::tree::Tree;
 use std::process::{Command, ExitCode};
 
-const PAGE: &str = "docs/settings.md";
+const PAGE: &str = "docs/reference/settings.md";
 const BEGIN: &str = "<!-- made by `cargo xtask settings` -->\n";
 const END: &str = "<!-- end -->\n";
 

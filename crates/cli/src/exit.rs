@@ -1,6 +1,6 @@
 //! The exit codes. They are a stable interface, because process supervisors act on them.
 //!
-//! `docs/operations.md` has the same table, and a test compares the two.
+//! `docs/reference/node.md` has the same table, and a test compares the two.
 
 use std::process::ExitCode;
 
@@ -90,10 +90,10 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_exit_code() {
-        let page = include_str!("../../../docs/operations.md");
+        let page = include_str!("../../../docs/reference/node.md");
         for exit in Exit::ALL {
             let row = format!("| {} | {} |", exit.code(), exit.meaning());
-            assert!(page.contains(&row), "docs/operations.md lacks {row}");
+            assert!(page.contains(&row), "docs/reference/node.md lacks {row}");
         }
     }
 

@@ -8,7 +8,7 @@ use sqlrep_access::{hash_password, read_text};
 use sqlrep_env::Env;
 use std::path::Path;
 
-/// Identifies the format, which `docs/formats.md` specifies.
+/// Identifies the format, which `docs/internals/formats.md` specifies.
 const PREFIX: &str = "sqlrep1-";
 
 const BYTES_MAX: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 //! type, so that they always accept the same settings.
 //!
 //! Each doc comment is the flag's help. It must end with the default, because
-//! `cargo xtask settings` generates `docs/settings.md` from it.
+//! `cargo xtask settings` generates `docs/reference/settings.md` from it.
 
 use super::mount::{Begin, FileMode, NamedPath, Reads};
 use super::values::{

@@ -1,4 +1,4 @@
-//! Tests that compare the tables in `docs/settings.md` with the constants in the code.
+//! Tests that compare the tables in `docs/reference/settings.md` with the constants in the code.
 
 use super::arguments::NodeArguments;
 use clap::{Args, Command};
@@ -89,7 +89,10 @@ fn limits() -> BTreeMap<&'static str, (String, &'static str)> {
 
 /// Returns the cells of each row of the first table after `before`.
 fn documented(before: &str) -> Vec<Vec<&'static str>> {
-    let page = include_str!("../../../../docs/settings.md");
+    let page = concat!(
+        include_str!("../../../../docs/reference/limits.md"),
+        include_str!("../../../../docs/reference/settings.md")
+    );
     let (_, after) = page
         .split_once(before)
         .expect("the page contains the text before the table");
@@ -114,7 +117,10 @@ fn the_documented_limits_match_the_code() {
         );
         assert!(!outcome.is_empty(), "{name}: the last column is empty");
     }
-    assert!(limits.is_empty(), "docs/settings.md lacks {limits:?}");
+    assert!(
+        limits.is_empty(),
+        "docs/reference/limits.md lacks {limits:?}"
+    );
 }
 
 /// Settings that have their own flag are documented in the generated table instead.
@@ -136,7 +142,10 @@ fn the_documented_cluster_settings_match_the_code() {
         let default = settings.remove(row[0].trim_matches('`'));
         assert_eq!(default.as_deref(), Some(row[2]), "{row:?}");
     }
-    assert!(settings.is_empty(), "docs/settings.md lacks {settings:?}");
+    assert!(
+        settings.is_empty(),
+        "docs/reference/settings.md lacks {settings:?}"
+    );
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(crate) enum Profile {
     Standard,
     /// For dedicated hosts with fast disks; failover takes up to 0.5 s
     Fast,
-    /// For round trips of up to 150 ms or fsyncs of up to 200 ms; failover takes up to 4 s
+    /// For round trips of up to 150 ms or fsyncs of up to 2 s; failover takes up to 4 s
     Wide,
 }
 

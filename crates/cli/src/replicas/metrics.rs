@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_metric() {
-        let page = include_str!("../../../../docs/litestream-configuration.md");
+        let page = include_str!("../../../../docs/reference/litestream-configuration.md");
         for (name, ..) in METRICS {
             assert!(page.contains(&format!("| `{name}` |")), "{name}");
         }
