@@ -152,3 +152,13 @@ fn resumed_leader_serves_no_stale_weak_reads() {
 }
 
 test_in_both_modes!(every_level_works_on_every_node,);
+
+#[test]
+fn a_weak_read_waits_for_the_next_leader() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader();
+    cluster.nodes[leader].kill();
+    let path = "/db/query?level=weak&timeout=60s&q=SELECT+1";
+    let (status, body) = cluster.nodes[(leader + 1) % 3].get(path).unwrap();
+    assert!(status == 200 && body.contains("[[1]]"), "{status} {body}");
+}

@@ -32,6 +32,10 @@ impl<M: StateMachine> Membership<M> {
                 Ok(Err(error)) => Err(error),
                 Err(_) => Err(ChangeError::Timeout { waited: patience }),
             };
+            let attempt = match attempt {
+                Err(ChangeError::Timeout { .. }) if self.is_succeeded().await => Ok(()),
+                attempt => attempt,
+            };
             let leader = self.raft.view().leader;
             match attempt {
                 // Another voter has won, so the caller repeats the request there.
@@ -47,6 +51,14 @@ impl<M: StateMachine> Membership<M> {
             // deadline.
             until = None;
         }
+    }
+
+    /// Waits for a running election, which outlasts an attempt on slow disks. Returns whether
+    /// another node leads.
+    async fn is_succeeded(&self) -> bool {
+        let mut changes = self.raft.changes();
+        while self.raft.view().leader.is_none() && changes.next().await {}
+        self.raft.remote_leader().is_some()
     }
 
     /// Waits until `node` has the current entries, and has responded after this call. On an idle

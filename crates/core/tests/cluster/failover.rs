@@ -138,3 +138,15 @@ async fn write_without_a_quorum_is_rejected_at_its_deadline() {
     let error = lab.node(1).send("a").await.unwrap_err();
     assert_eq!(error, WriteError::NotLeader { leader: None });
 }
+
+#[tokio::test(start_paused = true)]
+async fn transfer_on_slow_disks_reports_its_success() {
+    let lab = Lab::form((3, 0), 1, |_, _| {}).await;
+    for traits in lab.traits.values() {
+        traits.log.sync_ms.store(300, Ordering::Relaxed);
+    }
+    let member = &lab.node(1).member;
+    let term = member.status().term;
+    member.transfer(None, 30 * SECOND).await.unwrap();
+    assert_eq!(member.status().term.0, term.0 + 1);
+}

@@ -33,6 +33,9 @@ const FORWARD_GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of successive leaders to which one query is forwarded.
 const FORWARDS_MAX: u32 = 3;
 
+/// Interval between the attempts of a query while there is no leader.
+const ELECTION_POLL: Duration = Duration::from_millis(25);
+
 /// The thread on which a short query may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RunOn {
@@ -87,8 +90,30 @@ impl Queries {
         self.gate
             .admit_read(options.level, &mut options.bound)
             .await?;
+        let (since, wait_max) = (
+            self.clock.now(),
+            options.bound.wait_max.unwrap_or(QUERY_WAIT_MAX),
+        );
+        loop {
+            let result = self.query_once(request, &options).await;
+            let waited = self.clock.now().since(since);
+            match result {
+                // Like a write, a query waits for an election.
+                Err(ReadError::NotLeader { .. }) if waited + ELECTION_POLL < wait_max => {
+                    options.bound.wait_max = Some(wait_max.saturating_sub(waited + ELECTION_POLL));
+                    Box::pin(tokio::time::sleep(ELECTION_POLL)).await;
+                }
+                result => return result.inspect(|_| self.latency.observe(waited)),
+            }
+        }
+    }
+
+    async fn query_once(
+        &self,
+        request: &Request,
+        options: &QueryOptions,
+    ) -> Result<Response, ReadError> {
         let (level, bound, run_max) = (options.level, options.bound, options.run_max);
-        let since = self.clock.now();
         let mut forwards = 0;
         let (reply, entry, served_by) = loop {
             let here = self.query_locally(request, level, bound, run_max, RunOn::Caller);
@@ -97,14 +122,13 @@ impl Queries {
                 Err(leader) => leader,
             };
             forwards += 1;
-            match self.forward(leader, request, &options).await {
+            match self.forward(leader, request, options).await {
                 Ok((reply, entry)) => break (reply, entry, self.peers.address(leader)),
                 // A query has no effects, so the next leader can run it whatever happened to it.
                 Err(_) if forwards < FORWARDS_MAX && self.knows_other_leader(leader) => {}
                 Err(error) => return Err(error),
             }
         };
-        self.latency.observe(self.clock.now().since(since));
         Ok(Response {
             reply,
             entry,
@@ -241,7 +265,9 @@ impl Queries {
         let response = peer::call_leader(&self.peers.member, leader, &request, wait_max).await;
         let response = response.map_err(|error| match error {
             // The leader is unreachable, and no new leader is known yet.
-            PeerError::Unreachable { .. } => ReadError::NotLeader { leader: None },
+            PeerError::Unreachable { .. } | PeerError::Lost { .. } => {
+                ReadError::NotLeader { leader: None }
+            }
             error => ReadError::Failed {
                 what: format!("the leader {leader} did not respond: {error}"),
             },
