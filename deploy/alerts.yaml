@@ -105,6 +105,11 @@ groups:
         expr: sqlrep_problem{kind="backup_files_lost"} == 1
         annotations:
           summary: "{{ $labels.instance }} found backup files deleted; check lifecycle rules"
+      - alert: SqlrepBackupNotShared
+        expr: sqlrep_problem{kind="backup_not_shared"} == 1
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} has its own backup directory; see docs/backups/set-up.md"
       - alert: SqlrepBackupUnproven
         expr: sqlrep_problem{kind="backup_unverified"} == 1
         annotations:

@@ -191,6 +191,9 @@ fn only_a_follower_with_another_backup_directory_warns() {
             .all(|at| warns(at) == (names[at] != names[leader]))
             .then_some(())
     });
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        assert_eq!(alerts(node).contains(&"BackupNotShared"), warns(at));
+    }
 }
 
 #[test]

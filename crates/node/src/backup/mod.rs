@@ -45,6 +45,7 @@ pub(crate) use authority::confirm_leadership;
 pub(crate) use backups::Backups;
 pub use backups::LastNode;
 pub(crate) use manager::BackupManager;
+pub(crate) use separate::NOT_SHARED;
 pub(crate) use tenant_tracker::TenantTracker;
 pub(crate) use thread::BackupThread;
 pub(crate) use tracker::Tracker;

@@ -3,8 +3,12 @@
 
 use super::manager::BackupManager;
 use sqlrep_core::Term;
+use std::sync::atomic::Ordering;
 
-/// A follower's check that it sees the leader's files, once in each term.
+pub(crate) const NOT_SHARED: &str = "this node's backup directory isn't the leader's, so a restore \
+    from it would lack recent writes; give all nodes one bucket, SFTP server or shared file system";
+
+/// A follower's check that it sees the leader's files, until it succeeds in each term.
 #[derive(Default)]
 pub(super) struct SharedDirectoryCheck {
     /// The term and the time of the last upload in the leader's previous report.
@@ -26,19 +30,18 @@ impl SharedDirectoryCheck {
         if !has_uploaded || self.checked == Some(term) || directory.contains("://") {
             return;
         }
-        self.checked = Some(term);
-        match manager
-            .lease_file(manager.member.cluster(), term)
-            .is_written()
-            .await
+        let lease = manager.lease_file(manager.member.cluster(), term);
+        let written = lease.is_written().await;
+        let is_shared = matches!(written, Ok(true));
+        self.checked = is_shared.then_some(term);
+        if !manager
+            .shared
+            .is_separate
+            .swap(!is_shared, Ordering::Relaxed)
+            && !is_shared
         {
-            Ok(true) => {}
-            Ok(false) => tracing::warn!(
-                %directory,
-                "this node's backup directory isn't the leader's, so a restore from it would lack \
-                 recent writes; give all nodes one bucket, SFTP server or shared file system"
-            ),
-            Err(error) => tracing::warn!(%error, "failed to read this node's backup directory"),
+            let error = written.err().map(tracing::field::display);
+            tracing::warn!(%directory, error, "{NOT_SHARED}");
         }
     }
 }

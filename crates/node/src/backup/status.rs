@@ -56,6 +56,8 @@ pub(crate) struct BackupState {
     has_owned: AtomicBool,
     /// Whether the owner that this cluster would succeed may have been running at the last check.
     is_contested: AtomicBool,
+    /// Whether this node's directory lacked the leader's files at the last check.
+    pub(crate) is_separate: AtomicBool,
 }
 
 impl BackupState {
@@ -76,6 +78,7 @@ impl BackupState {
             damage: Mutex::default(),
             has_owned: AtomicBool::new(false),
             is_contested: AtomicBool::new(false),
+            is_separate: AtomicBool::new(false),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::activity::{LocalActivity, ask, merge};
 use super::admin::NodeService;
+use crate::backup::NOT_SHARED;
 use crate::peer::{MonitorCall, MonitorResponse};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -14,6 +15,7 @@ use sqlrep_service::monitor::{
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 impl NodeService {
     fn local_activity(&self) -> LocalActivity<'_> {
@@ -164,8 +166,12 @@ impl Monitor for NodeService {
                  stop it, empty its data directory and start it with --join",
             )
             });
-        let others = self.problems.of(self, &self.peers.member.status());
-        claimed.into_iter().chain(others).collect()
+        let (raft, backup) = (self.peers.member.status(), &self.extras.backups.continuous);
+        let is_separate = raft.leader != Some(raft.node)
+            && (backup.as_ref()).is_some_and(|it| it.is_separate.load(Ordering::Relaxed));
+        let separate = is_separate.then(|| ProblemKind::BackupNotShared.with(NOT_SHARED));
+        let others = self.problems.of(self, &raft);
+        claimed.into_iter().chain(others).chain(separate).collect()
     }
 
     async fn problems(&self) -> Gathered<(NodeId, Problem)> {

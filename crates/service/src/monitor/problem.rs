@@ -52,6 +52,7 @@ kinds! {
     BackupFailing = "backup_failing",
     BackupBehind = "backup_behind",
     BackupFilesLost = "backup_files_lost",
+    BackupNotShared = "backup_not_shared",
     BackupUnverified = "backup_unverified",
     BackupMaintenanceFailing = "backup_maintenance_failing",
     AutoBackupFailing = "auto_backup_failing",
