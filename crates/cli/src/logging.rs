@@ -25,6 +25,9 @@ pub(crate) const LEVEL_DEFAULT: &str = "info";
 /// The default level of the commands that run next to a user's program or at a terminal.
 pub(crate) const LEVEL_QUIET: &str = "warn";
 
+/// These modules log each call after a shutdown, whose error sqlrep's own caller handles.
+const AFTER_SHUTDOWN: &str = "openraft::raft::stream_append=off,openraft::raft::raft_inner=off";
+
 fn directives(text: &str) -> impl DoubleEndedIterator<Item = &str> {
     text.split(',').map(str::trim).filter(|it| !it.is_empty())
 }
@@ -59,9 +62,8 @@ pub(crate) fn filter(text: &str) -> Result<EnvFilter, String> {
         level => level,
     };
     // Openraft warns about every proposal whose response isn't awaited, and logs every heartbeat.
-    // It also logs each call after a shutdown, whose error sqlrep's own caller handles.
     let base = format!(
-        "{libraries},sqlrep={level},openraft={},openraft::raft::raft_inner=off",
+        "{libraries},sqlrep={level},openraft={},{AFTER_SHUTDOWN}",
         level.min(LevelFilter::ERROR)
     );
     let targets = directives(text).filter(|it| parse_level(it).is_none());
@@ -133,7 +135,7 @@ mod tests {
             ("inf", "openraft=error,sqlrep=info,inf=trace,warn"),
             ("openraft=debug, error", "openraft=debug,sqlrep=error,error"),
         ] {
-            let expected = format!("openraft::raft::raft_inner=off,{expected}");
+            let expected = format!("{AFTER_SHUTDOWN},{expected}");
             assert_eq!(filter(text).unwrap().to_string(), expected);
             assert_eq!(unknown_levels(text).count(), usize::from(text == "inf"));
         }

@@ -135,7 +135,7 @@ fn join_existing(own: &NodeInfo, config: &BootstrapConfig, found: &[Found<'_>]) 
         }
         Some(_) if own.empty => Err(Decision::Wait(format!(
             "this node is a member of the cluster at {address}, but has not received any entries \
-             yet"
+             yet; copying a large database takes minutes"
         ))),
         // A founding member may have log entries that it has not applied yet. Its empty member list
         // does not mean that this node was removed.

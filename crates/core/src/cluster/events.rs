@@ -6,6 +6,11 @@ use crate::raft::Raft;
 /// Runs until Raft stops.
 pub(super) async fn log_changes<M: StateMachine>(raft: Raft<M>) {
     let (mut changes, mut last_members, mut last_term) = (raft.changes(), String::new(), None);
+    if let Some(leader) = raft.remote_leader() {
+        // It may be the leader from before a restart.
+        let term = *last_term.insert(raft.view().term);
+        tracing::info!(%leader, %term, "starting with the last known leader");
+    }
     loop {
         let all = raft.cluster().members.into_iter().map(|(node, member)| {
             let role = if member.voter {

@@ -74,7 +74,7 @@ impl<M: StateMachine> Membership<M> {
                     "this leader reaches its followers but commits nothing; check the followers' \
                      disks, and any proxy or firewall between the nodes"
                 ),
-                Some(Event::Resumed) => tracing::warn!(%node, "commits have resumed"),
+                Some(Event::Resumed) => tracing::info!(%node, "commits have resumed"),
                 None => {}
             }
             // At the first check, the entries may have only just been proposed.

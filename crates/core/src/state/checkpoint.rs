@@ -17,6 +17,7 @@ use crate::{
     AppliedState, CheckpointStep, EntryId, LogIndex, MachineError, MemberError, Retry, StateMachine,
 };
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Interval between checks for a log sync, which is the resolution of tokio's timers.
@@ -26,12 +27,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) struct Checkpointer<M: StateMachine> {
     state: Arc<LocalState<M>>,
     worker: Worker<()>,
+    /// Whether a failure has been logged since the last success.
+    is_failing: AtomicBool,
 }
 
 impl<M: StateMachine> Checkpointer<M> {
     pub(crate) fn start(state: Arc<LocalState<M>>) -> Self {
         let worker = Worker::start(&*state.env.executor, "checkpoint", ());
-        Self { state, worker }
+        Self {
+            state,
+            worker,
+            is_failing: AtomicBool::new(false),
+        }
     }
 
     /// Writes a checkpoint if one is due, or unconditionally if `now` is set, and returns the
@@ -106,8 +113,14 @@ impl<M: StateMachine> Checkpointer<M> {
             node: state.node,
             why: ended.to_string(),
         })?;
+        if matches!(step, Ok(CheckpointStep::Done(_)))
+            && self.is_failing.swap(false, Ordering::Relaxed)
+        {
+            tracing::info!(node = %state.node, "checkpoints no longer fail");
+        }
         Ok(step.inspect_err(|error: &MachineError| match error.retry {
             Retry::Useless => state.quarantine(error),
+            _ if self.is_failing.swap(true, Ordering::Relaxed) => {}
             _ => tracing::warn!(node = %state.node, %error, "checkpoint failed; will retry"),
         })?)
     }
