@@ -218,11 +218,21 @@ fn save_with(client: &Client, file: &Path, options: &SaveOptions) -> Result<(), 
     new.as_file().sync_all().map_err(file_error(file))?;
     // An application may have connected during a long download.
     mounted::check_unused(file).map_err(file_error(file))?;
+    let was_mount = mounted::mounted_database(file)
+        .map_err(file_error(file))?
+        .is_some();
     replaced::keep(file).map_err(file_error(file))?;
     let persisted = new.persist(file);
     persisted.map_err(|error| file_error(file)(error.error))?;
     // Replacing a marker moves the database out of its cluster.
     Mount::remove_guard(file).map_err(file_error(file))?;
+    if was_mount {
+        terminal::note(&format!(
+            "note: {} was a mount, and is now a local database whose writes aren't replicated; to \
+             mount it again, move the file away and restart the node\n",
+            file.display()
+        ));
+    }
     sync_directory(directory).map_err(file_error(directory))
 }
 

@@ -17,6 +17,12 @@ const EXIT_WAIT: (u32, Duration) = (40, Duration::from_millis(50));
     reason = "the command never runs in a simulation"
 )]
 pub(super) fn check_unused(file: &Path) -> io::Result<()> {
+    if Mount::is_placeholder(file)? {
+        return Err(io::Error::other(
+            "this is a database in a mounted directory; to export it, select it with --database, \
+             and name a file outside that directory",
+        ));
+    }
     for _ in 0..EXIT_WAIT.0 {
         if !is_in_use(file)? {
             return Ok(());
@@ -52,7 +58,7 @@ pub(super) fn check_same_database(client: &Client, file: &Path) -> io::Result<()
     }
 }
 
-fn mounted_database(file: &Path) -> io::Result<Option<String>> {
+pub(super) fn mounted_database(file: &Path) -> io::Result<Option<String>> {
     #[cfg(target_os = "linux")]
     if file.is_symlink()
         && let Some(name) = sqlrep_fuse::linked_database(file)?
@@ -60,4 +66,21 @@ fn mounted_database(file: &Path) -> io::Result<Option<String>> {
         return Ok(Some(name));
     }
     Mount::database_of_marker(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sqlrep_pages_wire::directory::{MARKER, placeholder};
+
+    #[test]
+    fn a_database_in_a_mounted_directory_is_not_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        std::fs::write(path(MARKER), "").unwrap();
+        std::fs::write(path("a.db"), placeholder("a.db")).unwrap();
+        let error = check_unused(&path("a.db")).unwrap_err();
+        assert!(error.to_string().contains("mounted directory"), "{error}");
+        check_unused(&path("new.db")).unwrap();
+    }
 }

@@ -139,6 +139,14 @@ impl Mount {
             .map(|marker| marker.database))
     }
 
+    /// Returns whether `path` stands for a database in a mounted directory.
+    #[doc(hidden)]
+    pub fn is_placeholder(path: &Path) -> io::Result<bool> {
+        use sqlrep_pages_wire::directory::{MARKER, PLACEHOLDER_PREFIX};
+        let matches = |start: Vec<u8>| start.starts_with(PLACEHOLDER_PREFIX.as_bytes());
+        Ok(path.with_file_name(MARKER).exists() && inspect::read_start(path)?.is_some_and(matches))
+    }
+
     /// Lets a new cluster that loads `file` take the markers of `cluster`, whose data it contains.
     #[doc(hidden)]
     pub fn record_origin(file: &Path, cluster: u64) {
