@@ -81,11 +81,12 @@ impl Holder {
             false => (self.bar_time * 2).clamp(BAR_TIME.0, BAR_TIME.1),
         };
         self.barred_until = now.after(self.bar_time);
-        tracing::warn!(
-            %node,
-            duration = ?self.bar_time,
-            "a node with a read lease is delaying writes; suspending its lease"
-        );
+        let message = "a node with a read lease is delaying writes; suspending its lease";
+        // Any busy machine pauses that long now and then. Only a repeat needs an operator.
+        match self.bar_time > BAR_TIME.0 {
+            true => tracing::warn!(%node, duration = ?self.bar_time, "{message}"),
+            false => tracing::debug!(%node, duration = ?self.bar_time, "{message}"),
+        }
     }
 }
 
