@@ -73,7 +73,8 @@ pub(crate) enum ClientError {
     /// The request or its response was not delivered.
     #[error(
         "failed to reach {target}: {cause}; check --addr{} and that the node is running",
-        if target.is_encrypted() { ", --ca-cert" } else { "" }
+        if cause.contains("CertificateRequired") { ", --client-cert, --client-key" }
+        else if target.is_encrypted() { ", --ca-cert" } else { "" }
     )]
     Unreachable { target: Target, cause: String },
     /// The write may or may not have been applied.

@@ -77,7 +77,26 @@ fn change(client: &Client, change: &NodesChange) -> Result<(), ClientError> {
         check_is_member(client, node)?;
     }
     let body = node.map_or(Value::Null, |node| json!({ "id": node }));
-    client.send_command(method, path, &body)
+    client
+        .send_command(method, path, &body)
+        .map_err(|error| match (error, node) {
+            (ClientError::Rejected(why), Some(node))
+                if why.contains("timeout") && is_unreachable(client, node) =>
+            {
+                ClientError::Rejected(format!(
+                    "{why}; node {node} is unreachable, so start it first"
+                ))
+            }
+            (error, _) => error,
+        })
+}
+
+/// Returns false if the members can't be listed, because the original error then has to do.
+fn is_unreachable(client: &Client, name: &str) -> bool {
+    status::members(client).is_ok_and(|all| {
+        let mut all = all["nodes"].as_array().into_iter().flatten();
+        all.any(|member| member["id"] == name && member["reachable"] == false)
+    })
 }
 
 /// The API reports success for the removal of an unknown node, as rqlite's does, which would hide a

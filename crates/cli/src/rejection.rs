@@ -12,7 +12,9 @@ pub(crate) fn explain(status: StatusCode, text: &str) -> String {
         format!("the database {rest}; sqlrep db list shows the databases")
     } else if let Some((unknown, _)) = text.split_once("; `sqlrep settings` lists them:") {
         // The list is too long to be shown completely.
-        format!("{unknown}; sqlrep settings lists the names")
+        format!("{unknown}; sqlrep settings lists the names, and sqlrep node -h a node's flags")
+    } else if text.starts_with("Client sent an HTTP request to an HTTPS server") {
+        format!("{text} Use --addr https://HOST:PORT, or --profile without SQLREP_ADDR")
     } else if text.is_empty() {
         status.to_string()
     } else {
@@ -42,6 +44,11 @@ mod tests {
                 400,
                 "unknown cluster setting a; `sqlrep settings` lists them: b",
                 "setting a; sqlrep settings",
+            ),
+            (
+                400,
+                "Client sent an HTTP request to an HTTPS server.",
+                "--addr https://",
             ),
             (404, "", "404 Not Found"),
         ] {

@@ -38,6 +38,9 @@ fn tip(command: &str, error: &clap::Error) -> Option<&'static str> {
         .map(ToString::to_string)
         .unwrap_or_default();
     let is_surplus = error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-');
+    let subcommand = error
+        .get(ContextKind::InvalidSubcommand)
+        .map(ToString::to_string);
     let is_missing = error.kind() == ErrorKind::MissingRequiredArgument;
     Some(match command {
         "serve" | "server" | "start" => {
@@ -53,7 +56,14 @@ fn tip(command: &str, error: &clap::Error) -> Option<&'static str> {
         }
         "restore" if is_surplus => "name the output file with -o FILE",
         "shell" if is_surplus => {
-            "pass SQL with -c, a node with --addr, and a named database with --database"
+            "pass SQL with -c, a node with --addr, and a named database with --database; open a \
+             mount with sqlrep run sqlite3 FILE"
+        }
+        "nodes" if ["add", "join"].contains(&&*subcommand.unwrap_or_default()) => {
+            "to add a node, start it with --join and a member's Raft address"
+        }
+        "password" if is_surplus => {
+            "this reads a password, and prints its hash for the users file of --auth"
         }
         "node" if is_surplus => {
             "pass the directory with --data-dir, and a switch's value as in --databases=true"

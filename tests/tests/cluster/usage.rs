@@ -143,6 +143,10 @@ fn a_confused_command_names_the_right_one() {
         ("node data", 2, "--data-dir"),
         ("mount a.db", 2, "--mount"),
         ("check a.db", 3, "data directory"),
+        ("nodes add a:1", 2, "--join"),
+        ("password bob", 2, "users file"),
+        ("backup a.csv", 1, ".mode csv"),
+        ("load a.csv", 1, ".import"),
         ("serve", 2, "sqlrep node"),
     ] {
         let mut command = program();

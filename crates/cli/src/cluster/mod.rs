@@ -170,7 +170,10 @@ async fn supervise(plan: &Plan, banner: &str, children: &mut Children) -> Result
     terminal::out(banner).map_err(ClusterError::Start)?;
     let mut last = None;
     while let Some(exit) = children.next_exit().await {
-        terminal::error(format!("{exit}; any remaining nodes keep running"));
+        terminal::error(format!(
+            "{exit}; any remaining nodes keep running at their own addresses and mounts. To get all \
+             nodes back, stop this command and run it again"
+        ));
         last = Some(exit);
     }
     match last {

@@ -83,7 +83,12 @@ pub(crate) fn run(arguments: &RunArguments) -> Exit {
         .env("SQLREP_LIBRARY_LOG", log)
         .env("UV_USE_IO_URING", io_uring)
         .exec();
-    terminal::error(format!("failed to run {}: {error}", program.display()));
+    let program = program.to_string_lossy();
+    let advice = match error.kind() == io::ErrorKind::NotFound && program.contains([' ', '=']) {
+        true => "; write the command without quotes, and variables before sqlrep",
+        false => "",
+    };
+    terminal::error(format!("failed to run {program}: {error}{advice}"));
     Exit::Failed
 }
 

@@ -66,6 +66,20 @@ pub(super) fn confused_backups(arguments: &NodeArguments) -> Vec<String> {
     made.map(|(_, warning)| warning.to_owned()).collect()
 }
 
+/// Returns a warning if the data directory is that of a whole trial cluster.
+pub(super) fn trial_directory(arguments: &NodeArguments) -> Option<String> {
+    let directory = arguments.data_dir.as_ref()?;
+    (directory.join("cluster.toml").is_file() && directory.join("1/identity").is_file()).then(
+        || {
+            format!(
+                "this node doesn't use the data of the trial cluster in {0}; for that, run sqlrep \
+             cluster --data-dir {0}",
+                directory.display()
+            )
+        },
+    )
+}
+
 /// Returns a warning for each variable that looks like a setting, but belongs to no command.
 pub(super) fn unknown_variables(
     program: &Command,
@@ -113,6 +127,20 @@ mod tests {
             set_permissions(&directory, Permissions::from_mode(outer)).unwrap();
             set_permissions(&file, Permissions::from_mode(inner)).unwrap();
             assert_eq!(readable_secrets(&arguments).len(), count);
+        }
+    }
+
+    #[test]
+    fn the_directory_of_a_trial_cluster_is_recognized() {
+        let directory = tempfile::tempdir().unwrap();
+        let arguments = NodeArguments {
+            data_dir: Some(directory.path().into()),
+            ..NodeArguments::default()
+        };
+        std::fs::create_dir(directory.path().join("1")).unwrap();
+        for (file, is_trial) in [("cluster.toml", false), ("1/identity", true)] {
+            std::fs::write(directory.path().join(file), "").unwrap();
+            assert_eq!(trial_directory(&arguments).is_some(), is_trial);
         }
     }
 

@@ -63,6 +63,7 @@ impl NodeSettings {
         let mut warnings = change_feed::configure(&arguments, &mut server)?;
         warnings.extend(segment_warning(&arguments));
         warnings.extend(mistakes::readable_secrets(&arguments));
+        warnings.extend(mistakes::trial_directory(&arguments));
         warnings.extend(mistakes::confused_backups(&arguments));
         server.vacuum_interval = nonzero(arguments.auto_vacuum_int);
         server.optimize_interval = nonzero(arguments.auto_optimize_int);

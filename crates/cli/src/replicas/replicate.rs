@@ -49,6 +49,11 @@ fn configuration(arguments: &ReplicateArguments) -> Result<Config, BackupError> 
             return invalid("specify either FILE URL or --config, not both");
         }
         let mut config = Config::default();
+        // A file that can't be read is reported when it is opened.
+        if let Ok(Some(_)) = sqlrep_server::Mount::database_of_marker(path) {
+            let what = "the file is a mount, and has no data; start the nodes with --backup URL";
+            config.warnings.push(what.to_owned());
+        }
         config.entries.push(ConfigEntry::new(Database {
             path: path.clone(),
             place: Destination::parse(&url.0, &resolve::variable)?,
