@@ -20,14 +20,14 @@ COMMITS_PER_SECOND = 20
 READS_PER_COMMIT = 4
 
 
-def transaction() -> list[str]:
+def transaction(database: str) -> list[str]:
     """Old rows are deleted, so that growing memory can't be explained by growing data."""
-    account = random.randrange(1000)
+    account, kept = random.randrange(1000), 20000 if database == "default" else 200
     return [
         f"INSERT OR IGNORE INTO account VALUES ({account}, 0)",
         f"UPDATE account SET commits = commits + 1 WHERE id = {account}",
         f"INSERT INTO event VALUES (NULL, {account}, randomblob({random.randrange(20, 2000)}))",
-        "DELETE FROM event WHERE id < (SELECT max(id) FROM event) - 20000",
+        f"DELETE FROM event WHERE id < (SELECT max(id) FROM event) - {kept}",
     ]
 
 
@@ -40,7 +40,7 @@ def on_mount(path: str) -> Callable[[], None]:
 
     def step() -> None:
         with database:
-            for statement in transaction():
+            for statement in transaction("default"):
                 database.execute(statement)
         for _ in range(READS_PER_COMMIT):
             database.execute(query()).fetchall()
@@ -52,7 +52,8 @@ def over_http(port: str, *databases: str) -> Callable[[], None]:
     client = Client(int(port))
 
     def step() -> None:
-        client.sql(*transaction(), database=random.choice(databases))
+        database = random.choice(databases)
+        client.sql(*transaction(database), database=database)
         for _ in range(READS_PER_COMMIT):
             level = random.choice(["none", "weak", "linearizable"])
             client.sql(query(), database=random.choice(databases), options=f"level={level}")
