@@ -150,3 +150,17 @@ async fn transfer_on_slow_disks_reports_its_success() {
     member.transfer(None, 30 * SECOND).await.unwrap();
     assert_eq!(member.status().term.0, term.0 + 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_profiles_elect_at_their_documented_limits() {
+    for (settings, sync_ms) in [(Settings::fast(), 500), (Settings::wide(), 2000)] {
+        let mut lab = Lab::form((3, 0), 1, |_, traits| traits.settings = settings.clone()).await;
+        for traits in lab.traits.values() {
+            traits.log.sync_ms.store(sync_ms, Ordering::Relaxed);
+        }
+        lab.kill(1).await;
+        let write = async { while lab.node(2).send("new").await.is_err() {} };
+        let written = tokio::time::timeout(30 * Duration::from_millis(sync_ms), write).await;
+        assert!(written.is_ok(), "{sync_ms} ms");
+    }
+}
